@@ -1,21 +1,18 @@
-"""What several Raft groups in one cluster would give: `python3 -m bench.scale [FILE.json]`.
+"""Discrete-event model of several Raft groups in one cluster: `python3 -m bench.scale [FILE.json]`.
 
-A small discrete-event model, fed with what a run of `python3 -m bench` measured of one group and
-wrote to FILE.json; without one, with round costs that are said to be assumed.
+The costs come from the benchmark results in FILE.json. Without a file, they are assumed.
 
-- There are as many groups as nodes, or one on three nodes, as today. Group g has its replicas on
-  the nodes g, g+1 and g+2, and its leader on the first. A name belongs to a group by
-  the project's own ring.
-- A node has one processor and works in turns: a turn takes everything that waits. It costs so much
-  for each write, and so much more for each group that has something in the turn.
-- What a turn wrote is synced once, for all groups, and leaves the node then. Between two nodes, and
-  from a caller, it is one hop.
-- A write is answered when the leader and one follower have synced it. Callers know the ring and ask
-  the leader; each asks again as soon as it is answered, always for another name.
-- A transaction over two groups is two-phase commit over them: a write in each to prepare, one in
-  the first to decide, which is the answer, and one in each behind it.
+- There is one group per node, or a single group on three nodes. Group g has replicas on nodes g,
+  g+1 and g+2, and its leader on node g. A hash ring assigns names to groups.
+- A node has one processor and handles all waiting messages in one turn. A turn has a cost per write
+  and a cost per active group.
+- A turn's writes share one sync, after which its messages leave. Each message takes one hop.
+- A write completes when the leader and one follower have synced it. Each client sends directly to
+  the leader, and sends its next request, for a new name, as soon as it has a response.
+- A transaction over two groups uses two-phase commit: a prepare in each group, the decision in the
+  first group, the response, and then one more write in each group.
 
-Left out: reads, elections, full networks and disks, and callers that are slower than nodes.
+The model ignores reads, elections, saturated networks and disks, and slow clients.
 """
 
 from __future__ import annotations
@@ -34,33 +31,40 @@ from cluster import bootstrap
 if __name__ == "__main__":
     bootstrap.enter("runtime")
 
-from bench.figures import percentile
 from bench.report import results as files
-from bench.report.grids import Grid
 from bench.report.pages import markdown, put
 from bench.report.results import OURS, Results
+from bench.report.tables import Grid
 from bench.report.terminal import console, table
+from bench.stats import percentile
 from raftcoord.hashring import HashRing, Table
 
 NODES = (3, 10, 100, 1_000)
 ACROSS = (0.0, 0.1)
 """Shares of the requests that are transactions over two groups."""
 CALLERS = 64
-"""For each group, as in the measurement."""
+"""Clients per group, as in the measurement."""
 HOP = 100e-6
 """Seconds from one machine to another: assumed, for one data centre."""
 WARMUP = 0.06
-"""Seconds of the model's time before what counts."""
+"""Virtual seconds before the measurement."""
 LEAST, MOST = 0.05, 0.5
-"""Seconds that count: the more nodes, the fewer."""
+"""Bounds of the measured virtual seconds. Larger clusters get a shorter window."""
 
-Parcel = list[tuple[str, int, "_Request | None"]]
-"""What is done, for which group, and for which request, where an answer depends on it."""
+Messages = list[tuple[str, int, "_Request | None"]]
+"""Messages: the action, the group, and the request that depends on it, if any."""
 
 
 @dataclass(frozen=True)
 class Costs:
-    """Seconds. leader, follower: of each write. turn: of each group in a turn. sync: of a disk."""
+    """Costs in seconds.
+
+    Attributes:
+        leader: one write on the leader.
+        follower: one write on a follower.
+        turn: one active group in one turn.
+        sync: one disk sync.
+    """
 
     leader: float
     follower: float
@@ -73,7 +77,7 @@ ASSUMED = Costs(leader=130e-6, follower=60e-6, turn=100e-6, sync=150e-6)
 
 
 class Scaled(NamedTuple):
-    """What the model says. Seconds, and requests a second; busiest: share of its processor."""
+    """Output of the model: requests per second, latencies in seconds, and peak processor share."""
 
     nodes: int
     groups: int
@@ -85,19 +89,20 @@ class Scaled(NamedTuple):
 
 
 def costs(results: Results) -> Costs:
-    """From one group: a cycle is two writes, and many callers share a turn where one does not.
+    """Derive the costs from lock cycles (two writes) with one client and with many.
 
-    Raises ValueError where the run did not measure that.
+    Raises:
+        ValueError: the run lacks these figures.
     """
     one, many = (results.find("locks", f"leader, {callers}", OURS) for callers in (1, CALLERS))
     alone, shared = (figure.typical("cpu") if figure else None for figure in (one, many))
     if not alone or not shared or len(results.stages) != 2:
         raise ValueError(
-            "this run has no lock cycles of ours: python3 -m bench --only locks,stages"
+            "this run has no lock cycles of raftcoord: python3 -m bench --only locks,stages"
         )
     leader, follower = (sum(spent.values()) for spent in results.stages.values())
     share = leader / (leader + 2 * follower)
-    # Of three nodes; what a turn costs is spread over its writes.
+    # These are sums over three nodes. A turn's cost is shared by its writes.
     turn = max(0.0, (alone - shared) / 2 / (1 - 1 / CALLERS))
     write = max(1.0, shared / 2 - turn / CALLERS)
     return Costs(
@@ -110,7 +115,7 @@ def costs(results: Results) -> Costs:
 
 
 class _Request:
-    """What a caller asked for. phases: groups to write to, one list after the other."""
+    """A client's request. `phases` lists the groups to write to in each phase."""
 
     __slots__ = ("asked", "phases", "waiting")
 
@@ -121,7 +126,7 @@ class _Request:
 
 
 class Model:
-    """A cluster of so many nodes and groups, in virtual time. across: share of transactions."""
+    """A cluster in virtual time. `across` is the share of two-group transactions."""
 
     def __init__(self, nodes: int, groups: int, across: float, costs: Costs, seed: int = 1) -> None:
         self._nodes = nodes
@@ -132,24 +137,24 @@ class Model:
         self._random = Random(seed)
         ring = HashRing({str(group): 1.0 for group in range(groups)}, algorithm="xxh64")
         self._owner = Table(ring).owner
-        self._inbox: list[Parcel] = [[] for _ in range(nodes)]
+        self._inbox: list[Messages] = [[] for _ in range(nodes)]
         self._working = [False] * nodes
         self._worked = [0.0] * nodes
-        self._events: list[tuple[float, int, int, Parcel | None]] = []
+        self._events: list[tuple[float, int, int, Messages | None]] = []
         self._count = 0
         self._now = 0.0
         self._done: list[float] = []
 
     def run(self) -> Scaled:
-        """Let the callers ask, and measure behind a warm-up."""
+        """Run the model and measure after the warm-up."""
         for _ in range(CALLERS * self._groups):
             self._ask(self._random.random() * WARMUP / 2)
         while self._events[0][0] < self._end:
-            self._now, _, node, parcel = heappop(self._events)
-            if parcel is None:
+            self._now, _, node, messages = heappop(self._events)
+            if messages is None:
                 self._working[node] = False
             else:
-                self._inbox[node] += parcel
+                self._inbox[node] += messages
             if self._inbox[node] and not self._working[node]:
                 self._turn(node)
         times, window = sorted(self._done), self._end - WARMUP
@@ -181,16 +186,16 @@ class Model:
         for group in groups:
             self._send(at + HOP, group, [("write", group, request)])
 
-    def _send(self, at: float, node: int, parcel: Parcel | None) -> None:
+    def _send(self, at: float, node: int, messages: Messages | None) -> None:
         self._count += 1
-        heappush(self._events, (at, self._count, node % self._nodes, parcel))
+        heappush(self._events, (at, self._count, node % self._nodes, messages))
 
     def _turn(self, node: int) -> None:
-        """Take everything that waits; what comes of it leaves behind the sync."""
-        parcel, self._inbox[node] = self._inbox[node], []
-        cost = self._costs.turn * len({group for _, group, _ in parcel})
-        outgoing: defaultdict[int, Parcel] = defaultdict(list)
-        for what, group, request in parcel:
+        """Handle all waiting messages, and send the resulting ones after the sync."""
+        messages, self._inbox[node] = self._inbox[node], []
+        cost = self._costs.turn * len({group for _, group, _ in messages})
+        outgoing: defaultdict[int, Messages] = defaultdict(list)
+        for what, group, request in messages:
             if what == "write":
                 cost += self._costs.leader / 2
                 # The first acknowledgement commits; the second changes nothing, and is left out.
@@ -209,7 +214,7 @@ class Model:
         self._send(done, node, None)
         for receiver, sent in outgoing.items():
             self._send(done + self._costs.sync + HOP, receiver, sent)
-        for what, _, request in parcel:
+        for what, _, request in messages:
             if what == "acknowledged" and request is not None:
                 self._acknowledged(request, done + HOP)
 
@@ -230,7 +235,7 @@ class Model:
 
 
 def grid(found: Costs) -> Grid:
-    """What the model says."""
+    """Run the model for all cluster sizes and return the table."""
     sizes = [(3, 1, 0.0), *((nodes, nodes, across) for nodes in NODES for across in ACROSS)]
     rows = []
     for nodes, groups, across in sizes:
@@ -241,8 +246,8 @@ def grid(found: Costs) -> Grid:
     return Grid(["nodes", "groups", "across two groups", "requests/s", "p50 ms", "p99 ms"], rows)
 
 
-def spoken(found: Costs) -> str:
-    """What the model was fed with."""
+def describe_costs(found: Costs) -> str:
+    """Describe the costs that the model uses."""
     return (
         f"A write costs the leader {found.leader * 1e6:.0f} µs of its processor and each follower "
         f"{found.follower * 1e6:.0f} µs, a group in a turn {found.turn * 1e6:.0f} µs more, a sync "
@@ -251,7 +256,7 @@ def spoken(found: Costs) -> str:
 
 
 def main(argv: list[str]) -> int:
-    """Say what came out, or write it into a page. 0: it did; 1: there is nothing to reckon with."""
+    """Print the table or write it into a page. Return 1 if the input cannot be used."""
     parser = argparse.ArgumentParser(prog="python3 -m bench.scale", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, help="JSON of a run of `python3 -m bench`")
     parser.add_argument("--report", type=Path, metavar="PAGE", help="write it into a page")
@@ -259,9 +264,9 @@ def main(argv: list[str]) -> int:
     try:
         found = costs(files.read(asked.file)) if asked.file else ASSUMED
         if asked.report:
-            put(asked.report, lambda _: [spoken(found), "", *markdown(grid(found), 0)])
+            put(asked.report, lambda _: [describe_costs(found), "", *markdown(grid(found), 0)])
         else:
-            print(spoken(found))
+            print(describe_costs(found))
             table("several groups in one cluster, by a model", grid(found), 0, console())
     except (OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)

@@ -1,10 +1,8 @@
-"""An hour at full load: does a node grow, and does its leader stay? `python3 -m bench.soak`.
+"""Soak test for memory leaks and spurious elections: `python3 -m bench.soak`.
 
-Callers do all kinds of deeds in turns, as fast as three nodes answer, and leave nothing behind. So
-what a node holds after the first minutes is what it needs; whatever comes later is a leak. Each
-minute says how much memory each node has, and who leads in which term.
-
-It is written to a file after every minute, which `--report PAGE FILE.json` puts into a page.
+Clients run a mix of operations against three nodes at full speed and leave no state behind, so
+growth after the warm-up is a leak. Each minute, the nodes' memory and the leader's term are saved
+to a file. `--report PAGE FILE.json` writes that file's figures into a page.
 """
 
 from __future__ import annotations
@@ -23,41 +21,45 @@ if __name__ == "__main__":
 import msgspec
 from msgspec import Struct, field
 
-from bench.figures import median
 from bench.folders import DATA, data_folder
-from bench.report.courses import courses
-from bench.report.grids import Grid, number
+from bench.machine_info import describe
+from bench.report.line_chart import line_chart
 from bench.report.pages import markdown, put
+from bench.report.tables import Grid, number
 from bench.report.terminal import console, table
-from bench.scenarios.loads import Deed
+from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Plan
-from bench.surroundings import describe
-from bench.systems.nodes import System, ask, running
+from bench.stats import median
+from bench.systems.nodes import System, fetch_json, running
 from bench.systems.processes import BenchError
 from bench.systems.raftcoord import Raftcoord
 
-DEEDS = (
-    Deed("lock", 64),
-    Deed("settled", 64),
-    Deed("lock", 64, client=True),
-    Deed("session", 64, "follower"),
-    Deed("queue", 64),
-    Deed("lock", 256, "follower"),
+OPERATIONS = (
+    Operation("lock", 64),
+    Operation("settled", 64),
+    Operation("lock", 64, client=True),
+    Operation("session", 64, "follower"),
+    Operation("queue", 64),
+    Operation("lock", 256, "follower"),
 )
-"""What is done in turns, a tenth of a minute each."""
+"""Operations that alternate every tenth of a minute."""
 WARM = 10
-"""Minutes in which a node comes to hold what it needs."""
+"""Minutes of warm-up, after which memory should be stable."""
 GROWTH = 0.05
-"""Share by which a node may be larger at the end than behind these minutes; noise is less."""
+"""Largest allowed growth after the warm-up. The noise is smaller."""
 ROWS = 12
-"""At most, of the table."""
+"""Approximate number of table rows."""
 
 
 class Minute(Struct, frozen=True):
-    """One minute, at its end.
+    """Measurements at the end of one minute.
 
-    resident: node → MiB. done: deeds. longest: milliseconds that a deed took. term: of the leader.
-    errors: reason → how often.
+    Attributes:
+        resident: memory of each node in MiB.
+        done: number of operations.
+        longest: the longest operation in milliseconds.
+        term: the leader's term.
+        errors: count for each reason.
     """
 
     resident: dict[str, float]
@@ -68,7 +70,7 @@ class Minute(Struct, frozen=True):
 
 
 class Soak(Struct):
-    """A run, as it is written. surroundings: see `describe`."""
+    """A saved run. `surroundings` describes the machine, and `began` is the first term."""
 
     surroundings: dict[str, object]
     began: int
@@ -76,13 +78,13 @@ class Soak(Struct):
 
     @property
     def elections(self) -> int:
-        """Terms that began during the run."""
+        """Return the number of terms that began during the run."""
         return self.minutes[-1].term - self.began
 
     def growth(self) -> dict[str, float] | None:
-        """Node → share by which it grew behind the warm-up; None where the run was too short.
+        """Return each node's relative growth after the warm-up, or None if the run was too short.
 
-        Compared are the medians of as many minutes after the warm-up and at the end, at most ten.
+        Compares the medians of up to ten minutes after the warm-up and at the end.
         """
         behind = self.minutes[WARM:]
         some = min(10, len(behind) // 2)
@@ -96,12 +98,12 @@ class Soak(Struct):
         }
 
     def faults(self) -> Iterator[str]:
-        """What must not be, in sentences."""
+        """Yield a message for each failed condition."""
         for node, share in (self.growth() or {}).items():
             if share > GROWTH:
                 yield f"{node} grew by {share:.0%}"
         if self.elections:
-            yield f"elections though nobody had stopped: {self.elections}"
+            yield f"elections without a node failure: {self.elections}"
         errors: dict[str, int] = {}
         for minute in self.minutes:
             for reason, times in minute.errors.items():
@@ -111,10 +113,7 @@ class Soak(Struct):
 
 
 def run(system: System, minutes: int, done: Callable[[Soak], None], length: float = 60.0) -> Soak:
-    """Load a system that runs; `done` is called after each minute, of `length` seconds.
-
-    Raises BenchError.
-    """
+    """Put load on a running system, and call `done` after each "minute" of `length` seconds."""
     found = Soak(describe(system.folder), _term(system))
     begun, turn = monotonic(), 0
     plan = Plan(seconds=length / 10)
@@ -122,7 +121,7 @@ def run(system: System, minutes: int, done: Callable[[Soak], None], length: floa
         ends, count, longest = begun + (len(found.minutes) + 1) * length, 0.0, 0.0
         errors: dict[str, int] = {}
         while not count or monotonic() < ends:
-            sample = DEEDS[turn % len(DEEDS)].measure(plan, system, turn)
+            sample = OPERATIONS[turn % len(OPERATIONS)].measure(plan, system, turn)
             count += sample.value * plan.seconds
             longest = max(longest, sample.longest or 0.0)
             for reason, times in sample.errors.items():
@@ -136,26 +135,27 @@ def run(system: System, minutes: int, done: Callable[[Soak], None], length: floa
 
 def _term(system: System) -> int:
     leader, _ = system.roles()
-    status = ask("GET", leader.port, "/v1/status")
+    status = fetch_json("GET", leader.port, "/v1/status")
     if status is None:
-        raise BenchError(f"{leader.child.name} does not say its term")
+        raise BenchError(f"{leader.child.name} does not report its term")
     return int(status["term"])
 
 
 def sentence(found: Soak) -> str:
-    """The run in one."""
+    """Summarize the run in one sentence."""
     done = sum(minute.done for minute in found.minutes)
     grown = found.growth()
     most = "" if grown is None else f", and no node grew by more than {max(*grown.values(), 0):.1%}"
     machine = f"{found.surroundings['cpu']}, {found.surroundings['cores']} cores"
     return (
-        f"{len(found.minutes)} minutes on {machine}: {done:,} deeds, {found.elections} elections"
-        f"{most}{'' if grown is None else f' behind the first {WARM} minutes'}."
+        f"{len(found.minutes)} minutes on {machine}: {done:,} operations,"
+        f" {found.elections} elections"
+        f"{most}{'' if grown is None else f' after the first {WARM} minutes'}."
     )
 
 
 def grid(found: Soak) -> Grid:
-    """Some of the minutes, the last among them."""
+    """Return a table of evenly spaced minutes, including the first and the last."""
     nodes = list(found.minutes[0].resident)
     every = -(-len(found.minutes) // ROWS)
     rows = [
@@ -168,7 +168,7 @@ def grid(found: Soak) -> Grid:
         for at, minute in enumerate(found.minutes, 1)
         if at == 1 or at % every == 0 or at == len(found.minutes)
     ]
-    heads = ["minute", *(f"{node}, MiB" for node in nodes), "deeds", "longest, ms"]
+    heads = ["minute", *(f"{node}, MiB" for node in nodes), "operations", "longest, ms"]
     return Grid(heads, rows)
 
 
@@ -180,7 +180,7 @@ def _page(found: Soak, page: Path) -> None:
         for node in found.minutes[0].resident
     }
     title = "resident size of each node, MiB, minute by minute"
-    (plots / "soak.svg").write_text(courses(title, sizes), encoding="utf-8")
+    (plots / "soak.svg").write_text(line_chart(title, sizes), encoding="utf-8")
     text = [
         sentence(found),
         "",
@@ -195,35 +195,35 @@ def _read(file: Path) -> Soak:
     try:
         return msgspec.json.decode(file.read_bytes(), type=Soak)
     except msgspec.DecodeError as error:
-        raise ValueError(f"{file} is not of `python3 -m bench.soak`: {error}") from error
+        raise ValueError(f"{file} is not a result of `python3 -m bench.soak`: {error}") from error
 
 
 def main(argv: Sequence[str]) -> int:
-    """0: it held; 1: it did not, or could not be measured; 130: interrupted."""
+    """Run the command. Return 0 on success, 1 on failure, 130 if interrupted."""
     parser = argparse.ArgumentParser(prog="python3 -m bench.soak", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, help="an earlier run, instead of a new one")
     parser.add_argument("--minutes", type=int, default=60)
     parser.add_argument("--json", type=Path, default=DATA / "soak.json", metavar="FILE")
     parser.add_argument("--report", type=Path, metavar="PAGE", help="write it into a page")
-    asked = parser.parse_args(argv)
+    options = parser.parse_args(argv)
 
     def say(found: Soak) -> None:
-        asked.json.write_bytes(msgspec.json.encode(found))
+        options.json.write_bytes(msgspec.json.encode(found))
         last = found.minutes[-1]
         sizes = ", ".join(f"{node} {number(size)} MiB" for node, size in last.resident.items())
-        words = f"minute {len(found.minutes)}: {sizes}; {last.done:,} deeds, term {last.term}"
+        words = f"minute {len(found.minutes)}: {sizes}; {last.done:,} operations, term {last.term}"
         print(f"bench: {words}", file=sys.stderr, flush=True)
 
     try:
-        if asked.file:
-            found = _read(asked.file)
+        if options.file:
+            found = _read(options.file)
         else:
             with data_folder(DATA) as folder:
                 system = Raftcoord(folder / "raftcoord")
                 with running([system]):
-                    found = run(system, max(1, asked.minutes), say)
-        if asked.report:
-            _page(found, asked.report)
+                    found = run(system, max(1, options.minutes), say)
+        if options.report:
+            _page(found, options.report)
         else:
             table("three nodes under load", grid(found), 0, console())
             print(sentence(found))

@@ -1,4 +1,4 @@
-"""A small client of `/v1/stream`: requests of one loop turn leave in one frame."""
+"""A minimal client for `/v1/stream`. The requests of one loop iteration share a frame."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,7 +12,7 @@ MORE = 100
 
 
 class Reply(NamedTuple):
-    """An answer of the stream."""
+    """A response on the stream."""
 
     status: int
     revision: int
@@ -20,7 +20,7 @@ class Reply(NamedTuple):
 
 
 class StreamClient:
-    """One connection. closed: set when it is over."""
+    """One stream connection. The event `closed` is set when it ends."""
 
     def __init__(self, session: aiohttp.ClientSession, socket: aiohttp.ClientWebSocketResponse):
         self._session = session
@@ -44,20 +44,23 @@ class StreamClient:
             await session.close()
             raise
 
-    def send(self, told: Callable[[Reply], None], *request: Any) -> int:
-        """Send method, target, and perhaps body and headers; `told` hears each answer. Its id."""
+    def send(self, on_reply: Callable[[Reply], None], *request: Any) -> int:
+        """Send a request (method, target, optional body and headers) and return its id.
+
+        `on_reply` is called with each response.
+        """
         self._next += 1
-        self._asked[self._next] = told
+        self._asked[self._next] = on_reply
         self.put(self._next, *request)
         return self._next
 
     def put(self, *row: Any) -> None:
-        """Send what is given, with the others of this turn."""
+        """Add a raw row to the next frame."""
         self._rows.append(row)
         self._ready.set()
 
     async def ask(self, *request: Any) -> Reply:
-        """Send a request and wait for its answer."""
+        """Send a request and wait for its response."""
         future: asyncio.Future[Reply] = self._loop.create_future()
         self.send(lambda reply: None if future.done() else future.set_result(reply), *request)
         return await future
@@ -73,13 +76,13 @@ class StreamClient:
         try:
             async for message in self.socket:
                 for number, status, revision, value, *_ in msgspec.msgpack.decode(message.data):
-                    told = self._asked[number] if status == MORE else self._asked.pop(number)
-                    told(Reply(status, revision, value))
+                    on_reply = self._asked[number] if status == MORE else self._asked.pop(number)
+                    on_reply(Reply(status, revision, value))
         finally:
             self.closed.set()
 
     async def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         for task in self._tasks:
             task.cancel()
         await self.socket.close()

@@ -1,7 +1,7 @@
-"""Compare the checkout with another revision: `python3 -m bench --versus REVISION`.
+"""Comparison of the checkout with another revision: `python3 -m bench --versus REVISION`.
 
-Both run as clusters of three nodes at the same time, and the same load generator measures them in
-turns. Only the `raftcoord` package differs, with its Python client where a scenario uses that.
+Both run as three-node clusters at the same time, and one load generator measures them alternately.
+Only the `raftcoord` package differs, including its Python client.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from pathlib import Path
 
 from msgspec import structs
 
-from bench.report.grids import Grid, number
+from bench.machine_info import BUSY
 from bench.report.results import OURS, Figure, Results, Sample, ratio
+from bench.report.tables import Grid, number
 from bench.runner import Say, describe_run, run
 from bench.scenarios import Case, Plan, Scenario
-from bench.surroundings import BUSY
 from bench.systems import KINDS
 from bench.systems.nodes import System
 from bench.systems.processes import ROOT, BenchError
@@ -143,7 +143,7 @@ def _quiet(old: Figure, new: Figure) -> tuple[Figure, Figure]:
 def _processor_time(figure: Figure) -> Figure:
     """Return the figure of the processor time that all nodes took for each operation."""
     samples = [Sample(sample.cpu or 0.0) for sample in figure.samples]
-    return structs.replace(figure, unit="µs of processors", more_is_better=False, samples=samples)
+    return structs.replace(figure, unit="CPU µs", more_is_better=False, samples=samples)
 
 
 def _cells(old: Figure, new: Figure) -> list[str]:

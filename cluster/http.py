@@ -1,4 +1,4 @@
-"""One HTTP request at a time, in the standard library's asyncio: enough to ask a node."""
+"""Minimal asyncio HTTP client for requests to local nodes."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import ssl
 from dataclasses import dataclass
 from typing import Any
 
-from cluster.places import HOST
+from cluster.data.layout import HOST
 
 LARGEST = 4 << 20
 
 
-class NoAnswer(Exception):
-    """The request was not answered: nobody listens, the time is over, or it was no HTTP."""
+class NoResponse(Exception):
+    """A request that failed with a connection error, a timeout or an invalid response."""
 
 
 @dataclass(frozen=True)
 class Reply:
-    """status: the HTTP status. body: decoded JSON, None where it is none."""
+    """An HTTP status with the decoded JSON body, or None if the body is not JSON."""
 
     status: int
     body: Any
@@ -34,15 +34,16 @@ async def request(
     timeout: float = 1.0,
     tls: ssl.SSLContext | None = None,
 ) -> Reply:
-    """Ask the node at `port` on this machine.
+    """Send a request to the local node on `port`.
 
     Args:
-        path: with its query, percent-encoded.
+        path: path and query, percent-encoded.
         body: sent as JSON.
-        timeout: seconds for all of it.
-        tls: for a node that speaks https.
+        timeout: seconds for the whole request.
+        tls: context for a node that uses HTTPS.
 
-    Raises NoAnswer.
+    Raises:
+        NoResponse: no valid response arrived in time.
     """
     data = b"" if body is None else json.dumps(body).encode()
     head = [f"{method} {path} HTTP/1.0", f"Host: {HOST}:{port}", f"Content-Length: {len(data)}"]
@@ -53,7 +54,7 @@ async def request(
         async with asyncio.timeout(timeout):
             return _parse(await _exchange(port, message, tls))
     except (OSError, ValueError, asyncio.IncompleteReadError) as error:
-        raise NoAnswer(f"no answer from {HOST}:{port}: {error}") from error
+        raise NoResponse(f"no answer from {HOST}:{port}: {error}") from error
 
 
 async def _exchange(port: int, message: bytes, tls: ssl.SSLContext | None) -> bytes:
@@ -61,7 +62,7 @@ async def _exchange(port: int, message: bytes, tls: ssl.SSLContext | None) -> by
     try:
         writer.write(message)
         answer = b""
-        # HTTP/1.0: the answer ends where the connection does.
+        # In HTTP/1.0, closing the connection ends the response.
         while piece := await reader.read(65_536):
             answer += piece
             if len(answer) > LARGEST:
@@ -75,7 +76,7 @@ def _parse(answer: bytes) -> Reply:
     head, _, body = answer.partition(b"\r\n\r\n")
     words = head.split(b"\r\n")[0].split()
     if len(words) < 2 or not words[0].startswith(b"HTTP/"):
-        raise ValueError("the answer is no HTTP")
+        raise ValueError("the response is not HTTP")
     try:
         decoded = json.loads(body) if body else None
     except ValueError:

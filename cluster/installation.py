@@ -1,9 +1,9 @@
-"""Makes `.venv` and installs the pins into it, seen on screen; safe to interrupt and to race.
+"""Creation of `.venv` and installation of the pins. Safe to interrupt and to run concurrently.
 
-A lock in the folder lets one process work while others wait. A note (`raftcoord-partial`) is
-written before anything is changed and removed after the stamp is: found at a start, it says that
-the last installation did not end. An environment we made is then made anew; one that was there
-before us keeps its other packages, ours are installed over.
+A file lock lets one process install while the others wait. The marker `raftcoord-partial` is
+written before the first change and removed after the stamp, so it reveals an interrupted
+installation. In that case a newly created environment is recreated. An environment that existed
+before keeps its other packages, and the pins are reinstalled.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster.environment import OPTIONAL, Environment, Unusable
+from cluster.environment import OPTIONAL, Environment, SetupError
 from cluster.pip_progress import run_pip
 
 LOCK = "raftcoord-lock"
@@ -28,24 +28,24 @@ PARTIAL = "raftcoord-partial"
 
 
 def install(environment: Environment, group: str) -> None:
-    """Make the environment complete for `group`; raises Unusable with one sentence."""
+    """Install the packages of `group`, or raise SetupError."""
     try:
         environment.folder.mkdir(parents=True, exist_ok=True)
-        with _alone(environment.folder / LOCK):
+        with _exclusive(environment.folder / LOCK):
             if environment.is_running() or not environment.complete(group):
-                _install_alone(environment, group)
+                _install_locked(environment, group)
     except OSError as error:
-        raise Unusable(f"cannot write {environment.folder}: {error.strerror or error}") from error
+        raise SetupError(f"cannot write {environment.folder}: {error.strerror or error}") from error
     importlib.invalidate_caches()
 
 
-def _install_alone(environment: Environment, group: str) -> None:
+def _install_locked(environment: Environment, group: str) -> None:
     note = environment.folder / PARTIAL
     interrupted = note.read_text(encoding="utf-8") if note.exists() else ""
     usable = os.access(environment.python, os.X_OK) and interrupted != "new"
     if not usable:
         if environment.is_running():
-            raise Unusable("the folder .venv was not finished; remove it and start again")
+            raise SetupError("the folder .venv was not finished; remove it and start again")
         _clear(environment.folder)
         _write_whole(note, "new")
         _make(environment)
@@ -66,11 +66,11 @@ def _install_alone(environment: Environment, group: str) -> None:
 
 
 def _install_optional(environment: Environment, again: list[str]) -> None:
-    """What makes things faster where a wheel exists; the product runs without it."""
+    """Install the optional packages that have a wheel for this platform."""
     for pin in environment.pins.get(OPTIONAL, []):
         try:
             run_pip(environment.python, [pin], ["--only-binary=:all:", *again])
-        except Unusable:
+        except SetupError:
             say(f"  {pin} has no wheel for this platform; going on without it")
 
 
@@ -86,7 +86,7 @@ def _make(environment: Environment) -> None:
     )
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).strip().splitlines()
-        raise Unusable(f"python -m venv failed: {lines[-1] if lines else 'it gave no reason'}")
+        raise SetupError(f"python -m venv failed: {lines[-1] if lines else 'it gave no reason'}")
 
 
 def _can_make() -> bool:
@@ -94,7 +94,7 @@ def _can_make() -> bool:
 
 
 def _install_venv_support() -> None:
-    """Debian keeps venv's pip in a package of its own; root gets it installed, others are told."""
+    """Install Debian's separate venv package if running as root; otherwise raise with advice."""
     package = f"python{sys.version_info.major}.{sys.version_info.minor}-venv"
     apt = shutil.which("apt-get")
     of_system = os.path.realpath(sys.executable).startswith("/usr/bin/")
@@ -108,29 +108,29 @@ def _install_venv_support() -> None:
             if _can_make():
                 return
     if apt:
-        raise Unusable(
+        raise SetupError(
             f"this Python lacks ensurepip, which venv needs; `apt install {package}` brings it"
             " (python3-venv for the system's own Python)"
         )
-    raise Unusable(
+    raise SetupError(
         "this Python lacks venv or ensurepip; install the package of your system that holds them"
         " (on Debian and Ubuntu python3-venv)"
     )
 
 
 def _ensure_pip(environment: Environment) -> None:
-    """An environment made by another tool may have no pip."""
+    """Install pip if it is missing, as in environments created by other tools."""
     python = str(environment.python)
     has_pip = subprocess.run([python, "-m", "pip", "--version"], capture_output=True, check=False)
     if has_pip.returncode == 0:
         return
     made = subprocess.run([python, "-m", "ensurepip"], capture_output=True, check=False)
     if made.returncode != 0:
-        raise Unusable("the folder .venv has no pip and none can be made; remove it, start again")
+        raise SetupError("the folder .venv has no pip and none can be made; remove it, start again")
 
 
 def _base_python() -> str:
-    """The interpreter behind the one that runs: a venv made from a venv would hang on it."""
+    """Return the base interpreter, so that the new venv does not depend on another venv."""
     return getattr(sys, "_base_executable", None) or sys.executable
 
 
@@ -151,7 +151,7 @@ def _write_whole(file: Path, text: str) -> None:
 
 
 @contextmanager
-def _alone(file: Path) -> Iterator[None]:
+def _exclusive(file: Path) -> Iterator[None]:
     with file.open("a") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -162,5 +162,5 @@ def _alone(file: Path) -> Iterator[None]:
 
 
 def say(line: str) -> None:
-    """Progress goes to stderr: stdout belongs to the command that follows."""
+    """Print progress to stderr, because stdout belongs to the command that follows."""
     print(line, file=sys.stderr, flush=True)

@@ -1,6 +1,6 @@
-"""Takes one backup after the other from a node, and drops them: `… SYSTEM PORT`.
+"""Program that downloads and discards backups in a loop. Arguments: SYSTEM PORT.
 
-Says a line when the first one begins to arrive, and ends with a reason when one fails.
+It prints a line when the first bytes arrive, and exits with a message if a download fails.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ REQUESTS = {
     "etcd": ("POST", "/v3/maintenance/snapshot", b"{}"),
 }
 _PIECE = 1 << 20
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 
 
 def download(system: str, port: int) -> Iterator[int]:
     """Yield the size of each piece of one backup. Raises OSError if the node refuses or fails."""
     method, path, body = REQUESTS[system]
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=_PATIENCE)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=_TIMEOUT)
     try:
         connection.request(method, path, body=body)
-        answer = connection.getresponse()
-        if answer.status != 200:
-            raise OSError(f"{answer.status} {answer.read(200)!r}")
-        while piece := answer.read(_PIECE):
+        response = connection.getresponse()
+        if response.status != 200:
+            raise OSError(f"{response.status} {response.read(200)!r}")
+        while piece := response.read(_PIECE):
             yield len(piece)
     except http.client.HTTPException as error:
         raise OSError(f"the backup ended early: {error!r}") from error
@@ -35,7 +35,7 @@ def download(system: str, port: int) -> Iterator[int]:
 
 
 def main(system: str, port: int) -> None:
-    """Go on until somebody ends it, or a backup fails."""
+    """Download backups until the process is killed or a download fails."""
     begun = False
     while True:
         try:

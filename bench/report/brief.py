@@ -1,18 +1,18 @@
-"""The few figures of a first page: lock cycles beside one other system, and a leader's death."""
+"""Headline figures for the README: lock cycles beside etcd, and failover time."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bench.report.grids import Grid, number
 from bench.report.results import OURS, Figure, Results, ratio
+from bench.report.tables import Grid, number
 
 BESIDE = "etcd"
 CALLERS = (1, 16, 64)
 
 
 def sentences(results: Results) -> Iterator[str]:
-    """Where and how it was measured, before the table."""
+    """Yield the description of the machine and the method."""
     here = results.surroundings
     memory = f"{here['memory_mib'] / 1024:.1f} GiB"
     disk = f"{here['file_system']}, fdatasync of 256 bytes {results.floor.in_place:.3f} ms"
@@ -22,17 +22,17 @@ def sentences(results: Results) -> Iterator[str]:
     beside = f", beside {results.versions[BESIDE]}" if BESIDE in results.versions else ""
     yield f"Three nodes and the load generator on one machine of {here['cores']} cores ({machine};"
     yield f"{python}), every system syncing to disk{beside}; medians of {rounds} interleaved"
-    yield "repetitions, times of the whole cycle. All of it by one command, `python3 -m bench`:"
+    yield "repetitions, times of the whole cycle. Measured by `python3 -m bench`:"
 
 
 def cycles(results: Results) -> Grid:
-    """One row for each way to the nodes. Raises ValueError where none was measured."""
+    """Return a row per node role and connection count. Raise ValueError if one is missing."""
     rows = []
     for where in ("leader", "follower"):
         for callers in CALLERS:
             ours = results.find("locks", f"{where}, {callers}", OURS)
             if ours is None:
-                raise ValueError("this run has no lock cycles of ours: --only locks,failover")
+                raise ValueError("this run has no lock cycles of raftcoord: --only locks,failover")
             theirs = results.find("locks", ours.case, BESIDE)
             found = ratio(ours, theirs) if theirs else None
             label = f"{callers} connection{'s' if callers > 1 else ''} to {_article(where)}"
@@ -43,8 +43,8 @@ def cycles(results: Results) -> Grid:
     return Grid([*heads, "ratio of pairs"], rows)
 
 
-def deaths(results: Results) -> Iterator[str]:
-    """One sentence, behind the table; none where no leader was killed."""
+def failover_summary(results: Results) -> Iterator[str]:
+    """Yield the sentence about failover time, if it was measured."""
     killed = [figure for figure in results.figures if figure.case == "killed (SIGKILL)"]
     said = [
         f"{figure.system}: median {figure.value:.3f} s, at most {max(figure.values):.3f} s"

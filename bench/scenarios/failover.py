@@ -1,11 +1,9 @@
-"""How long nobody can write after the leader is killed, or falls silent.
+"""Time without writes after the leader is killed or stops responding.
 
-Killed is SIGKILL: its connections break, which the others notice. Silent is SIGSTOP: as where a
-cable is pulled, its connections stay open, and nothing comes. From that moment a new write (a lock
-nobody has) begins every STEP seconds at each of the surviving nodes, without waiting for the
-earlier ones: a system that lets a request hang over the election is not measured by the patience
-of that one request. The time runs until the first of these writes is accepted. Then the node lives
-again, and the next failure waits until all three follow one leader.
+SIGKILL closes the leader's connections, which the followers notice. SIGSTOP leaves them open, like
+a pulled cable. From then on, each surviving node gets a new acquire every STEP seconds, so that one
+request hanging through the election does not determine the result. The measurement ends with the
+first accepted write. The node is then restored, and the cluster settles before the next failure.
 """
 
 from __future__ import annotations
@@ -18,8 +16,8 @@ from contextlib import suppress
 from functools import partial
 from time import perf_counter
 
-from bench.load.asking import Asker
-from bench.load.dialects import DIALECTS, Answer, Dialect, Refused
+from bench.load.dialects import DIALECTS, Dialect, Response, UnexpectedResponse
+from bench.load.sequential import SequentialClient
 from bench.load.wire import Connection
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
@@ -27,16 +25,16 @@ from bench.systems.nodes import HOST, Node, System
 
 STEP = 0.01
 LIMIT = 20.0
-"""Seconds after which a failure counts as never survived."""
+"""Seconds after which the failover counts as failed."""
 _TTL = 60
 
 
-def introduce(dialect: Dialect, answer: Answer | None) -> None:
-    """Tell it what another connection was answered to the same introduction."""
-    talk = dialect.introduction()
-    if next(talk, None) is not None and answer is not None:
+def replay_setup(dialect: Dialect, response: Response | None) -> None:
+    """Complete the dialect's setup with the response that another connection received."""
+    conversation = dialect.setup()
+    if next(conversation, None) is not None and response is not None:
         with suppress(StopIteration):
-            talk.send(answer)
+            conversation.send(response)
 
 
 class _Probe:
@@ -46,33 +44,33 @@ class _Probe:
         self._writes = writes
         self._port = port
         self._dialect = DIALECTS[writes.system](f"{HOST}:{port}", "probe", _TTL)
-        introduce(self._dialect, writes.introduction)
+        replay_setup(self._dialect, writes.setup)
         self._connection: Connection | None = None
         self.idle = True
 
     async def write(self, name: str) -> None:
-        """Send one; `_on_answer` takes it from there. Raises OSError."""
+        """Send one write. Raises OSError if it cannot connect."""
         self.idle = False
         if self._connection is None:
             loop = asyncio.get_running_loop()
             _, self._connection = await loop.create_connection(
-                lambda: Connection(self._on_answer, self._on_lost), HOST, self._port
+                lambda: Connection(self._on_response, self._on_lost), HOST, self._port
             )
         self._dialect.rename(name)
-        self._talk = self._dialect.deeds["lock"]()
-        self._connection.send(next(self._talk))
+        self._conversation = self._dialect.operations["lock"]()
+        self._connection.send(next(self._conversation))
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
 
-    def _on_answer(self, status: int, body: bytes) -> None:
+    def _on_response(self, status: int, body: bytes) -> None:
         self.idle = True
         try:
-            self._talk.send((status, body))
-        except Refused:
+            self._conversation.send((status, body))
+        except UnexpectedResponse:
             self._writes.refused[f"status {status}"] += 1
-        else:  # it would release the lock now, so it has it
+        else:  # the conversation continues with the release, so the lock was granted
             self._writes.accept()
 
     def _on_lost(self, reason: str) -> None:
@@ -82,11 +80,11 @@ class _Probe:
 
 
 class _Writes:
-    """The writes that begin after one failure. refused: reason → how many."""
+    """The writes after one failure. `refused` counts the failed ones by reason."""
 
-    def __init__(self, system: str, name: str, introduction: Answer | None) -> None:
+    def __init__(self, system: str, name: str, setup: Response | None) -> None:
         self.system = system
-        self.introduction = introduction
+        self.setup = setup
         self.refused: Counter[str] = Counter()
         self._accepted: asyncio.Future[float] = asyncio.get_running_loop().create_future()
         self._name = name
@@ -98,7 +96,7 @@ class _Writes:
             self._accepted.set_result(perf_counter())
 
     async def until_accepted(self, ports: Sequence[int]) -> float:
-        """Begin writes until one is accepted; when that was. Raises TimeoutError."""
+        """Send writes until one is accepted, and return that time. Raises TimeoutError."""
         writer = asyncio.create_task(self._write(ports))
         try:
             return await asyncio.wait_for(asyncio.shield(self._accepted), LIMIT)
@@ -134,15 +132,15 @@ class _Writes:
 
 async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: bool) -> Sample:
     port = others[0].port
-    request = next(DIALECTS[system](f"{HOST}:{port}", "probe", _TTL).introduction(), None)
+    request = next(DIALECTS[system](f"{HOST}:{port}", "probe", _TTL).setup(), None)
     try:
-        introduction = None
+        setup = None
         if request is not None:
-            async with Asker(HOST, port) as asker:
-                introduction = await asker.ask(request)
+            async with SequentialClient(HOST, port) as client:
+                setup = await client.ask(request)
     except (OSError, TimeoutError) as error:
         return Sample(LIMIT, errors={f"no write was possible before the failure: {error}": 1})
-    writes = _Writes(system, f"failover-{leader.port}-{perf_counter() * 1000:.0f}", introduction)
+    writes = _Writes(system, f"failover-{leader.port}-{perf_counter() * 1000:.0f}", setup)
     failed = perf_counter()
     if silent:
         leader.child.signal(signal.SIGSTOP)
@@ -155,9 +153,10 @@ async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: 
 
 
 def fail_leader(silent: bool, system: System, number: int) -> Sample:
-    """Let the leader fail once; seconds to the next accepted write. It lives again afterwards.
+    """Fail the leader, return the seconds to the next accepted write, and restore the node.
 
-    Raises BenchError when the cluster does not come together again.
+    Raises:
+        BenchError: the cluster does not settle afterwards.
     """
     leader, others = system.roles()
     try:

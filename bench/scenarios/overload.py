@@ -1,9 +1,8 @@
-"""What a cluster does with more than it can do.
+"""Behaviour under overload.
 
-First callers ask as fast as they are answered: so many locks a second are what it sustains. Then
-callers come whether others were answered or not (`arrivals`): a tenth of that, for what a lock
-takes where there is room, and three times that. Sessions are kept alive meanwhile, and count as
-errors where one ends. The leader has to be the same all the time.
+A closed-loop load first measures the capacity. An open-loop load (`arrivals`) then runs at a tenth
+of the capacity as a baseline, and at three times the capacity. Sessions are renewed meanwhile. An
+expired session or a leader change is an error.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from bench.figures import percentile
-from bench.load.arrivals import Arrivals, Seen
+from bench.load.arrivals import ArrivalResults, Arrivals
 from bench.load.generator import run_fast
 from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.scenarios.sessions import StreamKeeper, Tally
+from bench.stats import percentile
 from bench.systems.nodes import HOST, Node, System
 from bench.systems.processes import BenchError
 
@@ -28,26 +27,26 @@ CALLERS = 64
 CONNECTIONS = 2_000
 """With too few, requests queue in the load generator, where the node cannot reject them."""
 SESSIONS, TTL = 100, 3.0
-COME = 1.0
-"""Seconds that a load goes on before it is measured."""
-LOADS = {"a tenth of what it sustains": 0.1, "three times what it sustains": 3.0}
+WARMUP = 1.0
+"""Seconds of load before the measurement."""
+LOADS = {"10 % of capacity": 0.1, "300 % of capacity": 3.0}
 
 
 @dataclass(frozen=True)
 class Measured:
-    """rate: that came a second, for so many seconds."""
+    """Results of `rate` arrivals per second for `seconds`."""
 
     rate: float
     seconds: float
-    seen: Seen
+    seen: ArrivalResults
 
     def within(self, share: float) -> float:
-        """Milliseconds within which such a share of those who were served had their lock."""
+        """Return a latency percentile of the granted requests, in milliseconds."""
         return percentile(sorted(self.seen.served), share) * 1000 if self.seen.served else 0.0
 
     @property
     def refused(self) -> float:
-        """The share of those who were refused."""
+        """Return the share of rejected requests."""
         answered = len(self.seen.served) + len(self.seen.refused)
         return len(self.seen.refused) / answered if answered else 0.0
 
@@ -55,7 +54,7 @@ class Measured:
 async def measure(
     node: Node, rates: Sequence[float], seconds: float, errors: Counter[str]
 ) -> list[Measured]:
-    """Let callers come to a node at these rates, one after the other. Raises OSError."""
+    """Measure a node at each of these arrival rates."""
     tally = Tally()
     keeper = StreamKeeper(node.port, SESSIONS, tally, TTL)
     arrivals = Arrivals(HOST, [node.port], CONNECTIONS)
@@ -64,12 +63,12 @@ async def measure(
         await keeper.begin()
         await arrivals.connect()
         for rate in rates:
-            await arrivals.come(rate, COME)
-            seen = await arrivals.come(rate, seconds)
+            await arrivals.run(rate, WARMUP)
+            seen = await arrivals.run(rate, seconds)
             found.append(Measured(rate, seconds, seen))
             errors.update(seen.errors)
             if seen.unserved:
-                errors["callers who had no answer in the end"] += seen.unserved
+                errors["requests without a response"] += seen.unserved
     finally:
         arrivals.close()
         await keeper.close()
@@ -78,23 +77,23 @@ async def measure(
 
 
 def sustained(node: Node, seconds: float) -> float:
-    """Locks a second that callers get who wait for their answers. Raises BenchError."""
+    """Return the lock cycles per second under closed-loop load."""
     job = Job("raftcoord", "lock", HOST, node.port, CALLERS, seconds, 0.0, "sustained")
     outcome = generate(job)
     if outcome.errors:
-        raise BenchError(f"the load met errors: {outcome.errors}")
+        raise BenchError(f"requests failed: {outcome.errors}")
     return outcome.per_second
 
 
 def served(plan: Plan, factor: float, system: System, number: int) -> Sample:
-    """Locks a second that were given to those who came. Raises BenchError."""
+    """Measure the grants per second at `factor` times the capacity."""
     leader, _ = system.roles()
     rate = factor * sustained(leader, plan.seconds)
     errors: Counter[str] = Counter()
     try:
         (found,) = run_fast(measure(leader, [rate], 2 * plan.seconds, errors))
     except OSError as error:
-        raise BenchError(f"callers cannot come: {error}") from error
+        raise BenchError(f"cannot connect: {error}") from error
     if system.roles()[0] is not leader:
         errors["the leader changed during the run"] += 1
     return Sample(

@@ -1,7 +1,4 @@
-"""The same nodes, run otherwise: whether that makes a request cheaper.
-
-Each variant is a cluster of its own, beside the others only while it is measured.
-"""
+"""Cost of a request with other interpreter options. Each variant starts its own cluster."""
 
 from __future__ import annotations
 
@@ -14,23 +11,23 @@ from tempfile import TemporaryDirectory
 from msgspec import structs
 
 from bench.report.results import Sample
-from bench.scenarios.loads import Deed
+from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System, running
 from bench.systems.raftcoord import Raftcoord
 
 VARIANTS: dict[str, tuple[tuple[str, ...], str]] = {
-    "as it is": ((), ""),
+    "default": ((), ""),
     "asyncio's own event loop, not uvloop": ((), "sys.modules['uvloop'] = None"),
     "without assertions (python -O)": (("-O",), ""),
     "without garbage collection": ((), "import gc; gc.enable = gc.disable; gc.disable()"),
 }
-"""Name → options of the interpreter, and what is done before the node starts."""
+"""For each variant: interpreter options, and code that runs before the node starts."""
 START = "from raftcoord.cli import main; main(prog_name='raftcoord')"
 
 
 class Variant(Raftcoord):
-    """Nodes that are started in one of these ways."""
+    """Nodes that run with one variant's options."""
 
     def __init__(self, folder: Path, variant: str, source: Path) -> None:
         super().__init__(folder, source=source)
@@ -43,13 +40,13 @@ class Variant(Raftcoord):
 
 
 def measure(plan: Plan, variant: str, system: System, number: int) -> Sample:
-    """Microseconds of all nodes' processors for one lock+unlock of 64 callers."""
+    """Measure the processor time of all nodes per lock+unlock of 64 clients, in microseconds."""
     with TemporaryDirectory(dir=system.folder) as folder:
         other = Variant(Path(folder) / "variant", variant, system.source)
         with running([other]):
-            deed = Deed("lock", 64)
-            deed.measure(plan, other, number)  # the first requests cost more
-            sample = deed.measure(plan, other, number + 1)
+            operation = Operation("lock", 64)
+            operation.measure(plan, other, number)  # the first requests cost more
+            sample = operation.measure(plan, other, number + 1)
     return structs.replace(sample, value=sample.cpu or 0.0, cpu=None)
 
 

@@ -1,8 +1,7 @@
-"""What many held locks cost: work, memory, a node that starts again, a backup under load.
+"""Cost of many held locks: processor time, memory, restarts and backups.
 
-The locks are taken many at a time, as many as the system allows in one request, by as many sessions
-as are asked for, and stay: these scenarios come last. In etcd a lock is a key with a lease, as its
-lock service makes them.
+Sessions acquire the locks in batches of the largest size that each system allows. The locks stay
+held, so these scenarios run last. In etcd, a lock is a key with a lease, as in its lock service.
 """
 
 from __future__ import annotations
@@ -19,28 +18,28 @@ from typing import Any
 
 from msgspec import structs
 
-from bench.load.asking import Asker
 from bench.load.backups import download
 from bench.load.dialects import encoded
+from bench.load.sequential import SequentialClient
 from bench.load.wire import post
 from bench.report.results import Sample
-from bench.scenarios.loads import Deed
+from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Case, Plan, Scenario
-from bench.systems.nodes import HOST, System, ask
+from bench.systems.nodes import HOST, System, fetch_json
 from bench.systems.processes import ROOT, BenchError, Child, wait_for
 
 OVERLOADED = 503
 PAUSE, TRIES = 0.05, 200
-"""Seconds until who was refused because there is too much to do asks again."""
+"""Seconds between retries after an overload response, and the number of retries."""
 LINES = 32
 """Connections over which the locks are taken."""
 TTL = 86_400
 WINDOWS = 5
-"""Measurements of which the middle one counts, where a scenario is not repeated."""
+"""Windows for the median of a scenario that is not repeated."""
 STARTED = 120.0
-"""Seconds that a node may take to come back."""
+"""Timeout for a restart, in seconds."""
 TOGETHER = {"raftcoord": 64, "etcd": 128}
-"""System → locks that one request takes: what it allows by default."""
+"""Locks per request: each system's default limit."""
 
 
 def _name(number: int) -> str:
@@ -48,14 +47,14 @@ def _name(number: int) -> str:
 
 
 def _open(system: str) -> bytes:
-    """Open a session, or what is one there."""
+    """Return the request that opens a session or lease."""
     if system == "raftcoord":
         return post(HOST, "/v1/sessions", json.dumps({"ttl": TTL}).encode())
     return post(HOST, "/v3/lease/grant", json.dumps({"TTL": str(TTL)}).encode())
 
 
 def _take(system: str, names: list[str], opened: bytes) -> bytes:
-    """Take locks for the session that `opened` tells of."""
+    """Return the request that acquires locks for the session in the response `opened`."""
     session = json.loads(opened)
     if system == "raftcoord":
         body: Any = {"names": names, "owner": "filler", "session": session["id"]}
@@ -69,33 +68,33 @@ async def _fill(system: System, port: int, count: int, sessions: int) -> None:
     begins = enumerate(range(system.held, count, size))
     opened: list[bytes] = []
 
-    async def answer(asker: Asker, request: bytes) -> bytes:
-        status, body = await asker.ask(request)
+    async def response(client: SequentialClient, request: bytes) -> bytes:
+        status, body = await client.ask(request)
         for _ in range(TRIES):
             if status != OVERLOADED:
                 break
             await asyncio.sleep(PAUSE)
-            status, body = await asker.ask(request)
+            status, body = await client.ask(request)
         if status != 200:
             raise BenchError(f"{system.name} refuses locks: {status} {body[:200]!r}")
         return body
 
     async def line() -> None:
-        async with Asker(HOST, port) as asker:
+        async with SequentialClient(HOST, port) as client:
             for number, begin in begins:
                 if len(opened) < sessions:
-                    session = await answer(asker, _open(system.name))
+                    session = await response(client, _open(system.name))
                     opened.append(session)
                 else:
                     session = opened[number % len(opened)]
                 names = [_name(at) for at in range(begin, min(begin + size, count))]
-                await answer(asker, _take(system.name, names, session))
+                await response(client, _take(system.name, names, session))
 
     await asyncio.gather(*(line() for _ in range(LINES)))
 
 
 def fill(system: System, count: int, sessions: int) -> None:
-    """Let sessions take locks until so many are held. Raises BenchError."""
+    """Acquire locks until `count` are held."""
     if system.held < count:
         leader, _ = system.roles()
         before = [node.child.resident() for node in system.nodes]
@@ -112,12 +111,12 @@ def fill(system: System, count: int, sessions: int) -> None:
 
 
 def _knows(system: str, port: int, name: str) -> bool:
-    """Whether a node says, linearizably, that this lock is held."""
+    """Return whether a linearizable read on this node shows the lock as held."""
     if system == "raftcoord":
-        found = ask("GET", port, f"/v1/locks/{name}")
+        found = fetch_json("GET", port, f"/v1/locks/{name}")
         return bool(found and found["holders"])
     body = json.dumps({"key": encoded(name)}).encode()
-    return bool((ask("POST", port, "/v3/kv/range", body) or {}).get("kvs"))
+    return bool((fetch_json("POST", port, "/v3/kv/range", body) or {}).get("kvs"))
 
 
 class Held(Scenario):
@@ -130,15 +129,15 @@ class Held(Scenario):
 
     def cases(self, plan: Plan) -> Iterator[Case]:
         for locks in (min(1_000, plan.locks), plan.locks):
-            measure = partial(worked, plan, locks)
+            measure = partial(cycle_cost, plan, locks)
             yield Case(f"{locks:,} locks held", dict.fromkeys(TOGETHER, measure))
 
 
-def worked(plan: Plan, locks: int, system: System, number: int) -> Sample:
-    """Processor time of a cycle as the value; the median of some windows."""
+def cycle_cost(plan: Plan, locks: int, system: System, number: int) -> Sample:
+    """Measure the processor time of a cycle, as the median of several windows."""
     fill(system, locks, plan.sessions)
     samples = [
-        Deed("lock", 16).measure(plan, system, WINDOWS * number + at) for at in range(WINDOWS)
+        Operation("lock", 16).measure(plan, system, WINDOWS * number + at) for at in range(WINDOWS)
     ]
     samples.sort(key=lambda sample: sample.cpu or 0.0)
     middle = samples[WINDOWS // 2]
@@ -155,17 +154,19 @@ class Memory(Scenario):
     fills = True
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        yield Case(f"{plan.locks:,} locks held", dict.fromkeys(TOGETHER, partial(weighed, plan)))
+        yield Case(
+            f"{plan.locks:,} locks held", dict.fromkeys(TOGETHER, partial(lock_memory, plan))
+        )
 
 
-def weighed(plan: Plan, system: System, number: int) -> Sample:
-    """By how much the node grew that grew most."""
+def lock_memory(plan: Plan, system: System, number: int) -> Sample:
+    """Measure the bytes per lock on the node that grew most."""
     fill(system, plan.locks, plan.sessions)
     return Sample(system.lock_size)
 
 
 def restart(plan: Plan, system: System, number: int) -> Sample:
-    """Seconds from the start of a follower that was killed to its first linearizable answer."""
+    """Measure the seconds from a killed follower's restart to its first linearizable response."""
     fill(system, plan.locks, plan.sessions)
     _, others = system.roles()
     node = others[0]
@@ -174,7 +175,7 @@ def restart(plan: Plan, system: System, number: int) -> Sample:
     begun = perf_counter()
     node.child.start()
     wait_for(
-        f"{system.name}: an answer of a node that starts with {plan.locks:,} locks",
+        f"{system.name}: a response of a node that starts with {plan.locks:,} locks",
         lambda: _knows(system.name, node.port, _name(plan.locks - 1)),
         STARTED,
     )
@@ -203,23 +204,23 @@ class Download(Scenario):
     fills = True
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        measure = partial(downloaded, plan)
+        measure = partial(download_time, plan)
         yield Case(f"{plan.locks:,} locks held", dict.fromkeys(TOGETHER, measure), times=2)
 
 
-def downloaded(plan: Plan, system: System, number: int) -> Sample:
+def download_time(plan: Plan, system: System, number: int) -> Sample:
     """Return the seconds that one backup takes without other load."""
     fill(system, plan.locks, plan.sessions)
     # After a change, so that no system can send a snapshot that it has already.
-    Deed("lock", 1).measure(replace(plan, seconds=0.1), system, number)
+    Operation("lock", 1).measure(replace(plan, seconds=0.1), system, number)
     leader, _ = system.roles()
     begun = perf_counter()
     size = sum(download(system.name, leader.port))
     return Sample(perf_counter() - begun, errors={} if size else {"the backup was empty": 1})
 
 
-def backed_up(plan: Plan, system: System, number: int) -> Sample:
-    """The longest cycle of callers while the leader gives one backup after the other."""
+def pause_with_backups(plan: Plan, system: System, number: int) -> Sample:
+    """Measure the longest lock cycle while backups are downloaded from the leader."""
     fill(system, plan.locks, plan.sessions)
     leader, _ = system.roles()
     log = leader.child.log.with_name(f"backups-{os.getpid()}-{number}.log")
@@ -227,23 +228,23 @@ def backed_up(plan: Plan, system: System, number: int) -> Sample:
     backups = Child("the backups", command, log, ROOT)
     backups.start()
     try:
-        wait_for("the beginning of a backup", lambda: bool(backups.last_words()), STARTED)
-        sample = Deed("lock", 16).measure(plan, system, number)
+        wait_for("the beginning of a backup", lambda: bool(backups.log_tail()), STARTED)
+        sample = Operation("lock", 16).measure(plan, system, number)
         if not backups.alive:
-            sample.errors[f"no backup: {backups.last_words()}"] = 1
+            sample.errors[f"no backup: {backups.log_tail()}"] = 1
     finally:
         backups.stop()
     return by_longest(sample)
 
 
-def alone(plan: Plan, system: System, number: int) -> Sample:
-    """The same without a backup."""
+def pause_without_backups(plan: Plan, system: System, number: int) -> Sample:
+    """Measure the longest lock cycle without backups."""
     fill(system, plan.locks, plan.sessions)
-    return by_longest(Deed("lock", 16).measure(plan, system, number))
+    return by_longest(Operation("lock", 16).measure(plan, system, number))
 
 
 def by_longest(sample: Sample) -> Sample:
-    """The longest deed as the value."""
+    """Return the sample with its longest latency as the value."""
     return structs.replace(sample, value=sample.longest or 0.0)
 
 
@@ -257,6 +258,6 @@ class Backup(Scenario):
 
     def cases(self, plan: Plan) -> Iterator[Case]:
         longer = replace(plan, seconds=5 * plan.seconds)  # long enough for a whole backup
-        for how, measure in (("without", alone), ("with", backed_up)):
+        for how, measure in (("without", pause_without_backups), ("with", pause_with_backups)):
             label = f"{plan.locks:,} locks held, {how} backups"
             yield Case(label, dict.fromkeys(TOGETHER, partial(measure, longer)), times=2)

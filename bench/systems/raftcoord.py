@@ -8,19 +8,19 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import raftcoord
-from bench.systems.nodes import HOST, Node, System, View, ask
+from bench.systems.nodes import HOST, Node, System, View, fetch_json
 from bench.systems.processes import ROOT, Child
 
-REFUSING_NOBODY = "[limits]\npatience = 60\n"
-"""For the configuration: so long a request takes never."""
+NO_OVERLOAD_CONTROL = "[limits]\npatience = 60\n"
+"""Configuration that disables overload rejection. All releases accept this key."""
 
 
 class Raftcoord(System):
-    """`python -m raftcoord serve` three times; --init at the first start only.
+    """Three `python -m raftcoord serve` processes.
 
     Args:
-        more: what the configuration says besides.
-        source: folder whose `raftcoord` package the nodes run.
+        more: additional TOML configuration.
+        source: folder with the `raftcoord` package to run.
     """
 
     name = "raftcoord"
@@ -71,7 +71,7 @@ class Raftcoord(System):
         return [sys.executable, "-m", "raftcoord", "serve", "--config", config, *more]
 
     def view(self, node: Node) -> View | None:
-        status = ask("GET", node.port, "/v1/status")
+        status = fetch_json("GET", node.port, "/v1/status")
         if not isinstance(status, dict) or not status.get("leader"):
             return None
         return View(str(status["node"]), str(status["leader"]), int(status["revision"]))

@@ -1,4 +1,4 @@
-"""The local cluster with real nodes: what they decided outlives their processes."""
+"""The local cluster with real nodes: its state survives their processes."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from cluster.commands.up import PROGRAM
 from cluster.environment import ROOT
-from cluster.up import PROGRAM
 from tests.cluster import load
 from tests.cluster.harness import FAKE_PROGRAM, LocalCluster, Screen, wait_for
 
@@ -60,7 +60,7 @@ def test_a_wiped_voter_comes_back_as_a_learner_and_votes_again(cluster: LocalClu
     cluster.start().shows("2 of 3 nodes are ready")
     assert "n2 is a voter again" in cluster.run("rejoin", "2").stdout
     assert ask(cluster, 2, "GET", LOCK)["holders"][0]["owner"] == "me"
-    # It counts: with another one gone, the two of them decide.
+    # Its vote counts: with another node down, the remaining two still commit.
     cluster.run("stop", "3")
     ask(cluster, 2, "POST", "/v1/locks/other/acquire", {"owner": "me", "ttl": 60})
     cluster.run("start", "3")
@@ -112,8 +112,8 @@ def test_the_demo_interrupted_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_demo_fails_where_something_is_not_so(tmp_path: Path) -> None:
-    """Nodes that lead and follow but keep nothing."""
+def test_demo_fails_if_state_is_lost(tmp_path: Path) -> None:
+    """The fake nodes elect a leader but store nothing."""
     environment = {**os.environ, "TMPDIR": str(tmp_path), PROGRAM: FAKE_PROGRAM}
     done = subprocess.run(
         [sys.executable, "-m", "cluster", "demo"],

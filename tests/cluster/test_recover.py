@@ -1,4 +1,4 @@
-"""A cluster whose majority is lost goes on with one node, as a new one."""
+"""Recovery of a new cluster from one node after the majority is lost."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.commands.up import PROGRAM
+from cluster.data.layout import is_free
 from cluster.environment import ROOT
 from cluster.http import request
-from cluster.places import is_free
-from cluster.up import PROGRAM
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import ask
 
@@ -39,7 +39,7 @@ def test_one_node_is_enough_for_a_new_cluster(cluster: LocalCluster) -> None:
     for other in ("n1", "n3"):
         shutil.rmtree(cluster.folder / other)
     assert "has no data" in cluster.refused("recover", "1", "--yes")
-    assert "say --yes" in cluster.refused("recover", "2")
+    assert "pass --yes" in cluster.refused("recover", "2")
 
     assert "a new cluster begins with n2" in cluster.run("recover", "2", "--yes").stdout
     cluster.up()

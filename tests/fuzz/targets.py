@@ -1,15 +1,16 @@
-"""All places where bytes come in, with bytes for each, and what must hold of any."""
+"""The list of fuzz targets."""
 
 from collections.abc import Callable
 from typing import NamedTuple
 
 from hypothesis import strategies as st
 
-from tests.fuzz import data, doors, peers
+from tests.fuzz import api as doors
+from tests.fuzz import data, peers
 
 
 class Target(NamedTuple):
-    """inputs: bytes that are nearly right. check: fails where something is wrong with any."""
+    """A strategy for almost valid inputs, and a check that must hold for any input."""
 
     inputs: st.SearchStrategy[bytes]
     check: Callable[[bytes], None]

@@ -1,4 +1,4 @@
-"""`up`: takes the folder, prepares it, runs the supervisor on this terminal or detached."""
+"""The `up` command: prepare the data folder and run the supervisor, attached or detached."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.control import ControlServer
+from cluster.data.folder import DataFolder, cannot_use, held
+from cluster.data.layout import DEFAULT_PORT, LAST_PORT, ClusterLayout, check_ports
+from cluster.data.lock import in_use, is_held
 from cluster.environment import ROOT
-from cluster.folder import DataFolder, cannot_use, held
-from cluster.lock import in_use, is_held
-from cluster.orders import Orders
-from cluster.places import DEFAULT_PORT, LAST_PORT, Places, check_ports
-from cluster.problem import Problem
+from cluster.errors import ClusterError
 from cluster.processes import Identity, node_environment
-from cluster.supervisor import Supervisor
+from cluster.supervision.control import ControlServer
+from cluster.supervision.handlers import ControlHandlers
+from cluster.supervision.supervisor import Supervisor
 
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 LIFE = "--days=3650"
@@ -31,11 +31,17 @@ LIFE = "--days=3650"
 
 @dataclass(frozen=True)
 class UpOptions:
-    """nodes, port: None = as the folder has it, or 3 and 8080. backup: what a new cluster begins
-    with. secure: let the nodes speak TLS from now on. report: a descriptor that takes the lines of
-    a detached supervisor until it is ready."""
+    """Options of `up`.
 
-    places: Places
+    Attributes:
+        nodes: number of nodes; None for the stored number, or 3.
+        port: the first node's port; None for the stored port, or 8080.
+        backup: a file to restore into a new cluster.
+        secure: whether to switch the nodes to TLS permanently.
+        report: descriptor to which a detached supervisor reports until it is ready.
+    """
+
+    places: ClusterLayout
     nodes: int | None
     port: int | None
     restart: bool
@@ -44,10 +50,10 @@ class UpOptions:
     report: int | None = None
 
 
-class Voice:
-    """Says each event: in cluster.log, and on the terminal or to the one that detached us."""
+class EventOutput:
+    """Output for events: cluster.log, and the terminal or the parent of a detached supervisor."""
 
-    def __init__(self, places: Places, report: int | None) -> None:
+    def __init__(self, places: ClusterLayout, report: int | None) -> None:
         self._places = places
         self._report = report
 
@@ -58,7 +64,7 @@ class Voice:
         self.show("say", stamped)
 
     def show(self, kind: str, text: str) -> None:
-        """On the screen only; a screen that went away takes nothing along with it."""
+        """Show a text without logging it. Errors from a closed terminal are ignored."""
         with contextlib.suppress(OSError):
             if self._report is not None:
                 os.write(self._report, json.dumps({kind: text}).encode() + b"\n")
@@ -66,20 +72,19 @@ class Voice:
                 print(text, flush=True)
 
     def end_report(self) -> None:
-        """From here on a detached supervisor speaks to its log alone."""
+        """Close the pipe to the parent. Later events go only to the log."""
         if self._report is not None:
             os.close(self._report)
             self._report = None
 
 
 def node_program() -> list[str]:
-    """What runs a node; another program for tests."""
+    """Return the command line of a node. Tests override it through the environment."""
     return shlex.split(os.environ.get(PROGRAM, "")) or [sys.executable, "-m", "raftcoord"]
 
 
-def let_program(*words: str) -> tuple[int, str]:
-    """Let the nodes' program do something else, with the nodes' own settings; its exit status, and
-    what was wrong."""
+def run_raftcoord(*words: str) -> tuple[int, str]:
+    """Run a `raftcoord` subcommand in the nodes' environment. Return its exit status and error."""
     command = [*node_program(), *words]
     done = subprocess.run(
         command, check=False, capture_output=True, text=True, env=node_environment()
@@ -88,8 +93,8 @@ def let_program(*words: str) -> tuple[int, str]:
 
 
 def up(options: UpOptions) -> int:
-    """Run a cluster until it is asked to stop; raises Problem."""
-    voice = Voice(options.places, options.report)
+    """Run a cluster until it is stopped."""
+    output = EventOutput(options.places, options.report)
     try:
         with held(options.places, make=True) as folder:
             state = folder.settle(options.nodes, options.port)
@@ -97,61 +102,63 @@ def up(options: UpOptions) -> int:
             nodes = options.places.nodes(len(state.stages), state.port)
             check_ports(nodes, _port_advice(folder, options))
             if options.backup is not None:
-                folder.begin_with(state, options.backup)
+                folder.schedule_restore(state, options.backup)
             state.secure = state.secure or options.secure
             if state.secure:
                 certify(options.places, [node.id for node in nodes])
             folder.prepare(state)
             if state.restoring:
-                _restore(folder, voice)
-            asyncio.run(_supervise(folder, options.restart, voice))
-    except Problem as problem:
-        voice.show("error", str(problem))
+                _restore(folder, output)
+            asyncio.run(_supervise(folder, options.restart, output))
+    except ClusterError as problem:
+        output.show("error", str(problem))
         raise
     return 0
 
 
-def certify(places: Places, nodes: list[str]) -> None:
-    """Make the certificates of a secure cluster where there are none: all, or none."""
+def certify(places: ClusterLayout, nodes: list[str]) -> None:
+    """Generate all certificates of a secure cluster atomically, unless they exist."""
     if places.certificates.is_dir():
         return
     shutil.rmtree(places.new_certificates, ignore_errors=True)
     for_whom = [f"--node={node}" for node in nodes]
-    status, said = let_program("certs", "init", str(places.new_certificates), *for_whom, LIFE)
+    status, said = run_raftcoord("certs", "init", str(places.new_certificates), *for_whom, LIFE)
     if status:
-        raise Problem(f"there are no certificates for a secure cluster: {said}")
+        raise ClusterError(f"there are no certificates for a secure cluster: {said}")
     places.new_certificates.replace(places.certificates)
 
 
-def _restore(folder: DataFolder, voice: Voice) -> None:
-    """Make the first data of each node that has none yet."""
+def _restore(folder: DataFolder, output: EventOutput) -> None:
+    """Restore the backup on each node that has no data yet."""
     backup = str(folder.places.backup)
     for node in folder.nodes():
         if not node.has_journal():
             words = ["snapshot", "restore", backup, "--config", str(node.config)]
-            status, said = let_program(*words)
+            status, said = run_raftcoord(*words)
             if status:
                 other = folder.places.command("up --restore FILE")
-                raise Problem(f"the backup cannot be restored: {said}; give another with `{other}`")
-            voice.say(f"{node.id} begins with the backup")
+                raise ClusterError(
+                    f"the backup cannot be restored: {said}; give another with `{other}`"
+                )
+            output.say(f"{node.id} begins with the backup")
     folder.note_restored()
 
 
-async def _supervise(folder: DataFolder, restart: bool, voice: Voice) -> None:
+async def _supervise(folder: DataFolder, restart: bool, output: EventOutput) -> None:
     def ready(supervisor: Supervisor) -> None:
-        voice.show("ready", welcome(supervisor))
-        voice.end_report()
+        output.show("ready", welcome(supervisor))
+        output.end_report()
 
     supervisor = Supervisor(
-        folder, program=node_program(), restart=restart, say=voice.say, on_ready=ready
+        folder, program=node_program(), restart=restart, say=output.say, on_ready=ready
     )
-    # Before the first line is seen: whoever sees it may already send a signal.
-    supervisor.heed_signals()
-    control = ControlServer(folder.places, Orders(supervisor).obey)
+    # Do this before the first line is printed: a script may react to it with a signal.
+    supervisor.install_signal_handlers()
+    control = ControlServer(folder.places, ControlHandlers(supervisor).handle)
     await control.open()
-    folder.introduce(str(control.path))
+    folder.write_holder(str(control.path))
     shown = folder.places.shown()
-    voice.say(f"starting {len(supervisor.members)} nodes; their data is in {shown}")
+    output.say(f"starting {len(supervisor.members)} nodes; their data is in {shown}")
     try:
         await supervisor.run()
     finally:
@@ -169,9 +176,8 @@ def _port_advice(folder: DataFolder, options: UpOptions) -> str:
     )
 
 
-def _end_orphans(places: Places) -> None:
-    """End nodes of a supervisor that was killed, where the system did not do it; only processes
-    that are the very ones it wrote down."""
+def _end_orphans(places: ClusterLayout) -> None:
+    """Kill the recorded nodes of a previous supervisor that are still running."""
     try:
         written = json.loads(places.running.read_text(encoding="utf-8"))
         known = [Identity.from_json(entry) for entry in written.values()]
@@ -186,8 +192,8 @@ def _end_orphans(places: Places) -> None:
 
 
 def welcome(supervisor: Supervisor) -> str:
-    """What one can do now."""
-    leader = supervisor.watch.leader
+    """Return the text with the nodes' URLs and example commands."""
+    leader = supervisor.monitor.leader
     nodes = [member.place for member in supervisor.members]
     ready = [member for member in supervisor.members if member.phase == "ready"]
     url = [member.place.url for member in (ready * 3)[:3]]
@@ -196,7 +202,7 @@ def welcome(supervisor: Supervisor) -> str:
         note = "  leads" if leader and leader[0] == member.id else ""
         note = note if member.phase == "ready" else f"  {member.phase}: {member.reason}"
         lines.append(f"  {member.id}  {member.place.url}{note}")
-    # The leader's page shows most, and can change who leads.
+    # The leader's console shows the most, and can transfer leadership.
     console = next((one.url for one in nodes if leader and one.id == leader[0]), url[0])
     json_type = "-H 'Content-Type: application/json'"
     curl = "curl -s"
@@ -206,7 +212,7 @@ def welcome(supervisor: Supervisor) -> str:
         lines.append(f"\nClients trust them with\n  export RAFTCOORD_CA={authority}")
     lines += [
         f"\nSee it live in a browser: {console}/",
-        "\nTake a lock, look at it through another node, ask how the cluster is:",
+        "\nTake a lock, look at it through another node, show a node's status:",
         f'  {curl} {url[0]}/v1/locks/orders/acquire {json_type} -d \'{{"owner":"me","ttl":60}}\'',
         f"  {curl} {url[1]}/v1/locks/orders",
         f"  {curl} {url[2]}/v1/status\n",
@@ -215,9 +221,9 @@ def welcome(supervisor: Supervisor) -> str:
 
 
 def detach(options: UpOptions) -> int:
-    """Run `up` in a process of its own and give the prompt back when the nodes are ready."""
+    """Run `up` in a background process, and return when the nodes are ready."""
     if is_held(options.places):
-        raise Problem(in_use(options.places))
+        raise ClusterError(in_use(options.places))
     try:
         options.places.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         options.places.log.touch(mode=0o600)
@@ -239,7 +245,7 @@ def detach(options: UpOptions) -> int:
         os.close(write)
         return _follow(child, read, options.places.command("down"))
     except BaseException:
-        # Interrupted before it was ready, or it failed: nothing is left behind.
+        # Leave no process behind after a failure or an interrupt.
         child.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             child.wait(25)
@@ -249,21 +255,21 @@ def detach(options: UpOptions) -> int:
 
 def _follow(child: subprocess.Popen[bytes], read: int, down: str) -> int:
     def show(text: str) -> None:
-        # At once, also where a pipe takes it: that the nodes still start is news only now.
+        # Flush, so that progress is visible through a pipe too.
         print(text, flush=True)
 
     with os.fdopen(read, encoding="utf-8") as report:
         for line in report:
             message = json.loads(line)
             if "error" in message:
-                raise Problem(message["error"])
+                raise ClusterError(message["error"])
             if "ready" in message:
                 show(message["ready"])
                 show(f"The cluster runs as process {child.pid}; `{down}` stops it.")
                 return 0
             show(message["say"])
     child.wait()
-    raise Problem("the supervisor ended before its nodes were ready; see cluster.log")
+    raise ClusterError("the supervisor ended before its nodes were ready; see cluster.log")
 
 
 def _arguments(options: UpOptions) -> list[str]:

@@ -1,25 +1,25 @@
-"""Figures as rows of text, the same for a terminal and for a page."""
+"""Figures as tables of text, for both the terminal and the manual."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from bench.machine_info import BUSY
 from bench.report.results import OURS, Figure, Results, ratio
-from bench.surroundings import BUSY
 
 _ERRORS = 12
 
 
 class Grid(NamedTuple):
-    """A table: its heads, and rows as long as these. The first two columns are words."""
+    """A table with column headings and rows."""
 
     heads: list[str]
     rows: list[list[str]]
 
 
 def number(value: float) -> str:
-    """Three digits that count, and commas between thousands."""
+    """Format a number with about three significant digits and thousands separators."""
     if value >= 100:
         return f"{value:,.0f}"
     if value >= 10:
@@ -28,9 +28,9 @@ def number(value: float) -> str:
 
 
 def grid(results: Results, scenario: str) -> Grid:
-    """One row for each case and system. Columns in which nothing stands are left out."""
+    """Return a table with one row per case and system, without empty columns."""
     found = [figure for _, figures in results.cases(scenario) for figure in figures]
-    heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "µs of processors"]
+    heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "CPU µs"]
     heads += ["refused", "ratio"]
     rows = [
         _row(figure, beside)
@@ -68,7 +68,7 @@ def _row(figure: Figure, beside: str) -> list[str]:
 
 
 def machine(results: Results) -> Iterator[tuple[str, str]]:
-    """What the figures depend on: a word, and a sentence."""
+    """Yield (label, text) pairs that describe the machine and the run."""
     here, floor = results.surroundings, results.floor
     python = f"{here['python']}, uvloop {here['uvloop']}, aiohttp {here['aiohttp']}"
     memory = f"{here['memory_mib'] / 1024:.1f} GiB"
@@ -79,7 +79,7 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
     appended = f"{floor.appended:.3f} ms appended (p99 {floor.appended_p99:.3f})"
     yield "disk", f"fdatasync of 256 bytes: {in_place}, {appended}"
     idle = ", ".join(f"{name} {share:.1%}" for name, share in results.idle.items())
-    yield "idle", f"{idle or 'nobody'} of one core without callers"
+    yield "idle", f"{idle or 'none'} of one core without callers"
     measured = next((found for case, found in results.cases("locks") if case == "leader, 64"), [])
     costs = [f"{number(cost)} µs for {f.system}" for f in measured if (cost := _load_cost(f))]
     if costs:
@@ -89,18 +89,18 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
 
 
 def _load_cost(figure: Figure) -> float:
-    """Return the processor time of the load generator for each deed, in µs; 0 if unknown."""
+    """Return the processor time of the load generator for each operation, in µs; 0 if unknown."""
     shares = [sample.generator or 0.0 for sample in figure.samples]
     return sum(shares) / sum(figure.values) * 1e6 if any(figure.values) else 0.0
 
 
 def remarks(results: Results) -> Iterator[tuple[str, str]]:
-    """What is to be known before a figure is believed: a word, and a sentence."""
+    """Yield (label, text) warnings about load, noise, skipped parts and errors."""
     if results.others > BUSY:
         share = f"{results.others:.0%} of the processors went to other work"
         yield "loaded", f"{share}: these figures are not to be trusted"
     if any(figure.noisy for figure in results.figures):
-        yield "noisy", "~ marks figures whose repetitions differ by more than a quarter"
+        yield "noisy", "~ marks figures with repetitions that differ by more than a quarter"
     for reason in results.skipped.values():
         yield "skipped", reason
     if results.errors:
@@ -112,7 +112,7 @@ def remarks(results: Results) -> Iterator[tuple[str, str]]:
 
 
 def stages(results: Results) -> Grid:
-    """Where the time of a lock+unlock goes: part, and microseconds on each node."""
+    """Return the microseconds of a lock+unlock by part of the node."""
     nodes = list(results.stages)
     parts = sorted(
         {part for spent in results.stages.values() for part in spent},

@@ -1,7 +1,7 @@
-"""The supervisor: starts the nodes of a data folder, starts again what died, stops all cleanly.
+"""The supervisor, which starts the nodes of a data folder, restarts them and stops them.
 
-It runs one event loop and no threads. Its nodes are its children, so it never signals a process
-that it did not start, and on Linux none of them outlives it, even when it is killed.
+It runs one event loop and no threads, and only signals its own children. On Linux the nodes die
+with the supervisor, even if it is killed.
 """
 
 from __future__ import annotations
@@ -13,30 +13,30 @@ import signal
 import time
 from collections.abc import Callable
 
+from cluster.data.folder import DataFolder
+from cluster.data.state import write_whole
 from cluster.environment import ROOT
-from cluster.folder import DataFolder
-from cluster.member import REFUSALS, Member, last_line, trim
-from cluster.problem import Problem
+from cluster.errors import ClusterError
 from cluster.processes import Identity, describe_end, spawn
-from cluster.state import write_whole
-from cluster.watch import Say, Watch
+from cluster.supervision.member import FATAL_EXITS, Member, last_line, trim
+from cluster.supervision.monitor import Monitor, Say
 
 GRACE = 10.0
 """Seconds a node has for a clean stop."""
 FIRST_DELAY, LONGEST_DELAY = 1.0, 30.0
-"""Seconds before a node that died is started again; doubled each time it dies young."""
-YOUNG = 5.0
-"""Seconds of being ready after which a death is the first of a new row."""
+"""Seconds before a restart. The delay doubles with each consecutive failure."""
+STABLE_AFTER = 5.0
+"""Seconds that a node must stay ready to reset its restart delay."""
 
 
 class Supervisor:
-    """Runs the nodes of `folder`, which is prepared and held.
+    """Supervisor for the nodes of a locked and prepared data folder.
 
     Args:
-        program: what runs a node, before `serve --config …`.
-        restart: whether a node that died is started again.
-        say: takes one line per event.
-        on_ready: called once, when all nodes that did not refuse are ready and one leads.
+        program: the command line of a node, up to `serve --config …`.
+        restart: whether to restart nodes that die.
+        say: called with one line per event.
+        on_ready: called once, when there is a leader and all nodes that can start are ready.
     """
 
     def __init__(
@@ -54,25 +54,25 @@ class Supervisor:
         self.say = say
         self.on_ready = on_ready
         self.members = [Member(place) for place in folder.nodes()]
-        self.watch = Watch(folder.known.cluster, self.members, say, folder.trust())
-        self.watch.on_status = self._heard
+        self.monitor = Monitor(folder.known.cluster, self.members, say, folder.trust())
+        self.monitor.on_status = self._on_status_response
         self.began = time.monotonic()
-        self.failure: Problem | None = None
-        self.stop_asked = asyncio.Event()
+        self.failure: ClusterError | None = None
+        self.stop_requested = asyncio.Event()
         self.stopped = asyncio.Event()
         self._hurry = False
         self._announced = False
 
     async def run(self) -> None:
-        """Until asked to stop; raises Problem when too few nodes could be started at all."""
-        self.heed_signals()
+        """Run until stopped. Raise ClusterError if a majority of the nodes cannot start."""
+        self.install_signal_handlers()
         followers: list[asyncio.Task[None]] = []
         try:
             for member in self.members:
                 self.start(member)
-            followers = [asyncio.create_task(self.watch.follow(m)) for m in self.members]
+            followers = [asyncio.create_task(self.monitor.follow(m)) for m in self.members]
             followers.append(asyncio.create_task(self._keep_logs_small()))
-            await self.stop_asked.wait()
+            await self.stop_requested.wait()
         finally:
             for task in followers:
                 task.cancel()
@@ -81,11 +81,11 @@ class Supervisor:
         if self.failure is not None:
             raise self.failure
 
-    def heed_signals(self) -> None:
-        """Let signals stop the cluster cleanly, from now on; needs a running event loop.
+    def install_signal_handlers(self) -> None:
+        """Install signal handlers that stop the cluster cleanly. Needs a running event loop.
 
-        A signal that the caller ignores stays ignored: SIGHUP behind `nohup`, SIGINT in a job that
-        a shell script started in the background.
+        Ignored signals stay ignored: SIGHUP under `nohup`, and SIGINT in a background job of a
+        shell script.
         """
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -94,29 +94,29 @@ class Supervisor:
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
 
     def stop(self) -> None:
-        """Stop cleanly; asked a second time, at once."""
-        if self.stop_asked.is_set():
+        """Stop the nodes cleanly. A second call kills them."""
+        if self.stop_requested.is_set():
             self._hurry = True
             for member in self.members:
                 member.signal(signal.SIGKILL)
-        self.stop_asked.set()
+        self.stop_requested.set()
 
     # One node.
 
     def member(self, number: int) -> Member:
-        """Raises Problem where there is no such node."""
+        """Return the node with this number, or raise ClusterError."""
         if not 1 <= number <= len(self.members):
-            raise Problem(f"there is no node {number}; there are n1 to n{len(self.members)}")
+            raise ClusterError(f"there is no node {number}; there are n1 to n{len(self.members)}")
         return self.members[number - 1]
 
     def start(self, member: Member) -> None:
-        """Start a node that does not run, with the flags its data allows."""
+        """Start a node unless it is running."""
         member.forget_timer()
-        if member.running or self.stop_asked.is_set():
+        if member.running or self.stop_requested.is_set():
             return
         try:
             flags = self.folder.start_flags(member.place)
-        except Problem as problem:
+        except ClusterError as problem:
             self._refuse(member, str(problem))
             return
         command = [*self.program, "serve", "--config", str(member.place.config), *flags]
@@ -128,10 +128,10 @@ class Supervisor:
         except OSError as error:
             self._try_again(member, f"{member.id} cannot be started: {error}")
         self._note_running()
-        self.watch.nudge()
+        self.monitor.poll_now()
 
     async def stop_member(self, member: Member) -> None:
-        """Ask a node to stop, and end it if it does not; returns when its process is gone."""
+        """Stop a node, kill it after GRACE seconds, and wait for it to exit."""
         member.forget_timer()
         if not member.running:
             member.phase = "down"
@@ -146,7 +146,7 @@ class Supervisor:
             await member.until(lambda: not member.running, GRACE)
 
     def _reap(self) -> None:
-        """Deal with every child that ended (several can end with one signal)."""
+        """Reap all children that have exited. One SIGCHLD can stand for several."""
         for member in self.members:
             if member.process is not None and (code := member.process.poll()) is not None:
                 member.process = None
@@ -156,7 +156,7 @@ class Supervisor:
 
     def _ended(self, member: Member, code: int) -> None:
         self.folder.note_data(member.place)
-        self.watch.lost(member)
+        self.monitor.lost(member)
         lived = time.monotonic() - member.ready_since if member.phase == "ready" else 0.0
         member.paused = False
         if member.stopping:
@@ -165,10 +165,10 @@ class Supervisor:
             return
         member.died = time.monotonic()
         reason = last_line(member.place.log) if code > 0 else ""
-        if code in REFUSALS:
+        if code in FATAL_EXITS:
             self._refuse(member, f"{describe_end(code)}: {reason or 'it gave no reason'}")
             return
-        if lived > YOUNG:
+        if lived > STABLE_AFTER:
             member.failures = 0
         member.reason = describe_end(code)
         self._try_again(
@@ -176,7 +176,7 @@ class Supervisor:
         )
 
     def _try_again(self, member: Member, text: str) -> None:
-        if not self.restart or self.stop_asked.is_set():
+        if not self.restart or self.stop_requested.is_set():
             member.phase = "down"
             self.say(text)
             return
@@ -191,16 +191,16 @@ class Supervisor:
         self.say(f"{member.id} stays down: {reason}")
         refused = sum(other.phase == "refused" for other in self.members)
         if not self._announced and refused > (len(self.members) - 1) // 2:
-            self.failure = Problem(
+            self.failure = ClusterError(
                 f"{refused} of {len(self.members)} nodes refused to start, and the others are no"
                 " majority"
             )
-            self.stop_asked.set()
+            self.stop_requested.set()
         self._announce()
 
     # All nodes.
 
-    def _heard(self, member: Member) -> None:
+    def _on_status_response(self, member: Member) -> None:
         self.folder.note_data(member.place)
         status = member.status or {}
         if status.get("ready") and status.get("role") in ("leader", "follower"):
@@ -210,7 +210,7 @@ class Supervisor:
     def _announce(self) -> None:
         open_phases = ("starting", "waiting")
         settled = not any(member.phase in open_phases for member in self.members)
-        if not self._announced and settled and self.watch.leader and self.failure is None:
+        if not self._announced and settled and self.monitor.leader and self.failure is None:
             self._announced = True
             self.on_ready(self)
 
@@ -222,8 +222,10 @@ class Supervisor:
             self.folder.places.running.unlink()
 
     def _note_running(self) -> None:
-        """Who runs, for the next supervisor, should this one be killed where no system call makes
-        its nodes die with it."""
+        """Record the running nodes, so that the next supervisor can kill orphans.
+
+        Orphans occur on systems without a parent-death signal.
+        """
         ids = {m.id: Identity.of(m.pid).as_json() for m in self.members if m.pid is not None}
         with contextlib.suppress(OSError):
             write_whole(self.folder.places.running, json.dumps(ids))

@@ -1,4 +1,4 @@
-"""The data folder: held by one supervisor at a time, prepared step by step, wiped whole."""
+"""The data folder of a local cluster: locking, crash-safe preparation, and removal."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster.lock import acquire
-from cluster.places import DEFAULT_NODES, DEFAULT_PORT, MOST_NODES, NodePlace, Places
-from cluster.problem import Problem
+from cluster.data.layout import DEFAULT_NODES, DEFAULT_PORT, MOST_NODES, ClusterLayout, NodeLayout
+from cluster.data.lock import acquire
+from cluster.data.state import State, sync_folder, write_whole
+from cluster.errors import ClusterError
 from cluster.processes import Identity
-from cluster.state import State, sync_folder, write_whole
 
 CONFIG = """\
 [node]
@@ -50,10 +50,11 @@ http = "{node.http}"
 """
 
 
-def _with_more(config: str, more: str, file: Path) -> str:
-    """A node's configuration with a user's sections, also where it has these already.
+def _merge_settings(config: str, more: str, file: Path) -> str:
+    """Merge the user's TOML sections into a node's configuration.
 
-    Raises Problem where they are no TOML, or say what is decided here.
+    Raises:
+        ClusterError: the text is not valid TOML, or sets a key that is generated here.
     """
     try:
         tomllib.loads(more)
@@ -67,14 +68,16 @@ def _with_more(config: str, more: str, file: Path) -> str:
                 config += f"\n{section}"
         tomllib.loads(first + config)
     except tomllib.TOMLDecodeError as error:
-        raise Problem(f"{file} cannot be added to the nodes' configuration: {error}") from error
+        raise ClusterError(
+            f"{file} cannot be added to the nodes' configuration: {error}"
+        ) from error
     return first + config
 
 
 class DataFolder:
-    """The folder while this process holds its lock."""
+    """A data folder that this process has locked."""
 
-    def __init__(self, places: Places, lock: int) -> None:
+    def __init__(self, places: ClusterLayout, lock: int) -> None:
         self.places = places
         self._lock = lock
         self.state: State | None = State.read(places.state)
@@ -84,94 +87,97 @@ class DataFolder:
         assert self.state is not None, "the folder was not prepared"
         return self.state
 
-    def nodes(self) -> list[NodePlace]:
+    def nodes(self) -> list[NodeLayout]:
         known = self.known
         return self.places.nodes(len(known.stages), known.port, secure=known.secure)
 
     def trust(self) -> ssl.SSLContext | None:
-        """What the nodes are asked with; None where they speak plain text. Raises Problem."""
+        """Return the TLS context for requests to the nodes, or None if they use plain HTTP."""
         if not self.known.secure:
             return None
         try:
             return ssl.create_default_context(cafile=self.places.authority)
         except OSError as error:
-            raise Problem(
+            raise ClusterError(
                 f"{self.places.authority} cannot be used ({error}); remove"
                 f" {self.places.certificates} to have new certificates made"
             ) from error
 
-    def introduce(self, socket: str) -> None:
-        """Say who holds the folder and where it listens for commands."""
-        card = {"socket": socket, **Identity.of(os.getpid()).as_json()}
+    def write_holder(self, socket: str) -> None:
+        """Write this process's identity and control socket into the lock file."""
+        holder = {"socket": socket, **Identity.of(os.getpid()).as_json()}
         os.ftruncate(self._lock, 0)
-        os.pwrite(self._lock, json.dumps(card).encode(), 0)
+        os.pwrite(self._lock, json.dumps(holder).encode(), 0)
 
     def settle(self, nodes: int | None, port: int | None) -> State:
-        """The state to start with: what is there, or a new one that is not written yet."""
+        """Check the options against the stored state and return it, or return a new, unsaved
+        state."""
         state = self.state
         if state is None:
             strays = [
                 node.id for node in self.places.nodes(MOST_NODES, DEFAULT_PORT) if node.has_data()
             ]
             if strays:
-                raise Problem(
+                raise ClusterError(
                     f"{self.places.shown()} holds data of {', '.join(strays)} but no state.json;"
                     " put that file back, or give another folder with --data"
                 )
             return State.fresh(nodes or DEFAULT_NODES, port or DEFAULT_PORT)
         if state.wiping:
-            raise Problem(
+            raise ClusterError(
                 f"a wipe of {self.places.shown()} was interrupted; finish it with"
                 f" `{self.places.command('wipe --yes')}`"
             )
         if state.recovering is not None:
             number = state.recovering.removeprefix("n")
-            raise Problem(
+            raise ClusterError(
                 f"a recovery of {self.places.shown()} was interrupted; finish it with"
                 f" `{self.places.command(f'recover {number}')}`"
             )
         if nodes is not None and nodes != len(state.stages):
-            raise Problem(
+            raise ClusterError(
                 f"{self.places.shown()} holds a cluster of {len(state.stages)} nodes, not of"
                 f" {nodes}; leave --nodes out, or give another folder with --data"
             )
         if port is not None and port != state.port:
-            raise Problem(
+            raise ClusterError(
                 f"the cluster in {self.places.shown()} was made with --port {state.port}; leave"
                 " --port out, or give another folder with --data for another cluster"
             )
         had_data = any(stage in ("made", "joining") for stage in state.stages.values())
         if had_data and not any(node.has_data() for node in self.nodes()):
-            raise Problem(
+            raise ClusterError(
                 f"the nodes of {self.places.shown()} had data and all of it is gone; put it back,"
                 f" or forget it with `{self.places.command('wipe --yes')}` and start empty"
             )
         return state
 
-    def begin_with(self, state: State, backup: Path) -> None:
-        """Let a cluster that has no data yet begin with a backup."""
+    def schedule_restore(self, state: State, backup: Path) -> None:
+        """Schedule a restore from a backup. The cluster must not have data yet."""
         if any(node.has_journal() for node in self.places.nodes(len(state.stages), state.port)):
-            raise Problem(
+            raise ClusterError(
                 f"{self.places.shown()} holds a cluster already; a backup makes a new one: give"
                 " another folder with --data"
             )
-        # A copy of our own: each node's data is to be made of the same file, also after a pause.
+        # Copy the file, so that all nodes restore the same backup even after an interruption.
         copied = self.places.backup.with_suffix(".new")
         try:
             shutil.copyfile(backup, copied)
         except OSError as error:
-            raise Problem(f"{backup} cannot be read: {error.strerror}") from error
+            raise ClusterError(f"{backup} cannot be read: {error.strerror}") from error
         copied.replace(self.places.backup)
         state.restoring = True
 
     def note_restored(self) -> None:
-        """Every node has data of the backup."""
+        """Record that all nodes have restored the backup."""
         self.known.restoring = False
         self.save()
         self.places.backup.unlink(missing_ok=True)
 
     def prepare(self, state: State) -> None:
-        """Write what the nodes need, each step on disk before the next."""
+        """Write the nodes' secret, configurations and folders. Each step is durable before the
+        next.
+        """
         self.state = state
         self.save()
         if not state.restoring:
@@ -184,7 +190,7 @@ class DataFolder:
             members = "".join(MEMBER.format(node=other) for other in self.nodes())
             tls = TLS.format(node=node) if node.secure else ""
             config = CONFIG.format(node=node, cluster=state.cluster) + members + tls
-            write_whole(node.config, _with_more(config, more, added))
+            write_whole(node.config, _merge_settings(config, more, added))
         fresh = [node for node in self.nodes() if state.stages[node.id] == "new"]
         for node in fresh:
             node.data.mkdir(mode=0o700, exist_ok=True)
@@ -197,8 +203,8 @@ class DataFolder:
     def save(self) -> None:
         self.known.write(self.places.state)
 
-    def start_flags(self, node: NodePlace) -> list[str]:
-        """How to start a node; raises Problem where it must not start."""
+    def start_flags(self, node: NodeLayout) -> list[str]:
+        """Return the flags for starting a node. Raise ClusterError if it lost its data."""
         stage = self.known.stages[node.id]
         if stage == "joining":
             return ["--join"]
@@ -207,33 +213,33 @@ class DataFolder:
             return []
         if stage == "begun" and node.data.is_dir():
             return ["--init"]
-        raise Problem(
+        raise ClusterError(
             f"the data of {node.id} is gone while the cluster has some, and {node.id} may have"
             f" voted before; `{self.places.command(f'rejoin {node.number}')}` brings it back as a"
             " learner"
         )
 
-    def note_data(self, node: NodePlace) -> None:
-        """A node that has data is never initialised again."""
+    def note_data(self, node: NodeLayout) -> None:
+        """Record that a node has data, so that it is never initialized again."""
         if self.known.stages[node.id] == "begun" and node.has_data():
             self._note_made(node)
 
-    def note_joined(self, node: NodePlace) -> None:
-        """A node that came back empty is a voter again."""
+    def note_joined(self, node: NodeLayout) -> None:
+        """Record that a rejoining node is a voter again."""
         if self.known.stages[node.id] == "joining":
             self._note_made(node)
 
-    def _note_made(self, node: NodePlace) -> None:
+    def _note_made(self, node: NodeLayout) -> None:
         before = self.known.stages[node.id]
         self.known.stages[node.id] = "made"
         try:
             self.save()
         except OSError:
-            # A full disk must not stop the supervisor; it comes back here with the next look.
+            # A full disk must not stop the supervisor. The next poll tries again.
             self.known.stages[node.id] = before
 
-    def begin_rejoin(self, node: NodePlace) -> Path | None:
-        """Make room for a node to come back empty; where its old data was put, if it had any."""
+    def begin_rejoin(self, node: NodeLayout) -> Path | None:
+        """Prepare a node to rejoin without data. Return the new path of its old data, if any."""
         aside = None
         if node.has_data():
             aside = free_name(node.data)
@@ -244,14 +250,14 @@ class DataFolder:
         sync_folder(self.places.folder)
         return aside
 
-    def wipe_node(self, node: NodePlace) -> None:
-        """Remove one node's data; that it had some stays known."""
+    def wipe_node(self, node: NodeLayout) -> None:
+        """Remove one node's data, but remember that it had some."""
         self.note_data(node)
         if node.data.is_dir():
             shutil.rmtree(node.data)
 
     def wipe(self) -> None:
-        """Remove all that `up` ever made here, and nothing else; the state goes last."""
+        """Remove only the files that `up` created. The state file is removed last."""
         self.known.wiping = True
         self.save()
         for node in self.nodes():
@@ -287,13 +293,13 @@ def free_name(folder: Path) -> Path:
 
 
 @contextmanager
-def held(places: Places, *, make: bool = False) -> Iterator[DataFolder]:
-    """Hold the folder's lock; raises Problem that says who holds it, or that nothing is there."""
+def held(places: ClusterLayout, *, make: bool = False) -> Iterator[DataFolder]:
+    """Lock the data folder. Raise ClusterError if it is missing or in use."""
     try:
         if make:
             places.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         elif not places.folder.is_dir():
-            raise Problem(f"there is no cluster in {places.shown()}")
+            raise ClusterError(f"there is no cluster in {places.shown()}")
         lock = acquire(places)
     except OSError as error:
         raise cannot_use(places, error) from error
@@ -303,7 +309,7 @@ def held(places: Places, *, make: bool = False) -> Iterator[DataFolder]:
         os.close(lock)
 
 
-def cannot_use(places: Places, error: OSError) -> Problem:
-    return Problem(
+def cannot_use(places: ClusterLayout, error: OSError) -> ClusterError:
+    return ClusterError(
         f"{places.shown()} cannot be used: {error.strerror}; give another folder with --data"
     )

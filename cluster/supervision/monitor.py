@@ -1,4 +1,4 @@
-"""Following the nodes by what they answer: who is ready, who leads, who is silent."""
+"""Polling of the nodes' status: readiness, leadership and silence."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from cluster.http import NoAnswer, request
-from cluster.member import PATIENCE, Member
+from cluster.http import NoResponse, request
+from cluster.supervision.member import SILENCE_TIMEOUT, Member
 
 Say = Callable[[str], None]
 
 
-class Watch:
-    """Asks each node for its status, and says what changed in one line.
+class Monitor:
+    """Poller of the nodes that reports each change in one line.
 
-    tls: what it asks with, where the nodes speak TLS.
-    leader: id and term of who leads, None while nobody does.
+    Attributes:
+        tls: the context for nodes that use TLS.
+        leader: id and term of the leader, or None.
     """
 
     def __init__(
@@ -33,56 +34,56 @@ class Watch:
         self.leaderless_since: float | None = None
         self.complained = False
         self.on_status: Callable[[Member], None] = lambda member: None
-        self._nudged = asyncio.Event()
+        self._poll_requested = asyncio.Event()
 
     async def follow(self, member: Member) -> None:
-        """Ask one node for ever: often while something is open, else twice a second."""
+        """Poll one node forever: every 50 ms while a change is expected, otherwise every 500 ms."""
         while True:
             if member.running:
-                await self.look(member)
+                await self.poll(member)
             calm = self.leader is not None and (member.phase == "ready" or not member.running)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.5 if calm else 0.05):
-                    await self._nudged.wait()
+                    await self._poll_requested.wait()
 
-    def nudge(self) -> None:
-        """Look at all nodes now: something happened that will show."""
-        self._nudged.set()
-        self._nudged = asyncio.Event()
+    def poll_now(self) -> None:
+        """Poll all nodes now."""
+        self._poll_requested.set()
+        self._poll_requested = asyncio.Event()
 
-    async def look(self, member: Member) -> None:
-        """Ask once and draw the conclusions."""
+    async def poll(self, member: Member) -> None:
+        """Poll one node and update its record and the known leader."""
         process = member.process
-        status = await self._ask(member)
+        status = await self._request(member)
         if member.process is not process or process is None:
             return
         if status is not None:
-            self._heard(member, status)
+            self._on_status_response(member, status)
         elif self._is_silent(member):
             member.silent = True
             self.say(f"{member.id} does not answer")
-        self._judge_leader()
+        self._update_leader()
         if status is not None:
             self.on_status(member)
 
     def _is_silent(self, member: Member) -> bool:
-        """Whether it should answer, did not for a while, and nobody was told yet."""
+        """Return whether a ready node has stopped responding and is not reported as silent yet."""
         expected = member.phase == "ready" and not member.paused and not member.silent
-        return expected and time.monotonic() - member.answered > PATIENCE
+        return expected and time.monotonic() - member.answered > SILENCE_TIMEOUT
 
-    async def _ask(self, member: Member) -> dict[str, Any] | None:
+    async def _request(self, member: Member) -> dict[str, Any] | None:
         if member.paused:
             return None
         try:
             reply = await request(member.place.port, "GET", "/v1/status", tls=self.tls)
-        except NoAnswer:
+        except NoResponse:
             return None
         status = reply.body
         if not isinstance(status, dict) or status.get("node") != member.id:
             return None
         return status if status.get("cluster") == self.cluster else None
 
-    def _heard(self, member: Member, status: dict[str, Any]) -> None:
+    def _on_status_response(self, member: Member, status: dict[str, Any]) -> None:
         now = time.monotonic()
         member.status, member.answered = status, now
         if member.silent:
@@ -97,22 +98,22 @@ class Watch:
         member.notify()
 
     def lost(self, member: Member) -> None:
-        """A process ended or was paused: if it led, nobody does until somebody says so."""
+        """Forget the leader if it is this node, which has exited or was paused."""
         if self.leader is not None and self.leader[0] == member.id:
             self.leader, self.leaderless_since = None, time.monotonic()
             self.complained = False
-            self.nudge()
+            self.poll_now()
 
-    def _judge_leader(self) -> None:
+    def _update_leader(self) -> None:
         now = time.monotonic()
         leading = [member for member in self.members if member.leads(now) and not member.paused]
         if not leading:
             if self.leader is not None:
                 self.leader, self.leaderless_since, self.complained = None, now, False
             since = self.leaderless_since
-            if since is not None and not self.complained and now - since > PATIENCE:
+            if since is not None and not self.complained and now - since > SILENCE_TIMEOUT:
                 self.complained = True
-                self.say("nobody leads; writes wait for a majority of the nodes")
+                self.say("no leader; writes wait for a majority of the nodes")
             return
         first = max(leading, key=Member.term)
         found = (first.id, first.term())

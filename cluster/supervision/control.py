@@ -1,0 +1,148 @@
+"""Control protocol between the commands and the supervisor: JSON lines on a Unix socket.
+
+A request is one line. The response is any number of {"say": text}, followed by {"done": result} or
+{"error": text}. The socket is in the data folder, which only its owner can access.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+import tempfile
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+from cluster.data.layout import ClusterLayout
+from cluster.data.lock import is_held, read_holder
+from cluster.errors import ClusterError
+
+LONGEST_PATH = 100
+"""Longest socket path, in bytes, that all systems accept (sun_path has 104 to 108)."""
+MAX_REQUEST = 65_536
+Handler = Callable[[dict[str, Any], Callable[[str], None]], Awaitable[Any]]
+
+
+class ControlServer:
+    """Server side of the control socket.
+
+    Args:
+        handle: executes a request, or raises ClusterError.
+    """
+
+    def __init__(self, places: ClusterLayout, handle: Handler) -> None:
+        self._handle = handle
+        self._own_folder: str | None = None
+        self._server: asyncio.Server | None = None
+        self._open: set[asyncio.Task[None]] = set()
+        path = places.folder / "control.sock"
+        if len(os.fsencode(path)) > LONGEST_PATH:
+            self._own_folder = tempfile.mkdtemp(prefix="raftcoord-")
+            path = Path(self._own_folder) / "control.sock"
+        self.path = path
+
+    async def open(self) -> None:
+        # This process holds the folder's lock, so an existing socket is stale.
+        self.path.unlink(missing_ok=True)
+        self._server = await asyncio.start_unix_server(
+            self._serve, self.path, limit=MAX_REQUEST, backlog=16
+        )
+        self.path.chmod(0o600)
+
+    async def close(self) -> None:
+        """Stop listening, and wait up to two seconds for pending responses."""
+        if self._server is not None:
+            self._server.close()
+        if self._open:
+            await asyncio.wait(self._open, timeout=2)
+        with contextlib.suppress(OSError):
+            self.path.unlink(missing_ok=True)  # since Python 3.13, the server removes it itself
+            if self._own_folder is not None:
+                os.rmdir(self._own_folder)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._open.add(task)
+        task.add_done_callback(self._open.discard)
+
+        def send(kind: str, value: Any) -> None:
+            writer.write(json.dumps({kind: value}).encode() + b"\n")
+
+        try:
+            request = json.loads(await reader.readline())
+            try:
+                send("done", await self._handle(request, lambda text: send("say", text)))
+            except ClusterError as problem:
+                send("error", str(problem))
+            await writer.drain()
+        except (OSError, ValueError):
+            # The client disconnected or sent an invalid request.
+            return
+        finally:
+            writer.close()
+
+
+def call_supervisor(
+    places: ClusterLayout,
+    request: dict[str, Any],
+    say: Callable[[str], None] = print,
+    wait: float = 120,
+) -> Any:
+    """Send a request to the supervisor and return its result.
+
+    Args:
+        say: called with each progress line.
+        wait: timeout for each line, in seconds.
+
+    Raises:
+        ClusterError: the request failed, or no supervisor is running.
+    """
+    with _connect(places) as connection:
+        connection.settimeout(wait)
+        try:
+            connection.sendall(json.dumps(request).encode() + b"\n")
+            with connection.makefile("r", encoding="utf-8") as responses:
+                for line in responses:
+                    response = json.loads(line)
+                    if "say" in response:
+                        say(response["say"])
+                        continue
+                    if "error" in response:
+                        raise ClusterError(response["error"])
+                    return response.get("done")
+        except TimeoutError:
+            raise ClusterError(
+                f"the supervisor does not answer; `{places.command('down')}` ends it"
+            ) from None
+        except (OSError, ValueError):
+            pass
+    raise ClusterError("the supervisor ended before it answered")
+
+
+def _connect(places: ClusterLayout) -> socket.socket:
+    """Connect to the supervisor, retrying briefly if it is still starting."""
+    deadline = time.monotonic() + 3
+    while is_held(places):
+        holder = read_holder(places)
+        if holder is not None:
+            connection = socket.socket(socket.AF_UNIX)
+            try:
+                connection.connect(str(holder["socket"]))
+            except OSError:
+                connection.close()
+            else:
+                return connection
+        if time.monotonic() > deadline:
+            raise ClusterError(
+                "a supervisor holds the folder but does not respond;"
+                f" `{places.command('down')}` ends it"
+            )
+        time.sleep(0.05)
+    raise ClusterError(
+        f"no cluster runs in {places.shown()}; start it with `{places.command('up')}`"
+    )
