@@ -1,5 +1,5 @@
-# A node in a container. From the top of the sources: docker build -f docs/deploy/Dockerfile -t raftcoord .
-# A single node to try, at localhost:8080:
+# Build from the repository root: docker build -f docs/deploy/Dockerfile -t raftcoord .
+# Run a development node on localhost:8080:
 #     docker run -p 127.0.0.1:8080:8080 raftcoord serve --dev --http-host 0.0.0.0 --allow-plaintext
 
 FROM python:3.13-slim AS wheel
@@ -16,7 +16,7 @@ USER raftcoord
 VOLUME /var/lib/raftcoord
 WORKDIR /var/lib/raftcoord
 EXPOSE 8080 18080
-# With certificates it is https, and the node's own name.
+# With TLS, change this check to use HTTPS and the node's host name.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=30s \
     CMD ["python", "-c", "from http.client import HTTPConnection as C; c = C('127.0.0.1:8080', timeout=2); c.request('GET', '/readyz'); raise SystemExit(c.getresponse().status != 200)"]
 ENTRYPOINT ["raftcoord"]

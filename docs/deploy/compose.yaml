@@ -1,11 +1,11 @@
 # Three nodes in containers on one machine, at localhost:8081 to 8083. In this folder:
 #
 #     python3 -c 'import secrets; print(secrets.token_hex(32))' > secret
-#     FIRST=yes docker compose up --build --detach --wait     once: it makes the first data
-#     docker compose up --detach --wait                       right after it, and from then on
+#     FIRST=yes docker compose up --build --detach --wait     # once, to initialize the data
+#     docker compose up --detach --wait                       # immediately afterwards, and for every later start
 #
-# A node that was started the first way would begin anew where its data is lost, and forget its promises.
-# An upgrade goes node by node: docker compose up --build --detach --wait --no-deps n1, then n2, then n3.
+# Do not leave FIRST=yes set: a node that lost its data would initialize again and forget its votes and writes.
+# Upgrade one node at a time: docker compose up --build --detach --wait --no-deps n1, then n2, then n3.
 
 x-node: &node
   image: raftcoord
@@ -14,7 +14,7 @@ x-node: &node
     dockerfile: docs/deploy/Dockerfile
   command: serve --config /etc/raftcoord/cluster.toml
   restart: unless-stopped
-  # A leader hands over before it ends, and what is in flight is finished.
+  # Allow time to transfer leadership and finish requests in flight.
   stop_grace_period: 15s
   secrets: [members]
 

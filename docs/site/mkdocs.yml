@@ -1,4 +1,4 @@
-# The pages as a site: `mkdocs build -f docs/site/mkdocs.yml`, after `pip install ".[docs]"`.
+# Build the site with `mkdocs build -f docs/site/mkdocs.yml`, after `pip install ".[docs]"`.
 site_name: raftcoord
 site_description: "A coordination server in Python: locks, a consistent-hash ring, distributed commits"
 docs_dir: ..
@@ -26,23 +26,32 @@ validation:
 nav:
   - index.md
   - 中文: zh.md
-  - Use it:
+  - Usage:
+      - concepts.md
       - client.md
+      - cli.md
+      - locks.md
+      - rings.md
+      - transactions.md
+      - callbacks.md
       - postgresql.md
       - frameworks.md
-      - callbacks.md
+      - migrating.md
       - api.md
       - reference.md
-      - migrating.md
-  - Operate it:
-      - operating.md
-      - proxies.md
+  - Operations:
+      - deploy.md
+      - configuration.md
+      - operate.md
+      - monitoring.md
       - security.md
+      - proxies.md
       - failures.md
-  - How it is made:
+  - Development:
+      - architecture.md
       - consensus.md
+      - contributing.md
+      - testing.md
       - chaos.md
-      - mutations.md
       - performance.md
       - scale.md
-      - contributing.md

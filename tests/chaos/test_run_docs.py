@@ -1,4 +1,4 @@
-"""What docs/chaos.md shows is what there is."""
+"""Check the examples, options and fault names in docs/chaos.md."""
 
 from __future__ import annotations
 
@@ -26,24 +26,24 @@ def blocks(language: str) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)
 
 
-def test_every_kind_of_fault_stands_there() -> None:
+def test_every_fault_is_documented() -> None:
     named = set(re.findall(r"`([a-z-]+)`", PAGE))
-    missing = [name for name in FAULTS if name not in named and not name.startswith("fuse-")]
+    missing = [name for name in FAULTS if name not in named]
     assert missing == []
 
 
-def test_its_workload_works(tmp_path: Path) -> None:
+def test_example_workload_runs(tmp_path: Path) -> None:
     (code,) = blocks("python")
-    made: dict[str, Any] = {}
-    exec(code, made)
+    namespace: dict[str, Any] = {}
+    exec(code, namespace)
     writer = Writer(tmp_path / "history", Header(FORMAT))
     agent = Agent("c1.turnstile", {"n1": 1}, writer, Random(1))
-    drive(made["Turnstile"](agent).step())
-    asked = history.load(tmp_path / "history").operations
-    assert [item.kind for item in asked] == ["lock.acquire"]
+    drive(namespace["Turnstile"](agent).step())
+    operations = history.load(tmp_path / "history").operations
+    assert [item.kind for item in operations] == ["lock.acquire"]
 
 
-def test_its_schedule_can_be_read(tmp_path: Path) -> None:
+def test_example_schedule_parses(tmp_path: Path) -> None:
     (text,) = blocks("json")
     file = tmp_path / "schedule"
     file.write_text(text)
@@ -52,7 +52,7 @@ def test_its_schedule_can_be_read(tmp_path: Path) -> None:
     assert json.loads(text.splitlines()[0])["lasts"] == steps[0].lasts
 
 
-def test_its_commands_know_their_options(capsys: pytest.CaptureFixture[str]) -> None:
+def test_example_commands_use_existing_options(capsys: pytest.CaptureFixture[str]) -> None:
     for block in blocks("sh"):
         for line in block.replace("\\\n", " ").splitlines():
             words = line.partition("#")[0].split()[2:]
@@ -64,12 +64,12 @@ def test_its_commands_know_their_options(capsys: pytest.CaptureFixture[str]) -> 
             assert {word for word in words if word.startswith("--")} <= known, line
 
 
-def test_the_list_of_kinds(capsys: pytest.CaptureFixture[str]) -> None:
+def test_kinds_list_prints_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["run", "--kinds", "list"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.split()[0] for line in lines] == list(FAULTS)
 
 
-def test_a_run_has_a_patience_that_the_page_states() -> None:
+def test_documented_recovery_timeout_is_the_default() -> None:
     assert Settings.patience == 60.0
     assert "`--patience` (60 s)" in PAGE

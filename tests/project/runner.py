@@ -1,9 +1,8 @@
-"""`python3 -m tests`: the house checks side by side, then pytest; the last line is pytest's own.
+"""`python3 -m tests`: run the static checks, then pytest.
 
-Arguments go to pytest. `--fast` leaves the house checks out, `--slow` takes the slow tests in.
-Two processes run the whole suite: each begins with one half, and takes tests from the other if it
-is done first. The checks run before it and not beside it: tests with real processes and election
-timeouts need the machine.
+`--fast` skips the checks and `--slow` includes the slow tests. Other arguments go to pytest;
+without any, the suite runs in two processes. The checks finish first, because their CPU load would
+trigger election timeouts in tests with real nodes.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ FAILED_CHECKS = "RAFTCOORD_FAILED_CHECKS"
 
 @dataclass(frozen=True)
 class Check:
-    """One check of the house: a program of the environment, green when it exits with 0."""
+    """Static check: a command that passes if it exits with status 0."""
 
     name: str
     command: tuple[str, ...]
@@ -31,7 +30,7 @@ class Check:
 CHECKS = (
     # mypy takes longest, so it starts first; the others share the second core.
     Check("mypy --strict", (sys.executable, "-m", "mypy", "--no-error-summary")),
-    # Calls that macOS lacks are found where nobody has one. mypy wants a cache for each platform.
+    # Finds calls that macOS lacks, on any platform. Each platform needs its own mypy cache.
     Check(
         "mypy for macOS",
         (
@@ -54,28 +53,28 @@ CHECKS = (
 
 
 def main(argv: list[str]) -> int:
-    """Run everything; 0 only when every check and every test passed."""
+    """Run the checks, then replace this process with pytest."""
     fast = "--fast" in argv
     slow = "--slow" in argv
     wanted = [argument for argument in argv if argument not in ("--fast", "--slow")]
-    # .ci/run names steps of its own that failed.
+    # .ci/run passes the names of its failed steps.
     failed = [name for name in (os.environ.get(FAILED_CHECKS),) if name]
     if not fast:
         failed += run_checks()
     if not wanted:
-        # Also on one processor: xdist goes on if a test that hangs has to end its process.
+        # Use xdist even on one CPU: it continues after a hanging test's process is killed.
         wanted = ["-n", str(min(2, os.cpu_count() or 1)), "--dist", "worksteal"]
     if not slow and not any(argument.startswith("-m") for argument in wanted):
         wanted = ["-m", "not slow", *wanted]
-    # pytest replaces this process: its summary is the last thing on the screen, and its exit code
-    # is ours. tests/conftest.py names the failed checks above that summary and fails the run.
+    # With exec, pytest's summary is the last output and its exit status is ours. tests/conftest.py
+    # prints the failed checks above that summary and fails the run.
     environment = {**os.environ, FAILED_CHECKS: ", ".join(failed)}
     os.chdir(ROOT)
     os.execve(sys.executable, [sys.executable, "-m", "pytest", *wanted], environment)
 
 
 def run_checks() -> list[str]:
-    """Run all checks, say one line for each and show what a red one printed; the red names."""
+    """Run all checks, print their results, and return the names of those that failed."""
     failed = []
     with ThreadPoolExecutor(max_workers=2) as workers:
         for check, (code, seconds, output) in zip(CHECKS, workers.map(_run, CHECKS), strict=True):

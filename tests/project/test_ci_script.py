@@ -6,7 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.house.runner import FAILED_CHECKS, ROOT
+from tests.project.runner import FAILED_CHECKS, ROOT
 
 PYTHON = f"""#!/bin/sh
 echo "python $*, failed: ${FAILED_CHECKS}"

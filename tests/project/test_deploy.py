@@ -1,7 +1,7 @@
-"""What is there for operators to start from: every key in one file, and three nodes in containers.
+"""Check the sample configuration, the Dockerfile and the compose file in docs/deploy.
 
-What an engine for containers would do is done without one: the steps of the image in an environment
-of its own, and the commands of the nodes with their variables, on this machine.
+No container engine is needed: the build steps run in a virtual environment, and the services run as
+local processes. Run this module to regenerate node.toml.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.keys import KEYS, Key
 from tests.cluster.harness import wait_for
 from tests.contrib.environment import Environment
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 DEPLOY = ROOT / "docs" / "deploy"
-SAMPLES = {
+REQUIRED = {
     "node.id": "n1",
     "node.data": "/var/lib/raftcoord",
     "cluster.name": "orders",
     "peers.secret_file": "secret",
 }
-"""Keys without which no node starts."""
-ELSE = {
+"""Sample values for required keys."""
+OPTIONAL = {
     "tls.cert_file": "tls/n1.pem",
     "tls.key_file": "tls/n1.key",
     "tls.ca_file": "tls/ca.pem",
@@ -47,15 +47,13 @@ ELSE = {
     "callbacks.secret_file": "callbacks.secret",
     "telemetry.endpoint": "http://127.0.0.1:4318",
 }
-"""Keys that have no default, and are not needed."""
+"""Sample values for optional keys without a default."""
 HEAD = """\
-# A node's configuration, with every key there is. Those behind a # have their default, or none, and
-# can be left out. The environment and flags win over what stands here: http.port is also
-# RAFTCOORD_HTTP_PORT, and --http-port. Paths begin where this file is. Times and sizes may have a
-# unit: "500ms", "16MiB".
+# Sample configuration with every key. Commented keys are optional, and show their default or an
+# example. docs/configuration.md explains overrides and units.
 """
 MEMBERS = """
-# The same on all nodes, this one among them: where each listens for the others, and for callers.
+# Peer and HTTP addresses of all members, including this node. Identical on every node.
 [cluster.members]
 n1 = { peer = "10.0.0.1:18080", http = "10.0.0.1:8080" }
 n2 = { peer = "10.0.0.2:18080", http = "10.0.0.2:8080" }
@@ -67,16 +65,16 @@ _COMMENT: Any = {"initial_indent": "# ", "subsequent_indent": "# ", "break_on_hy
 
 
 def _line(name: str, key: Key) -> str:
-    value = SAMPLES.get(name, ELSE.get(name, key.default))
+    value = REQUIRED.get(name, OPTIONAL.get(name, key.default))
     assert value is not None, f"{name} has no default, and needs an example here"
     text = json.dumps(list(value) if isinstance(value, tuple) else value)
-    mark = "" if name in SAMPLES else "# "
-    said = f"{key.help[0].upper()}{key.help[1:]}. Allowed: {key.allowed}."
-    return f"\n{fill(said, 100, **_COMMENT)}\n{mark}{key.name} = {text}\n"
+    mark = "" if name in REQUIRED else "# "
+    comment = f"{key.help[0].upper()}{key.help[1:]}. Allowed: {key.allowed}."
+    return f"\n{fill(comment, 100, **_COMMENT)}\n{mark}{key.name} = {text}\n"
 
 
-def written() -> str:
-    """The file, as the keys say that it has to be."""
+def sample_config() -> str:
+    """Generate the text of node.toml from the table of configuration keys."""
     text, section = HEAD, ""
     for name, key in sorted(KEYS.items(), key=lambda item: item[1].section == "cluster"):
         if key.section != section:
@@ -86,17 +84,17 @@ def written() -> str:
     return text + MEMBERS
 
 
-def test_every_key_stands_in_the_example(tmp_path: Path) -> None:
-    """`python -m tests.house.test_deploy` writes it anew."""
-    assert (DEPLOY / "node.toml").read_text() == written()
+def test_sample_config_lists_every_key(tmp_path: Path) -> None:
+    """If this fails, run `python -m tests.project.test_deploy` to regenerate the file."""
+    assert (DEPLOY / "node.toml").read_text() == sample_config()
     (tmp_path / "secret").write_text("0123456789abcdef")
-    (tmp_path / "node.toml").write_text(written())
+    (tmp_path / "node.toml").write_text(sample_config())
     found = load(str(tmp_path / "node.toml"), {})
     assert found == Config(
         "n1", "/var/lib/raftcoord", "orders", found.members, peers=found.peers
-    ), "what stands behind a # is the default"
+    ), "the commented keys must keep their defaults"
     assert list(found.members) == ["n1", "n2", "n3"]
-    everything = re.sub(r"^# (\w+ = )", r"\1", written(), flags=re.M)
+    everything = re.sub(r"^# (\w+ = )", r"\1", sample_config(), flags=re.M)
     sections = tomllib.loads(everything)
     assert {f"{section}.{name}" for section, keys in sections.items() for name in keys} == {
         *KEYS,
@@ -108,28 +106,30 @@ def test_every_key_stands_in_the_example(tmp_path: Path) -> None:
 
 
 def compose() -> dict[str, Any]:
-    """The file, with what is written once in all that refer to it."""
+    """Parse compose.yaml, with its anchors resolved."""
     found: dict[str, Any] = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
     return found
 
 
 def image() -> list[tuple[str, str]]:
-    """The instructions of the image: (word, rest)."""
+    """Return the Dockerfile as (instruction, arguments) pairs."""
     text = (DEPLOY / "Dockerfile").read_text().replace("\\\n", " ")
     lines = [line for line in text.splitlines() if line and not line.startswith("#")]
     return [(word, rest.strip()) for word, _, rest in (line.partition(" ") for line in lines)]
 
 
 def environment(service: dict[str, Any], *, first: bool) -> dict[str, str]:
-    """What an engine makes of `environment`; one that is not set is empty."""
-    said: dict[str, str] = service["environment"]
-    found = {name: re.sub(r"\$\{FIRST:-\}", "yes" * first, value) for name, value in said.items()}
+    """Return the environment of a service, with ${FIRST} substituted."""
+    variables: dict[str, str] = service["environment"]
+    found = {
+        name: re.sub(r"\$\{FIRST:-\}", "yes" * first, value) for name, value in variables.items()
+    }
     assert "$" not in "".join(found.values())
     return found
 
 
 class Containers:
-    """The nodes of compose.yaml as processes, with the same words, variables and files."""
+    """Local processes with the commands, variables and files of the services in compose.yaml."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -138,12 +138,12 @@ class Containers:
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         (folder / "members").write_text("0123456789abcdef" * 4)
         text = (DEPLOY / "cluster.toml").read_text().replace("/run/secrets/", "")
-        for name in self.services:  # the network's names and its ports are this machine's
-            text = text.replace(f"{name}:18080", f"127.0.0.1:{self.place(name) + 10_000}")
-            text = text.replace(f"{name}:8080", f"127.0.0.1:{self.place(name)}")
+        for name in self.services:  # map container addresses to local ports
+            text = text.replace(f"{name}:18080", f"127.0.0.1:{self.port_of(name) + 10_000}")
+            text = text.replace(f"{name}:8080", f"127.0.0.1:{self.port_of(name)}")
         (folder / "cluster.toml").write_text(text)
 
-    def place(self, name: str) -> int:
+    def port_of(self, name: str) -> int:
         return self.port + sorted(self.services).index(name)
 
     def start(self, name: str, *, first: bool) -> None:
@@ -156,8 +156,8 @@ class Containers:
         assert mounted["/var/lib/raftcoord"] == name
         here = {
             "RAFTCOORD_NODE_DATA": str(self.folder / name),
-            "RAFTCOORD_HTTP_PORT": str(self.place(name)),
-            "RAFTCOORD_PEERS_PORT": str(self.place(name) + 10_000),
+            "RAFTCOORD_HTTP_PORT": str(self.port_of(name)),
+            "RAFTCOORD_PEERS_PORT": str(self.port_of(name) + 10_000),
         }
         self.running[name] = subprocess.Popen(
             [sys.executable, "-m", "raftcoord", *words],
@@ -173,18 +173,18 @@ class Containers:
         return process.wait(int(grace.removesuffix("s")))
 
     def healthy(self, name: str) -> bool:
-        """What the image's check says."""
+        """Run the image's health check against the node."""
         (check,) = [rest for word, rest in image() if word == "HEALTHCHECK"]
         words = json.loads(check[check.index("CMD") + 3 :])
-        words = [word.replace(":8080", f":{self.place(name)}") for word in words]
-        # Whatever proxy an engine gives its containers, it is not asked.
+        words = [word.replace(":8080", f":{self.port_of(name)}") for word in words]
+        # The check must ignore a proxy that the container engine sets.
         proxied = {**os.environ, "http_proxy": "http://127.0.0.1:1"}
         command = [sys.executable, *words[1:]]
         done = subprocess.run(command, env=proxied, capture_output=True, timeout=120)
         return done.returncode == 0
 
 
-def test_the_nodes_of_the_compose_file_are_a_cluster(tmp_path: Path) -> None:
+def test_compose_services_form_a_cluster(tmp_path: Path) -> None:
     nodes = Containers(tmp_path)
     try:
         for first in (True, False):
@@ -193,8 +193,8 @@ def test_the_nodes_of_the_compose_file_are_a_cluster(tmp_path: Path) -> None:
             for name in nodes.services:
                 wait_for(lambda name=name: nodes.healthy(name), f"{name} is healthy", 60)
             url = f"http://127.0.0.1:{nodes.port}/v1/cluster"
-            with urllib.request.urlopen(url, timeout=60) as answer:
-                found = json.load(answer)
+            with urllib.request.urlopen(url, timeout=60) as response:
+                found = json.load(response)
             assert [member["id"] for member in found["members"]] == ["n1", "n2", "n3"]
             assert [nodes.stop(name) for name in list(nodes.running)] == [0, 0, 0]
         assert not nodes.healthy("n1")
@@ -206,12 +206,12 @@ def test_the_nodes_of_the_compose_file_are_a_cluster(tmp_path: Path) -> None:
         assert json.loads(line)["node"] == "n1"
 
 
-def test_the_compose_file_fits_the_image() -> None:
-    found, said = compose(), image()
-    ports = next(rest for word, rest in said if word == "EXPOSE").split()
-    (user,) = [rest for word, rest in said if word == "USER"]
-    (folder,) = [rest for word, rest in said if word == "VOLUME"]
-    made = next(rest for word, rest in said if word == "RUN" and rest.startswith("install"))
+def test_compose_file_matches_the_image() -> None:
+    found, instructions = compose(), image()
+    ports = next(rest for word, rest in instructions if word == "EXPOSE").split()
+    (user,) = [rest for word, rest in instructions if word == "USER"]
+    (folder,) = [rest for word, rest in instructions if word == "VOLUME"]
+    made = next(rest for word, rest in instructions if word == "RUN" and rest.startswith("install"))
     assert made == f"install -d -o {user} -m 700 {folder}"
     for name, service in found["services"].items():
         build = service["build"]
@@ -220,12 +220,14 @@ def test_the_compose_file_fits_the_image() -> None:
         assert f"{name}:{folder}" in service["volumes"]
         assert name in found["volumes"]
         assert set(service["secrets"]) == set(found["secrets"])
-    copied = [rest.split()[:-1] for word, rest in said if word == "COPY" and "--from" not in rest]
+    copied = [
+        rest.split()[:-1] for word, rest in instructions if word == "COPY" and "--from" not in rest
+    ]
     assert all((ROOT / path).exists() for paths in copied for path in paths)
 
 
 @pytest.mark.slow
-def test_the_steps_of_the_image_can_be_done(tmp_path: Path) -> None:
+def test_dockerfile_steps_succeed(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "environment")
     (tmp_path / "source").mkdir()
     for word, rest in image():
@@ -251,4 +253,4 @@ def test_the_steps_of_the_image_can_be_done(tmp_path: Path) -> None:
 
 
 if __name__ == "__main__":
-    (DEPLOY / "node.toml").write_text(written())
+    (DEPLOY / "node.toml").write_text(sample_config())

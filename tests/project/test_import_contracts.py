@@ -1,4 +1,4 @@
-"""The import contract holds the rooms: each kind of wrong import turns it red."""
+"""Check that each import contract in pyproject.toml detects a forbidden import."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.runner import CHECKS, ROOT
+from tests.project.runner import CHECKS, ROOT
 
-ROOMS = (
+PACKAGES = (
     "errors", "commands", "hashring", "machine", "consensus", "server", "client", "simple",
     "testing", "contrib", "cli",
 )  # fmt: skip
 COMMAND = next(check.command for check in CHECKS if check.name == "import contract")
 
-WRONG = [
-    # importer, what it imports, the contract that must break
+FORBIDDEN = [
+    # Importing module, imported module, and the contract that must fail.
     ("raftcoord.errors", "raftcoord.commands", "rooms"),
     ("raftcoord.commands", "raftcoord.machine", "rooms"),
     ("raftcoord.commands", "raftcoord.hashring", "rooms"),
@@ -30,7 +30,7 @@ WRONG = [
     ("raftcoord.client", "raftcoord.simple", "rooms"),
     ("raftcoord.server", "raftcoord.cli", "rooms"),
     ("raftcoord.contrib", "raftcoord.testing", "rooms"),
-    ("raftcoord.cupboard", "raftcoord.errors", "rooms"),
+    ("raftcoord.unlisted", "raftcoord.errors", "rooms"),
     ("raftcoord.server", "cluster.main", "product"),
     ("raftcoord.cli", "tests", "product"),
     ("raftcoord.machine", "time", "machine"),
@@ -49,7 +49,7 @@ WRONG = [
     ("raftcoord.consensus.raft.core", "raftcoord.consensus.node", "cycles"),
     ("raftcoord.hashring", "raftcoord.machine", "cycles"),
 ]
-RIGHT = [
+ALLOWED = [
     ("raftcoord.commands", "raftcoord.errors"),
     ("raftcoord.machine", "raftcoord.hashring"),
     ("raftcoord.consensus", "raftcoord.errors"),
@@ -69,31 +69,31 @@ RIGHT = [
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> Path:
-    """The rooms, all there and empty, but for the imports the table allows."""
-    files = [f"raftcoord.{room}" for room in ROOMS]
+def project(tmp_path: Path) -> Path:
+    """Create a skeleton of the project that contains only allowed imports."""
+    files = [f"raftcoord.{package}" for package in PACKAGES]
     files += ["raftcoord.consensus.raft.core", "raftcoord.consensus.node", "cluster.main"]
     for module in files:
         add(tmp_path, module, "")
     for root in ("raftcoord", "cluster", "chaos", "bench", "tests"):
         add(tmp_path, root, "")
-    for importer, imported in RIGHT:
+    for importer, imported in ALLOWED:
         add(tmp_path, importer, f"import {imported}\n")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     return tmp_path
 
 
-def add(house: Path, module: str, line: str) -> None:
-    folder = house.joinpath(*module.split("."))
+def add(project: Path, module: str, line: str) -> None:
+    folder = project.joinpath(*module.split("."))
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "__init__.py").open("a") as file:
         file.write(line)
 
 
-def lint(house: Path, contract: str) -> tuple[int, str]:
+def lint(project: Path, contract: str) -> tuple[int, str]:
     done = subprocess.run(
         [sys.executable, *COMMAND[1:], "--no-cache", "--contract", contract],
-        cwd=house,
+        cwd=project,
         capture_output=True,
         text=True,
     )
@@ -105,20 +105,20 @@ def contracts() -> list[str]:
     return [contract["id"] for contract in config["tool"]["importlinter"]["contracts"]]
 
 
-def test_what_the_table_allows_is_allowed(house: Path) -> None:
-    done = subprocess.run(COMMAND, cwd=house, capture_output=True, text=True)
+def test_allowed_imports_pass(project: Path) -> None:
+    done = subprocess.run(COMMAND, cwd=project, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize(("importer", "imported", "contract"), WRONG)
-def test_a_wrong_import_breaks_its_contract(
-    house: Path, importer: str, imported: str, contract: str
+@pytest.mark.parametrize(("importer", "imported", "contract"), FORBIDDEN)
+def test_forbidden_import_breaks_its_contract(
+    project: Path, importer: str, imported: str, contract: str
 ) -> None:
-    add(house, importer, f"import {imported}\n")
-    code, output = lint(house, contract)
+    add(project, importer, f"import {imported}\n")
+    code, output = lint(project, contract)
     assert code == 1, output
     assert "0 kept, 1 broken" in output
 
 
-def test_no_contract_stands_that_nobody_has_seen_fail() -> None:
-    assert set(contracts()) == {contract for _, _, contract in WRONG}
+def test_every_contract_has_a_failing_case() -> None:
+    assert set(contracts()) == {contract for _, _, contract in FORBIDDEN}

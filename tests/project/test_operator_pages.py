@@ -1,4 +1,4 @@
-"""The page for operators is done as it is written, from its first line to its last."""
+"""Run the shell examples of the operator pages as one script, and check the systemd unit."""
 
 from __future__ import annotations
 
@@ -23,16 +23,17 @@ from raftcoord.errors import (
     NodeTooOld,
 )
 from raftcoord.server.process import NOT_PERMITTED
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 
 @pytest.mark.timeout(600)
-def test_everything_in_it_works(tmp_path: Path) -> None:
+def test_shell_examples_run(tmp_path: Path) -> None:
     pytest.importorskip("cryptography")
-    page = (ROOT / "docs" / "operating.md").read_text()
-    script = "\n".join(re.findall(r"^```sh\n(.*?)^```", page, re.M | re.S))
+    pages = ("deploy.md", "operate.md", "security.md")
+    text = "\n".join((ROOT / "docs" / page).read_text() for page in pages)
+    script = "\n".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S))
     port = free_port(3)
-    script = re.sub(r"\b(1?)808([1-3]|\$n)", lambda found: _moved(port, *found.groups()), script)
+    script = re.sub(r"\b(1?)808([1-3]|\$n)", lambda found: _map_port(port, *found.groups()), script)
     command = tmp_path / "raftcoord"
     command.write_text(f'#!/bin/sh\nexec {sys.executable} -m raftcoord "$@"\n')
     command.chmod(0o755)
@@ -40,7 +41,7 @@ def test_everything_in_it_works(tmp_path: Path) -> None:
     process = subprocess.Popen(
         ["bash", "-euc", f"trap 'kill $(jobs -p)' EXIT\n{script}"],
         cwd=tmp_path,
-        # Other work on this machine shall not look like a leader that fell.
+        # A long election timeout keeps load on this machine from causing elections.
         env={
             **os.environ,
             "PATH": path,
@@ -53,19 +54,19 @@ def test_everything_in_it_works(tmp_path: Path) -> None:
         start_new_session=True,
     )
     try:
-        said, errors = process.communicate()
+        output, errors = process.communicate()
     finally:
-        with suppress(ProcessLookupError):  # the nodes too, if the time limit ends the test
+        with suppress(ProcessLookupError):  # also kills the nodes if the test times out
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
     assert process.returncode == 0, errors
-    roles = [re.findall(r"\b(leader|follower)\b", said[at:]) for at in (0, -400)]
+    roles = [re.findall(r"\b(leader|follower)\b", output[at:]) for at in (0, -400)]
     assert [sorted(found[-3:]) for found in roles] == [["follower", "follower", "leader"]] * 2
-    assert said.count("begins with orders as of revision") == 3
+    assert output.count("begins with orders as of revision") == 3
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd")
-def test_the_unit_is_one(tmp_path: Path) -> None:
+def test_systemd_unit_is_valid(tmp_path: Path) -> None:
     text = (ROOT / "docs" / "deploy" / "raftcoord.service").read_text()
     unit = tmp_path / "raftcoord.service"
     unit.write_text(text.replace("/opt/raftcoord/bin/raftcoord", sys.executable))
@@ -77,11 +78,11 @@ def test_the_unit_is_one(tmp_path: Path) -> None:
     assert {str(error.exit_code) for error in final} | {"64", str(NOT_PERMITTED)} == {
         *statuses.split()
     }
-    # Bugs, other programs and disks may give way.
+    # A restart can fix a crash, a busy port or a disk error.
     assert not {NodeError.exit_code, CannotListen.exit_code} & {*map(int, statuses.split())}
 
 
-def _moved(port: int, peer: str, last: str) -> str:
-    """A port of the page, where nobody else is."""
+def _map_port(port: int, peer: str, last: str) -> str:
+    """Map a port in the examples to a free one."""
     base = port + (10_000 if peer else 0)
     return f"$(({base - 1} + $n))" if last == "$n" else str(base - 1 + int(last))

@@ -1,4 +1,4 @@
-"""The first page does what it says, and all pages make a site without a broken link."""
+"""Check the manual: the quick start, repository paths, links and the site build."""
 
 from __future__ import annotations
 
@@ -12,18 +12,22 @@ import pytest
 
 from tests.cluster.harness import LocalCluster
 from tests.contrib.environment import Environment
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
+
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").glob("*.md"))]
+PATH = re.compile(r"(?<![\w/.-])(?:raftcoord|cluster|chaos|bench|tests|docs|\.ci)/[\w./-]*")
+NOT_PATHS = {"raftcoord/identity"}  # the name of a ring
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    made = LocalCluster(tmp_path, fake=False)
-    yield made
-    made.close()
+    local = LocalCluster(tmp_path, fake=False)
+    yield local
+    local.close()
 
 
-def test_the_first_page_from_its_begin_to_its_end(cluster: LocalCluster) -> None:
-    page, said = (ROOT / "docs" / "index.md").read_text(), ""
+def test_quick_start_runs(cluster: LocalCluster) -> None:
+    page, output = (ROOT / "docs" / "index.md").read_text(), ""
     data = f"--data {cluster.folder}"
     for language, written in re.findall(r"^```(\w+)\n(.*?)^```", page, re.M | re.S):
         code = re.sub(r":808(\d)", lambda port: f":{cluster.port + int(port[1])}", written)
@@ -38,33 +42,54 @@ def test_the_first_page_from_its_begin_to_its_end(cluster: LocalCluster) -> None
             text=True,
             timeout=300,
         )
-        # `status` ends with 1 while a node is down.
+        # `status` exits with 1 while a node is down.
         assert done.returncode == 0 or language == "sh", done.stderr
-        said += done.stdout
+        output += done.stdout
     for words in (
         "3 of 3 nodes are ready",
-        "nobody else is here; my token is 1",
+        "lock acquired; token 1",
         '"holders":[{"owner":"me"',
-        "sent from here, and from nowhere else",
+        "only this process sends the newsletter",
         "this process leads",
         "user:7 belongs to cache-",
         "stopped the cluster",
     ):
-        assert words in said, said
+        assert words in output, output
 
 
-def test_each_attack_on_the_page_is_a_test() -> None:
+def test_every_listed_attack_names_a_test() -> None:
     page = (ROOT / "docs" / "security.md").read_text()
     _, _, attacks = page.partition("\n| attack |")
-    named = re.findall(r"`(\w+/test_\w+\.py)(?:::(\w+))?`", page)
-    assert len(named) == attacks.count("\n| ")
-    for file, test in named:
-        text = (ROOT / "tests" / file).read_text()
-        assert f"def {test}(" in text or not test, f"{file}::{test}"
+    named = re.findall(r"`tests/[\w/]+/test_\w+\.py` \|$", attacks, re.M)
+    assert len(named) == attacks.count("\n| ") > 0
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_repository_paths_exist(page: Path) -> None:
+    """Paths must start at the repository root; an abbreviated path to a module fails too."""
+    text = page.read_text()
+    paths = {path.rstrip(".") for path in PATH.findall(text)} - NOT_PATHS
+    paths.update(re.findall(r"`([\w/]+/\w+\.py)`", text))
+    assert sorted(path for path in paths if not (ROOT / path).exists()) == []
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the link anchors of a page's headings."""
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.M)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_links_resolve(page: Path) -> None:
+    for link in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text()):
+        file, _, anchor = link.partition("#")
+        target = page.parent / file if file else page
+        assert target.exists(), link
+        assert not anchor or anchor in anchors(target), link
 
 
 @pytest.mark.slow
-def test_the_pages_are_a_site(tmp_path: Path) -> None:
+def test_site_builds(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "environment")
     environment.pip("install", f"{environment.wheel}[docs]")
     site = tmp_path / "site"

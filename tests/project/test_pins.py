@@ -1,4 +1,4 @@
-"""pins.txt is the whole environment: nothing unpinned comes in, nothing pinned is superfluous."""
+"""Check that cluster/pins.txt pins exactly the packages that the project needs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 
 from cluster import environment
 from cluster.environment import Pin, canonical, read_pins
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 PINS = read_pins(Path(environment.__file__).with_name("pins.txt"))
 TOOLS = {
@@ -25,8 +25,8 @@ TOOLS = {
     "packaging",
     "PyYAML",
 }
-BROWSED = {"playwright"}
-BRIDGED = {
+BROWSER = {"playwright"}
+INTEGRATIONS = {
     "psycopg",
     "psycopg-binary",
     "SQLAlchemy",
@@ -48,8 +48,7 @@ def project() -> dict[str, list[Requirement]]:
 
 
 def closure(names: set[str]) -> set[str]:
-    """The packages behind `names`, on any Python we run on: markers are read as true where they
-    speak of the version, for the pins are one list for all of them."""
+    """Return `names` and their transitive dependencies on any supported Python version."""
     known: set[str] = set()
     waiting = {canonical(name) for name in names}
     while waiting:
@@ -71,27 +70,27 @@ def names(pins: list[Pin]) -> set[str]:
     return {canonical(pin.name) for pin in pins}
 
 
-def test_the_pins_satisfy_what_the_package_declares() -> None:
+def test_pins_satisfy_the_declared_ranges() -> None:
     for section, requirements in project().items():
         versions = {canonical(pin.name): pin.version for pin in PINS[section]}
         for requirement in requirements:
             assert requirement.specifier.contains(versions[canonical(requirement.name)])
 
 
-def test_every_package_behind_the_declared_ones_is_pinned_and_no_other() -> None:
+def test_pins_match_the_transitive_dependencies() -> None:
     declared = {requirement.name for requirement in project()["runtime"]}
     runtime = names(PINS["runtime"])
     assert closure(declared) == runtime
-    assert closure(TOOLS | BRIDGED | BROWSED) - runtime == names(PINS["tests"])
+    assert closure(TOOLS | INTEGRATIONS | BROWSER) - runtime == names(PINS["tests"])
 
 
-def test_the_same_holds_for_the_optional_ones() -> None:
+def test_optional_pins_match_their_dependencies() -> None:
     pytest.importorskip("uvloop")
     pytest.importorskip("cryptography")
     declared = {requirement.name for requirement in project()["optional"]}
     assert closure(declared) == names(PINS["optional"])
 
 
-def test_the_tests_run_on_the_pinned_versions() -> None:
+def test_installed_versions_match_the_pins() -> None:
     for pin in [*PINS["runtime"], *PINS["tests"]]:
         assert importlib.metadata.version(pin.name) == pin.version

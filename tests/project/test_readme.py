@@ -1,4 +1,4 @@
-"""What a newcomer types is in the README, first, and is what the build runs."""
+"""Run the Python examples of the README and of the client pages against a real node."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ import pytest
 from cluster.http import NoAnswer, request
 from cluster.places import free_port
 from tests.cluster.harness import wait_for
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 
-def test_the_first_two_commands_are_the_cluster_and_the_tests() -> None:
+def test_readme_starts_with_the_cluster_and_test_commands() -> None:
     blocks = re.findall(r"^```\w*\n(.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)
     assert [block.strip() for block in blocks[:2]] == [
         "python3 -m cluster up",
@@ -27,7 +27,7 @@ def test_the_first_two_commands_are_the_cluster_and_the_tests() -> None:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """The port of a development node."""
+    """Start a development node and yield its port."""
     port = free_port(1)
     with subprocess.Popen(
         [sys.executable, "-m", "raftcoord", "serve", "--dev", f"--port={port}"],
@@ -42,8 +42,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
             process.terminate()
 
 
-def told_by(code: str, port: int, *flags: str) -> list[str]:
-    """What a program prints that speaks to this node instead of those it names."""
+def run_example(code: str, port: int, *flags: str) -> list[str]:
+    """Run an example against the node at `port`, and return its output lines."""
     code = re.sub(r"localhost:808\d", f"localhost:{port}", code)
     done = subprocess.run(
         [sys.executable, *flags, "-c", code],
@@ -57,37 +57,42 @@ def told_by(code: str, port: int, *flags: str) -> list[str]:
 
 
 def blocks(page: str) -> list[str]:
-    """All of its blocks."""
+    """Return all code blocks of a page."""
     return re.findall(r"^```\w+\n(.*?)^```", (ROOT / page).read_text(), re.M | re.S)
 
 
 def examples(page: str) -> list[str]:
-    """Its blocks of Python."""
+    """Return the Python code blocks of a page."""
     return re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.M | re.S)
 
 
-def test_the_python_of_the_readme_runs_against_a_development_node(node: int) -> None:
+def test_readme_examples_run(node: int) -> None:
     client, simple = examples("README.md")
-    assert told_by(client, node) == [
-        "nobody else is here; token 1",
-        "this process, of all, makes the report",
-        "this one leads",
+    assert run_example(client, node) == [
+        "lock acquired; token 1",
+        "only this process makes the report",
+        "this process is the leader",
     ]
-    # -S: the three classes need nothing but the standard library.
-    assert told_by(simple, node, "-S")[1:] == [
-        "nobody else is here",
-        "committed, whatever dies now",
+    # -S hides site-packages: the simple classes must need only the standard library.
+    assert run_example(simple, node, "-S")[1:] == [
+        "lock acquired",
+        "committed",
     ]
 
 
-def test_the_page_of_the_clients_runs_from_its_begin_to_its_end(node: int) -> None:
-    said = "\n".join(told_by("\n".join(examples("docs/client.md")), node))
-    for words in ("nor here; token", "{'purpose': 'report'}", "{'sent': 7}", "commit", "granted"):
-        assert words in said
+def test_client_examples_run(node: int) -> None:
+    output = "\n".join(run_example("\n".join(examples("docs/client.md")), node))
+    for words in ("async lock acquired", "{'purpose': 'report'}", "{'sent': 7}", "granted"):
+        assert words in output
 
 
-def test_the_chinese_page_says_the_same() -> None:
-    """Its commands and programs are those of the README."""
+def test_transaction_example_commits(node: int) -> None:
+    (code,) = examples("docs/transactions.md")
+    (line,) = run_example(code, node)
+    assert line.endswith(" commit")
+
+
+def test_chinese_page_uses_the_readme_examples() -> None:
     readme = blocks("README.md")
     for block in blocks("docs/zh.md"):
         assert any(block in known for known in readme), block

@@ -1,4 +1,4 @@
-"""`python3 -m tests` ends red when a check is, and its last line is pytest's own in every case."""
+"""Tests for the exit status, output and argument handling of `python3 -m tests`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.house import runner
-from tests.house.runner import FAILED_CHECKS, ROOT, Check
+from tests.project import runner
+from tests.project.runner import FAILED_CHECKS, ROOT, Check
 
 
-def test_a_red_check_is_named_and_shown(
+def test_failed_check_is_reported_with_its_output(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     checks = (
@@ -28,9 +28,9 @@ def test_a_red_check_is_named_and_shown(
 
 
 @pytest.mark.parametrize(("failed", "code"), [("", 0), ("mypy --strict", 1)])
-def test_a_red_check_fails_the_run_though_all_tests_pass(failed: str, code: int) -> None:
+def test_failed_check_fails_a_passing_run(failed: str, code: int) -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "tests/house/test_pins.py"],
+        [sys.executable, "-m", "pytest", "-q", "tests/project/test_pins.py"],
         cwd=ROOT,
         env={**os.environ, FAILED_CHECKS: failed},
         capture_output=True,
@@ -52,7 +52,7 @@ def test_a_red_check_fails_the_run_though_all_tests_pass(failed: str, code: int)
         (["-m", "slow"], ["-m", "slow"], True),
     ],
 )
-def test_what_is_not_ours_goes_to_pytest(
+def test_other_arguments_go_to_pytest(
     monkeypatch: pytest.MonkeyPatch, given: list[str], to_pytest: list[str], checked: bool
 ) -> None:
     ran: list[list[str]] = []
@@ -74,7 +74,7 @@ def test_what_is_not_ours_goes_to_pytest(
     assert named == ["chaos run, ruff" if checked else "chaos run"]
 
 
-def test_every_folder_of_the_suite_is_one_the_runner_finds() -> None:
+def test_every_test_folder_is_a_package() -> None:
     """A test file outside of a package would shadow another of the same name."""
     for file in Path(ROOT / "tests").rglob("test_*.py"):
         assert (file.parent / "__init__.py").exists(), file.parent

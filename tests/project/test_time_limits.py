@@ -1,4 +1,4 @@
-"""A test that hangs is ended and named, wherever it hangs, and the remaining tests run."""
+"""Check that a hanging test is stopped and reported, and that the remaining tests run."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 HEAD = "import threading, time, pytest\n"
 HANGING = f"""{HEAD}

@@ -1,8 +1,8 @@
-"""Every write of a route goes through `submit`, which knows the caller's `Idempotency-Key`."""
+"""Check that routes write only through `submit`, which handles the `Idempotency-Key`."""
 
 import re
 
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 DIRECT = re.compile(r"gateway\.(submit|send|acquire|send_acquire)\(")
 

@@ -17,9 +17,9 @@ import pytest
 TIME_LIMIT = 240.0
 """Seconds for one test with its fixtures; `--timeout` and the mark `timeout` override it."""
 LONG_TIME_LIMIT = 900.0
-"""Seconds for a test that is marked `slow`, or that may install packages of the system first."""
+"""Seconds for a test that is marked `slow` or may have to install system packages."""
 INSTALLING = {"console", "contrib"}
-"""Folders with such tests."""
+"""Folders with tests that may install system packages."""
 UNCAPTURED_STDERR = pytest.StashKey[int]()
 
 
@@ -64,5 +64,5 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
-    # The interpreter waits for threads that are no daemons.
+    # At exit, the interpreter waits for non-daemon threads.
     _end_process_in(config, config.option.timeout / 2)

@@ -1,4 +1,4 @@
-"""docs/api.md names exactly the routes and the errors that exist."""
+"""Check that docs/api.md lists exactly the routes and errors that exist."""
 
 import re
 from pathlib import Path
@@ -15,7 +15,7 @@ def test_every_route_is_on_the_page() -> None:
 
 
 def test_every_line_of_a_table_has_its_columns() -> None:
-    """A bar within a cell begins another one."""
+    """A `|` inside a cell would split it."""
     for table in re.findall(r"(?:^\|.*\n)+", PAGE, re.M):
         assert len({line.count("|") for line in table.splitlines()}) == 1, table
 
