@@ -28,7 +28,7 @@ def blocks(language: str) -> list[str]:
 
 def test_every_fault_is_documented() -> None:
     named = set(re.findall(r"`([a-z-]+)`", PAGE))
-    missing = [name for name in FAULTS if name not in named]
+    missing = [name for name in FAULTS if name.removeprefix("fuse-") not in named]
     assert missing == []
 
 

@@ -7,7 +7,7 @@ from tests.project.runner import ROOT
 DIRECT = re.compile(r"gateway\.(submit|send|acquire|send_acquire)\(")
 
 
-def test_no_route_puts_a_command_into_the_log_by_itself() -> None:
+def test_no_route_bypasses_submit() -> None:
     routes = sorted((ROOT / "raftcoord" / "server" / "routes").glob("*.py"))
-    assert any("await submit(front, call, " in path.read_text() for path in routes)
+    assert any("await submit(context, request, " in path.read_text() for path in routes)
     assert [path.name for path in routes if DIRECT.search(path.read_text())] == []
