@@ -69,7 +69,7 @@ def _run(commands: Any) -> None:
 
 
 def _simulate(commands: Any) -> None:
-    from chaos.simulation import command
+    from chaos.simulation.runner import command
 
     def explain(seed: int, profile: Profile, out: Path, say: Callable[[str], None]) -> int:
         from chaos import explain

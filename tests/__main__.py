@@ -4,6 +4,6 @@ from cluster import bootstrap
 
 if __name__ == "__main__":
     bootstrap.enter("tests")
-    from tests.house.runner import main
+    from tests.project.runner import main
 
     sys.exit(main(sys.argv[1:]))

@@ -12,8 +12,8 @@ import signal
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.house.runner import FAILED_CHECKS
-from tests.house.time_limits import (
+from tests.project.runner import FAILED_CHECKS
+from tests.project.time_limits import (
     pytest_configure,
     pytest_itemcollected,
     pytest_runtest_protocol,

@@ -11,7 +11,7 @@ import raftcoord
 from bench.systems.nodes import HOST, Node, System, View, fetch_json
 from bench.systems.processes import ROOT, Child
 
-NO_OVERLOAD_CONTROL = "[limits]\npatience = 60\n"
+NO_OVERLOAD_CONTROL = "[limits]\ntarget_latency = 60\n"
 """Configuration that disables overload rejection. All releases accept this key."""
 
 

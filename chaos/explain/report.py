@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from chaos.checkers import judge
+from chaos.checkers import check_history
 from chaos.explain.recording import Recording
 from chaos.explain.shrinking import Echo, Trial, shrink
 from chaos.simulation import schedule
@@ -83,7 +83,7 @@ def _verdict(broken: Failure | None, recording: Recording) -> list[str]:
         f"{broken.judge}: {broken.text}",
         f"detected at {broken.at:.6f} s (times in the message count from {origin:g} s)",
     ]
-    found = judge(recording.world.history()).violations.get(broken.judge)
+    found = check_history(recording.world.history()).violations.get(broken.judge)
     if found and broken.text.endswith(found[0].text):
         lines.append("operations: " + " ".join(item.id for item in found[0].operations))
     return lines

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.nemesis.members import Members
+from cluster.data.folder import DataFolder
+from cluster.data.layout import NodeLayout
 from cluster.environment import ROOT
-from cluster.folder import DataFolder
-from cluster.places import NodePlace
 from cluster.processes import spawn
 
 STOP_TIMEOUT = 10.0
@@ -51,7 +51,7 @@ class Launch:
 
 
 @dataclass(frozen=True)
-class _Moved(NodePlace):
+class _Moved(NodeLayout):
     """A node location with a different data folder."""
 
     elsewhere: Path = Path()
@@ -93,7 +93,7 @@ class Nodes(Members):
         """Each node's client port."""
         return {node: place.port for node, place in self._places.items()}
 
-    def place(self, node: str) -> NodePlace:
+    def place(self, node: str) -> NodeLayout:
         """Return the node's paths and ports."""
         place, elsewhere = self._places[node], self.launch[node].data
         if elsewhere is None:

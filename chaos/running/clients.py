@@ -16,8 +16,8 @@ from chaos.checkers.common.responses import is_write
 from chaos.history import FOREVER, Invoke, Line, Outcome, Result
 from chaos.running.client_process import Plan
 from cluster.environment import ROOT
-from cluster.member import last_line
 from cluster.processes import signalled_with_parent
+from cluster.supervision.member import last_line
 
 STOP_TIMEOUT = 20.0
 """Seconds for agents to finish their current step; longer than any of their waits."""

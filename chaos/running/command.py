@@ -31,10 +31,10 @@ from chaos.running.local_cluster import LocalCluster
 from chaos.running.run import Run
 from chaos.running.settings import CannotRun, Settings
 from chaos.workloads import DEFAULT_WORKLOADS, workload
-from cluster.folder import held
-from cluster.places import LAST_PORT, Places
-from cluster.problem import Problem
-from raftcoord.client.addresses import CA, CREDENTIAL
+from cluster.data.folder import held
+from cluster.data.layout import LAST_PORT, ClusterLayout
+from cluster.errors import ClusterError
+from raftcoord.client.transport.addresses import CA, CREDENTIAL
 
 USAGE = 64
 UNAVAILABLE = 69
@@ -156,7 +156,7 @@ class _RunCommand:
                 if ended.interrupted:
                     _log("all processes stopped; checking the history")
                 self._check()
-        except (CannotRun, Problem) as error:
+        except (CannotRun, ClusterError) as error:
             return _failed(str(error), UNAVAILABLE)
         finally:
             self._tidy()
@@ -170,7 +170,7 @@ class _RunCommand:
         if self._settings.addresses:
             yield ExternalCluster(self._settings.addresses, self._settings.connect)
             return
-        with held(Places(self._settings.folder), make=True) as data:
+        with held(ClusterLayout(self._settings.folder), make=True) as data:
             yield LocalCluster(self._settings, data)
 
     def _check(self) -> None:

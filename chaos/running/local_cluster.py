@@ -12,13 +12,13 @@ from chaos.nemesis.network.links import ProxiedLinks
 from chaos.nemesis.network.namespaces import Namespaces
 from chaos.nemesis.nodes import STOP_TIMEOUT, Nodes
 from chaos.running.settings import NODES, CannotRun, Settings
-from cluster.folder import DataFolder
-from cluster.member import last_line
-from cluster.places import HOST, NodePlace, check_ports, free_port, is_free
-from cluster.problem import Problem
+from cluster.commands.up import certify
+from cluster.data.folder import DataFolder
+from cluster.data.layout import HOST, NodeLayout, check_ports, free_port, is_free
+from cluster.data.state import write_whole
+from cluster.errors import ClusterError
 from cluster.processes import describe_end
-from cluster.state import write_whole
-from cluster.up import certify
+from cluster.supervision.member import last_line
 
 RESPONSE_TIMEOUT = 10.0
 """Response timeout for the idle cluster, in seconds."""
@@ -64,7 +64,9 @@ class LocalCluster:
             place = self.nodes.place(node)
             inner = place.port + NODES
             if not is_free(inner):
-                raise Problem(f"port {inner}, which {node} needs behind the link proxy, is in use")
+                raise ClusterError(
+                    f"port {inner}, which {node} needs behind the link proxy, is in use"
+                )
             self.nodes.launch[node].flags += ["--peers-port", str(inner)]
             ports[node] = (place.peer_port, inner)
         markers = {node: str(self.nodes.place(node).config) for node in self.nodes.ids}
@@ -115,7 +117,7 @@ class LocalCluster:
             self.links.kill_now()
 
 
-def _move(places: dict[str, NodePlace], addresses: dict[str, str]) -> dict[str, str]:
+def _move(places: dict[str, NodeLayout], addresses: dict[str, str]) -> dict[str, str]:
     """Rewrite the addresses in all configurations and return each node's client address."""
     for node, place in places.items():
         text = place.config.read_text(encoding="utf-8")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from chaos.checkers import judge
+from chaos.checkers import check_history
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
@@ -103,7 +103,7 @@ def _play(
             world.run(world.profile.seconds)
             nemesis.end()
             settle(world)
-        verdict = judge(world.history())
+        verdict = check_history(world.history())
         undecided.update({name: len(objects) for name, objects in verdict.undecided.items()})
         for name, found in verdict.violations.items():
             if found and (until is None or name not in WHOLE_RUN_CHECKERS):

@@ -34,7 +34,7 @@ class AgentPeer:
     def __init__(self, agent: Caller) -> None:
         self._agent = agent
 
-    async def ask(
+    async def request(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
         """Return the response or raise its error."""
@@ -49,7 +49,7 @@ class AgentPeer:
         error = conflict if response.status == CONFLICT else RaftcoordError
         raise ERRORS.get(response.slug or "", error)(str(response.slug))
 
-    async def rest(self, seconds: float) -> None:
+    async def sleep(self, seconds: float) -> None:
         """Sleep. Raises WorkloadStopped if the sleep is cut short."""
         since = self.now()
         await self._agent.pause(seconds)

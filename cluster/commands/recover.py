@@ -68,4 +68,4 @@ def _force(node: NodeLayout) -> tuple[int, str]:
     """Convert the node's data (idempotent). Return the exit status and the error message."""
     words = ["recover", "--force-new-cluster", "--yes", "--config", str(node.config)]
     status, said = run_raftcoord(*words)
-    return status, said.removesuffix("; or say --anyway")  # this command has no such flag
+    return status, said.removesuffix("; or pass --force")  # this command has no such flag

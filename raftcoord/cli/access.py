@@ -12,7 +12,7 @@ from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, fail, getter, page
 from raftcoord.client import Client
 from raftcoord.commands.access import VERBS, Kind
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
-from raftcoord.server.api.auth import operators
+from raftcoord.server.api.auth import operator_credential
 from raftcoord.server.config.config import load
 
 
@@ -30,7 +30,7 @@ def begin(client: Client, identity: str) -> None:
     IDENTITY gets all permissions. From now on every client must authenticate.
     """
     try:
-        found = client._core.ask("POST", "/v1/access:begin", {"identity": identity}, once=True)
+        found = client._core.request("POST", "/v1/access:begin", {"identity": identity}, once=True)
     except OutcomeUnknown as error:
         text = (
             f"{error.detail}; if the cluster now requires credentials, create one with the"
@@ -101,7 +101,7 @@ def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) ->
 def credential(client: Client, identity: str) -> None:
     """Create a credential for IDENTITY and print it. It cannot be shown again."""
     path = f"/v1/identities/{quote(identity, safe='')}/credentials"
-    click.echo(client._core.ask("POST", path, {}, once=True).value["credential"])
+    click.echo(client._core.request("POST", path, {}, once=True).value["credential"])
 
 
 @access.command()
@@ -121,7 +121,7 @@ def operator(config: str) -> None:
     It is derived from the members' shared secret and has all permissions.
     """
     try:
-        click.echo(operators(load(config, os.environ, OFFLINE).peers.secret))
+        click.echo(operator_credential(load(config, os.environ, OFFLINE).peers.secret))
     except RaftcoordError as error:
         fail(error)
 
@@ -142,4 +142,4 @@ def _rule(text: str) -> dict[str, str]:
 
 def _change(client: Client, kind: str, name: str, body: Any) -> None:
     method = "DELETE" if body is None else "PUT"
-    client._core.ask(method, f"/v1/{kind}/{quote(name, safe='')}", body)
+    client._core.request(method, f"/v1/{kind}/{quote(name, safe='')}", body)

@@ -12,7 +12,7 @@ from types import FrameType
 import click
 
 from raftcoord.client import Grant
-from raftcoord.client.clock import now
+from raftcoord.client.runtime.clock import now
 
 LOST = 76
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
@@ -75,7 +75,7 @@ def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal:
         else:
             return kill_at > 0
         # After a forced release the lock is lost but its session is still alive.
-        is_forced = grant.lost.is_set() and grant._held.lease.over is None
+        is_forced = grant.lost.is_set() and grant._held.lease.end_reason is None
         # Renewals are sent every third of the TTL, so with one third left two have failed.
         if not kill_at and (is_forced or left < ttl / 3):
             kill_at = now() + (TERM_GRACE if is_forced else max(left, 0.0))

@@ -15,8 +15,9 @@ from rich.console import Console
 from rich.table import Table
 
 from raftcoord import arguments
-from raftcoord.client import Client, addresses
-from raftcoord.client.addresses import DEFAULT
+from raftcoord.client import Client
+from raftcoord.client.transport import addresses
+from raftcoord.client.transport.addresses import DEFAULT
 from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError
 
 NODES = click.option(
@@ -205,7 +206,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
 
 def get(client: Client, path: str) -> Any:
     """Send a GET request and return the decoded body."""
-    return client._core.ask("GET", path).value
+    return client._core.request("GET", path).value
 
 
 def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object]]) -> None:

@@ -67,7 +67,7 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
     """
     query = "" if token is None else f"?token={token}"
     target = f"/v1/locks/{quote(name, safe='')}{query}"
-    found = client._core.ask("DELETE", target).value
+    found = client._core.request("DELETE", target).value
     show(found, as_json, {"name": getter("name"), "ended tokens": getter("tokens")})
     if not found["tokens"]:
         click.echo(f"raftcoord: {name} is not held{' with that token' if token else ''}", err=True)

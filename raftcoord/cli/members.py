@@ -82,7 +82,7 @@ def _view(client: Client, url: str) -> dict[str, Any] | None:
     core = client._core
     with (
         suppress(RaftcoordError),
-        Client(url, patience=1.0, ca=core.ca, credential=core.credential) as node,
+        Client(url, retry_timeout=1.0, ca=core.ca, credential=core.credential) as node,
     ):
         seen: dict[str, Any] = get(node, _PATH)
         return seen
@@ -109,7 +109,7 @@ def remove(client: Client, member: str) -> None:
 
     Stop the member first. Fails if the remaining members would have no quorum.
     """
-    client._core.ask("DELETE", f"{_PATH}/members/{quote(member, safe='')}", once=True)
+    client._core.request("DELETE", f"{_PATH}/members/{quote(member, safe='')}", once=True)
 
 
 @cluster.command("transfer")
@@ -119,5 +119,5 @@ def remove(client: Client, member: str) -> None:
 def transfer(client: Client, member: str | None, as_json: bool) -> None:
     """Transfer leadership to MEMBER or to the most up-to-date voter. Writes pause briefly."""
     body = {} if member is None else {"to": member}
-    found = client._core.ask("POST", f"{_PATH}/transfer", body, once=member is None).value
+    found = client._core.request("POST", f"{_PATH}/transfer", body, once=member is None).value
     show(found, as_json, {"leader": getter("leader"), "term": getter("term")})

@@ -169,8 +169,8 @@ def fork_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
     certain, whole = Successor(), Successor()
     data.restore(certain)
     whole.restore(certain.pack())
-    data.go_on(whole)
+    data.apply_uncommitted(whole)
     revision = whole.revision
-    first = whole.begin_after((data.cluster, *since), certain)
+    first = whole.fork_after((data.cluster, *since), certain)
     data.fork_cluster(first.chunks, index=first.applied, clock=first.clock)
     return revision

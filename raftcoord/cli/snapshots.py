@@ -26,10 +26,19 @@ from raftcoord.cli.common import (
     show,
     tls_options,
 )
-from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
 from raftcoord.client.errors import Unavailable
-from raftcoord.client.http_connection import NotFromNode, node_answer, not_from_node
-from raftcoord.client.stream import error_of
+from raftcoord.client.transport.addresses import (
+    CREDENTIAL,
+    check_credential,
+    create_tls_context,
+    parse_addresses,
+)
+from raftcoord.client.transport.http_connection import (
+    NotFromNode,
+    not_from_node,
+    parse_node_response,
+)
+from raftcoord.client.transport.stream import error_of
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.bootstrap.backups import Backup
 from raftcoord.consensus.environment import RealEnvironment
@@ -66,7 +75,7 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
     """
     temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
-        found, revision = _from_any(urls_of(nodes), ca, temporary)
+        found, revision = _from_any(parse_addresses(nodes), ca, temporary)
         os.replace(temporary, file)
         _sync_folder(file.parent)
     except RaftcoordError as error:
@@ -126,7 +135,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
-        first = successor.begin_after((former, *since))
+        first = successor.fork_after((former, *since))
         backups.make_data(
             RealEnvironment(),
             node_settings(settings, "normal"),
@@ -183,7 +192,7 @@ def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup
         OSError: the file cannot be written.
     """
     revisions: list[int] = []
-    tls = trust(ca, urls)
+    tls = create_tls_context(ca, urls)
     for url in urls:
         try:
             asyncio.run(_download(url, tls, file))
@@ -200,14 +209,14 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=CONNECT_TIMEOUT, sock_read=READ_TIMEOUT
     )
-    credential = checked(os.environ.get(CREDENTIAL))
+    credential = check_credential(os.environ.get(CREDENTIAL))
     headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
     async with (
         aiohttp.ClientSession(timeout=timeout, headers=headers) as http,
         http.get(f"{url}/v1/snapshot", ssl=tls or True) as answer,
     ):
         if answer.content_type != BACKUP:
-            message = node_answer(answer.status, answer.headers, await answer.read())
+            message = parse_node_response(answer.status, answer.headers, await answer.read())
             if message is None:
                 raise not_from_node(answer.status, answer.headers)
             raise error_of(message)

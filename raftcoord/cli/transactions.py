@@ -70,7 +70,7 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
     Forgetting cannot be undone.
     """
     target = f"/v1/transactions/{number}/{what}"
-    found = client._core.ask("POST", target, key=client._core.agents.word()).value
+    found = client._core.request("POST", target, key=client._core.owners.unique_id()).value
     columns = {"id": getter("id"), "state": getter("state"), "decision": getter("decision")}
     show(found, as_json, columns)
 

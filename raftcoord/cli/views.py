@@ -22,7 +22,12 @@ from raftcoord.cli.common import (
     with_client,
 )
 from raftcoord.client import Client
-from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
+from raftcoord.client.transport.addresses import (
+    CREDENTIAL,
+    check_credential,
+    create_tls_context,
+    parse_addresses,
+)
 from raftcoord.errors import CallerError, RaftcoordError
 
 
@@ -35,13 +40,13 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
     found, code = [], 69
     problems: dict[str, None] = {}
     try:
-        urls = urls_of(nodes)
-        trust(ca, urls)
-        checked(os.environ.get(CREDENTIAL))
+        urls = parse_addresses(nodes)
+        create_tls_context(ca, urls)
+        check_credential(os.environ.get(CREDENTIAL))
     except RaftcoordError as error:
         fail(error)
     for url in urls:
-        with Client(url, patience=1.0, ca=ca) as client:
+        with Client(url, retry_timeout=1.0, ca=ca) as client:
             try:
                 found.append(get(client, "/v1/status"))
                 code = 0
@@ -185,7 +190,7 @@ def list_sessions(client: Client, as_json: bool) -> None:
 @with_client
 def end(client: Client, number: int) -> None:
     """End a session and release everything it holds."""
-    client._core.ask("DELETE", f"/v1/sessions/{number}", key=client._core.agents.word())
+    client._core.request("DELETE", f"/v1/sessions/{number}", key=client._core.owners.unique_id())
 
 
 @click.command()

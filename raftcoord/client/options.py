@@ -99,7 +99,7 @@ class LeadOptions(WaitOptions, total=False):
 
 
 class TransactionFields(TypedDict, total=False):
-    """Optional fields of a transaction; see docs/api.md, "Transactions"."""
+    """Optional fields of a transaction; see docs/transactions.md."""
 
     decide: Literal["on_request", "auto"]
     votes: Mapping[str, str]
@@ -110,7 +110,7 @@ class TransactionFields(TypedDict, total=False):
 
 
 class RingOptions(TypedDict, total=False):
-    """Options of `Ring.configure`; see docs/api.md, "Rings".
+    """Options of `Ring.configure`; see docs/rings.md.
 
     Attributes:
         hash: `"md5"`, `"xxh64"` or `"ketama"`.

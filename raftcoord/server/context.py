@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 from raftcoord.commands import AnyCommand
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.consensus.bootstrap.backups import Download
-from raftcoord.consensus.settings import NodeStatus
+from raftcoord.consensus.status import NodeStatus
 from raftcoord.errors import Forbidden, Malformed, RaftcoordError, Unauthenticated
 from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
@@ -113,10 +113,10 @@ async def _send(
     gateway, caller = context.gateway, request.caller
     if isinstance(command, Acquire):
         return await gateway.acquire(
-            command, key=key, caller=caller, mark=request.mark, begun=request.set_wait
+            command, key=key, caller=caller, mark=request.mark, on_start=request.set_wait
         )
     return await gateway.submit(
-        command, key=key, caller=caller, mark=request.mark, begun=request.set_submission
+        command, key=key, caller=caller, mark=request.mark, on_start=request.set_submission
     )
 
 
@@ -222,7 +222,7 @@ async def read(context: AppContext, params: dict[str, str], query: Callable[[], 
 
 
 def _age(context: AppContext) -> bytes:
-    age = context.gateway.reading.age()
+    age = context.gateway.reads.age()
     return b"Raftcoord-Age: unknown\r\n" if age is None else b"Raftcoord-Age: %.3f\r\n" % age
 
 
@@ -272,7 +272,7 @@ def seconds(milliseconds: int) -> float:
 
 def seconds_ago(context: AppContext, milliseconds: int) -> float:
     """Convert an age at the state's cluster time into seconds as of now."""
-    return (milliseconds + context.gateway.behind()) / 1000
+    return (milliseconds + context.gateway.clock_lag()) / 1000
 
 
 def seconds_left(context: AppContext, milliseconds: int) -> float:
@@ -280,4 +280,4 @@ def seconds_left(context: AppContext, milliseconds: int) -> float:
 
     The result is at least 1 ms, because the expiry has not been applied yet.
     """
-    return max(milliseconds - context.gateway.behind(), 1) / 1000
+    return max(milliseconds - context.gateway.clock_lag(), 1) / 1000

@@ -16,7 +16,7 @@ from typing import Literal
 from raftcoord.commands import LEVELS, Levels
 from raftcoord.consensus.environment import Environment, RealEnvironment
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
-from raftcoord.consensus.raft.core import CoreSettings
+from raftcoord.consensus.settings import CoreSettings
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.api.auth import Auth
@@ -28,8 +28,9 @@ from raftcoord.server.config.config import Config, LimitsConfig
 from raftcoord.server.config.logs import configure
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.http.server import HttpApp, HttpServer
-from raftcoord.server.http.tls_listener import SecureListener
+from raftcoord.server.http.dispatch import HttpApp
+from raftcoord.server.http.server import HttpServer
+from raftcoord.server.http.tls_listener import TlsListener
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.certificates import Certificates, NotValidNow
@@ -135,7 +136,7 @@ def node_settings(
             election_max=1.4 * timeout,
             deferral=min(DEFERRAL, heartbeat / 2),
             snapshot_bytes=config.raft.snapshot_bytes,
-            keep_behind=config.raft.keep_entries,
+            trailing_entries=config.raft.keep_entries,
             advance=advance_payload,
             features=features(levels),
             merge=partial(merge_keepalives, levels=levels),
@@ -271,9 +272,9 @@ class Process:
                 _quotas(limits, environment.monotonic),
                 self.audit,
                 slow=config.log.slow,
-                held_up=self.node.held_up,
+                stalls_since=self.node.held_up,
                 traces=self.traces,
-                worries=list if self.certificates is None else self.certificates.problems,
+                extra_problems=list if self.certificates is None else self.certificates.problems,
             ),
             revision=lambda: self.node.applied,
             incident=lambda: environment.random_bytes(6).hex(),
@@ -317,15 +318,15 @@ class Process:
         self.http_server = HttpServer(
             self.app,
             limit=min(limits.connections or available, available),
-            of_one=limits.connections_per_address,
+            per_address=limits.connections_per_address,
         )
         loop = asyncio.get_running_loop()
         host, port = listener.getsockname()[:2]
-        self.server: asyncio.Server | SecureListener
+        self.server: asyncio.Server | TlsListener
         if self.certificates is None:
             self.server = await loop.create_server(self.http_server, sock=listener, backlog=1_024)
         else:
-            self.server = SecureListener(listener, self.http_server, self.certificates.http_context)
+            self.server = TlsListener(listener, self.http_server, self.certificates.http_context)
             self.certificates.watch()
         url = "http" if self.certificates is None else "https"
         _log.info("%s: listening at %s://%s:%d", self.config.id, url, _bracketed(host), port)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Literal
 
 from raftcoord.consensus.raft.pending import Done, Outcome, refused, unknown
-from raftcoord.consensus.settings import NodeStatus, PeerStatus
+from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.operations.leader_duties import advance_payload
 

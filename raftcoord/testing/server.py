@@ -43,5 +43,5 @@ class InMemoryServer:
             hosts=["node-1.example"],
             simple_protocol=simple_protocol,
         )
-        self.http_server = HttpServer(app, limit=connections, hot=fast_path)
+        self.http_server = HttpServer(app, limit=connections, fast_path=fast_path)
         return self.http_server

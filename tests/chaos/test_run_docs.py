@@ -14,9 +14,9 @@ from chaos import history
 from chaos.history import FORMAT, Header, Writer
 from chaos.main import main
 from chaos.nemesis import schedule
-from chaos.nemesis.table import FAULTS
+from chaos.nemesis.registry import FAULTS
 from chaos.running.settings import Settings
-from chaos.workloads.agent import Agent, drive
+from chaos.workloads.driver.agent import Agent, drive
 from cluster.environment import ROOT
 
 PAGE = (ROOT / "docs" / "chaos.md").read_text()

@@ -52,7 +52,7 @@ def test_status_distinguishes_denied_access_from_a_dead_node(
 
 def test_snapshot_save_sends_the_credential(address: str, tmp_path: Path) -> None:
     message = run("snapshot", "save", str(tmp_path / "backup"), code=69)
-    assert "in memory alone and has no backups" in message, "the credential was accepted"
+    assert "in-memory cluster has no backups" in message, "the credential was accepted"
 
 
 def test_a_certificate_is_named_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:

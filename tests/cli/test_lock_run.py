@@ -18,9 +18,9 @@ import pytest
 from cluster.processes import birth
 from raftcoord.cli.child_process import _Terminal
 from raftcoord.client import Client
-from tests.client.site import PATIENCE, Site, site
+from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.cluster.harness import wait_for
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 MAIN = [sys.executable, "-m", "raftcoord"]
 SLEEP = "import time; print('runs', flush=True); time.sleep(60)"
@@ -42,12 +42,12 @@ for _ in range(1200):
 
 
 @pytest.fixture
-def here() -> Iterator[Site]:
-    with site() as opened:
+def here() -> Iterator[InspectedCluster]:
+    with InspectedCluster() as opened:
         yield opened
 
 
-def lock_run(here: Site, *words: str) -> subprocess.Popen[str]:
+def lock_run(here: InspectedCluster, *words: str) -> subprocess.Popen[str]:
     """Start `lock run a` with further arguments."""
     return subprocess.Popen(
         [sys.executable, "-m", "raftcoord", "lock", "run", "a", "--nodes", here.address, *words],
@@ -59,20 +59,20 @@ def lock_run(here: Site, *words: str) -> subprocess.Popen[str]:
     )
 
 
-def test_the_command_gets_its_token_and_sets_the_exit_status(here: Site) -> None:
+def test_the_command_gets_its_token_and_sets_the_exit_status(here: InspectedCluster) -> None:
     code = "import os, sys; print(os.environ['RAFTCOORD_LOCK'], os.environ['RAFTCOORD_TOKEN'])"
     with lock_run(here, "--", sys.executable, "-c", f"{code}; sys.exit(5)") as process:
-        assert process.communicate(timeout=PATIENCE)[0] == "a 1\n"
+        assert process.communicate(timeout=WAIT_TIMEOUT)[0] == "a 1\n"
     assert process.returncode == 5
     assert here.holders("a") == []
 
 
-def test_signals_are_passed_on(here: Site) -> None:
+def test_signals_are_passed_on(here: InspectedCluster) -> None:
     with lock_run(here, "--", sys.executable, "-c", EXITS_ON_SIGNAL) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "runs\n"
         process.send_signal(signal.SIGUSR1)
-        assert process.wait(PATIENCE) == 9
+        assert process.wait(WAIT_TIMEOUT) == 9
 
 
 STOPPED_AT_ONCE = """
@@ -91,14 +91,14 @@ main(["lock", "run", "a", "--nodes", sys.argv[1], "--", "sleep", "60"])
 """
 
 
-def test_a_signal_that_comes_as_the_command_begins_is_passed_on(here: Site) -> None:
+def test_a_signal_that_comes_as_the_command_begins_is_passed_on(here: InspectedCluster) -> None:
     """Otherwise the lock would be released while the command keeps running."""
     command = [sys.executable, "-c", STOPPED_AT_ONCE, here.address]
-    done = subprocess.run(command, cwd=ROOT, timeout=PATIENCE, check=False)
+    done = subprocess.run(command, cwd=ROOT, timeout=WAIT_TIMEOUT, check=False)
     assert done.returncode == 128 + signal.SIGTERM
 
 
-def test_ignored_signals_stay_ignored(here: Site) -> None:
+def test_ignored_signals_stay_ignored(here: InspectedCluster) -> None:
     """`nohup` and background jobs of shell scripts rely on this."""
     words = ["lock", "run", "a", "--nodes", here.address, "--", "sh", "-c", "echo runs; read line"]
     process = subprocess.Popen(
@@ -113,18 +113,18 @@ def test_ignored_signals_stay_ignored(here: Site) -> None:
         assert process.stdout.readline() == "runs\n"
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
             process.send_signal(number)
-        process.communicate("", timeout=PATIENCE)  # the command exits at end of input
+        process.communicate("", timeout=WAIT_TIMEOUT)  # the command exits at end of input
     assert process.returncode == 1, "the status of `read` at the end of its input"
 
 
 @pytest.mark.parametrize("closed", ["<&-", "<&- >&- 2>&-"])
 def test_the_command_runs_whole_if_standard_streams_are_closed(
-    here: Site, closed: str, tmp_path: Path
+    here: InspectedCluster, closed: str, tmp_path: Path
 ) -> None:
     job = f"sleep 0.3; echo discarded; touch {tmp_path}/done"
     words = ["lock", "run", "a", "--nodes", here.address, "--", "sh", "-c", job]
     command = ["sh", "-c", f'exec "$@" {closed}', "", *MAIN, *words]
-    done = subprocess.run(command, cwd=ROOT, timeout=PATIENCE, check=False)
+    done = subprocess.run(command, cwd=ROOT, timeout=WAIT_TIMEOUT, check=False)
     assert done.returncode == 0
     assert (tmp_path / "done").exists()
 
@@ -142,15 +142,15 @@ main(["lock", "run", "a", "--nodes", sys.argv[1], "--", "sh", "-c", "echo $$; ex
 """
 
 
-def test_a_failure_ends_the_command_before_the_lock_is_released(here: Site) -> None:
+def test_a_failure_ends_the_command_before_the_lock_is_released(here: InspectedCluster) -> None:
     command = [sys.executable, "-c", FAILS, here.address]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
     assert "a fault in lock run" in done.stderr
     assert not done.stdout or birth(int(done.stdout)) is None
     assert here.holders("a") == []
 
 
-def test_a_lost_lock_kills_a_command_that_ignores_sigterm(here: Site) -> None:
+def test_a_lost_lock_kills_a_command_that_ignores_sigterm(here: InspectedCluster) -> None:
     """Repeats a few times, because a busy machine can miss the deadline."""
     lived = [0.0]
     while not 1 < lived[-1] < 4:
@@ -160,7 +160,7 @@ def test_a_lost_lock_kills_a_command_that_ignores_sigterm(here: Site) -> None:
             process.stdout.readline()
             here.stop_leading()
             since = time.monotonic()
-            stdout, message = process.communicate(timeout=PATIENCE)
+            stdout, message = process.communicate(timeout=WAIT_TIMEOUT)
             lived.append(float(stdout.splitlines()[-1]) - since)
         assert process.returncode == 76
         assert "lock a was lost" in message
@@ -168,16 +168,16 @@ def test_a_lost_lock_kills_a_command_that_ignores_sigterm(here: Site) -> None:
         here.advance(5)
 
 
-def test_a_held_lock_reports_its_holder_and_runs_nothing(here: Site) -> None:
+def test_a_held_lock_reports_its_holder_and_runs_nothing(here: InspectedCluster) -> None:
     with lock_run(here, "--", sys.executable, "-c", SLEEP) as holder:
         assert holder.stdout is not None
         holder.stdout.readline()
         with lock_run(here, "--wait", "0", "--", "true") as late:
-            _, message = late.communicate(timeout=PATIENCE)
+            _, message = late.communicate(timeout=WAIT_TIMEOUT)
         assert late.returncode == 75
         assert "lock a is held by" in message
         holder.terminate()
-        assert holder.wait(PATIENCE) == 128 + signal.SIGTERM
+        assert holder.wait(WAIT_TIMEOUT) == 128 + signal.SIGTERM
 
 
 @pytest.mark.parametrize(
@@ -189,17 +189,17 @@ def test_a_held_lock_reports_its_holder_and_runs_nothing(here: Site) -> None:
     ],
 )
 def test_an_unrunnable_command_has_its_exit_status(
-    here: Site, command: list[str], code: int, words: str
+    here: InspectedCluster, command: list[str], code: int, words: str
 ) -> None:
     with lock_run(here, "--", *command) as process:
-        assert words in process.communicate(timeout=PATIENCE)[1]
+        assert words in process.communicate(timeout=WAIT_TIMEOUT)[1]
     assert process.returncode == code
 
 
 class Shell:
     """An interactive shell on a terminal of its own."""
 
-    def __init__(self, here: Site) -> None:
+    def __init__(self, here: InspectedCluster) -> None:
         pid, self._terminal = pty.fork()
         if pid == 0:
             environment = {**os.environ, "PS1": "$ ", "RAFTCOORD_NODES": here.address}
@@ -211,7 +211,7 @@ class Shell:
         os.write(self._terminal, text.encode())
 
     def shows(self, text: str) -> None:
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + WAIT_TIMEOUT
         while text not in self.text:
             readable, _, _ = select.select([self._terminal], [], [], max(end - time.monotonic(), 0))
             assert readable, self.text
@@ -225,7 +225,7 @@ class Shell:
 
 
 @pytest.fixture
-def shell(here: Site) -> Iterator[Shell]:
+def shell(here: InspectedCluster) -> Iterator[Shell]:
     made = Shell(here)
     yield made
     made.close()
@@ -234,7 +234,9 @@ def shell(here: Site) -> Iterator[Shell]:
 RUN = f"{sys.executable} -m raftcoord lock run"
 
 
-def test_a_job_in_the_background_leaves_the_terminal_alone(here: Site, shell: Shell) -> None:
+def test_a_job_in_the_background_leaves_the_terminal_alone(
+    here: InspectedCluster, shell: Shell
+) -> None:
     shell.type(f"{RUN} a -- sleep 60 &\n")
     here.until(lambda server: len(server.machine.locks.get("a").holders) == 1)
     shell.type("echo still-$((1 + 1))\n")
@@ -243,7 +245,7 @@ def test_a_job_in_the_background_leaves_the_terminal_alone(here: Site, shell: Sh
     shell.shows("gone-2")
 
 
-def test_a_job_can_be_stopped_and_goes_on(here: Site, shell: Shell) -> None:
+def test_a_job_can_be_stopped_and_goes_on(here: InspectedCluster, shell: Shell) -> None:
     shell.type(f"{RUN} a --ttl 600 -- sh -c 'read x; echo begun-$x; read x; echo read-$x'\n")
     shell.type("2\n")  # a successful read shows that the command has the terminal
     shell.shows("begun-2")
@@ -259,7 +261,7 @@ def test_a_job_can_be_stopped_and_goes_on(here: Site, shell: Shell) -> None:
     shell.shows("0-here")
 
 
-def test_killing_lock_run_kills_the_command(here: Site) -> None:
+def test_killing_lock_run_kills_the_command(here: InspectedCluster) -> None:
     loop = "trap 'echo $$' USR1; echo runs; while :; do sleep 0.02; done"
     with lock_run(here, "--", "sh", "-c", loop) as process:
         assert process.stdout is not None
@@ -273,12 +275,12 @@ def test_killing_lock_run_kills_the_command(here: Site) -> None:
     wait_for(lambda: birth(command) != begun_at, "it is gone")
 
 
-def test_a_lock_that_is_taken_by_force_ends_the_command(here: Site) -> None:
+def test_a_lock_that_is_taken_by_force_ends_the_command(here: InspectedCluster) -> None:
     with lock_run(here, "--ttl", "2", "--", "sleep", "60") as process:
         here.until(lambda server: len(server.machine.locks.get("a").holders) == 1)
         with Client(here.address) as operator:
-            operator._core.ask("DELETE", "/v1/locks/a")
-        assert "was lost (it was released by force)" in process.communicate(timeout=PATIENCE)[1]
+            operator._core.request("DELETE", "/v1/locks/a")
+        assert "was lost (it was released by force)" in process.communicate(timeout=WAIT_TIMEOUT)[1]
         assert process.returncode == 76
 
 
@@ -291,10 +293,10 @@ def test_a_lock_that_is_taken_by_force_ends_the_command(here: Site) -> None:
     ],
 )
 def test_options_after_the_command_are_passed_to_it(
-    here: Site, words: list[str], message: str
+    here: InspectedCluster, words: list[str], message: str
 ) -> None:
     command = [sys.executable, "-m", "raftcoord", "lock", "run", "--nodes", here.address, *words]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
     assert (done.returncode, done.stdout) == (0, message)
 
 

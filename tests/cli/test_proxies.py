@@ -11,36 +11,36 @@ from click.testing import CliRunner
 
 from raftcoord.cli import common, main
 from raftcoord.client import Client
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemoryServer
+from tests.client.harness import InspectedCluster
 from tests.client.proxy import FaultyProxy
-from tests.client.site import Site, site
 
 UNAVAILABLE, UNKNOWN = 69, 75
 
 
 @pytest.fixture
-def here() -> Iterator[Site]:
+def here() -> Iterator[InspectedCluster]:
     """Yield a node with a held lock `a`, an open transaction and a role."""
-    with site() as opened, opened.client() as client:
+    with InspectedCluster() as opened, opened.client() as client:
         client.lock("a", ttl=60).acquire()
-        client._core.ask("POST", "/v1/transactions", {"participants": ["db"], "timeout": 60})
-        client._core.ask("PUT", "/v1/roles/old", {"rules": []})
+        client._core.request("POST", "/v1/transactions", {"participants": ["db"], "timeout": 60})
+        client._core.request("PUT", "/v1/roles/old", {"rules": []})
         yield opened
 
 
 @pytest.fixture
-def proxy(here: Site) -> Iterator[FaultyProxy]:
+def proxy(here: InspectedCluster) -> Iterator[FaultyProxy]:
     with FaultyProxy(here.address) as opened:
         yield opened
 
 
-def number(here: Site, table: Callable[[InMemory], dict[int, object]]) -> str:
+def number(here: InspectedCluster, table: Callable[[InMemoryServer], dict[int, object]]) -> str:
     """Return the only key of a table."""
     (found,) = here.do(lambda server: list(table(server)))
     return str(found)
 
 
-COMMANDS: dict[str, Callable[[Site], list[str]]] = {
+COMMANDS: dict[str, Callable[[InspectedCluster], list[str]]] = {
     "lock release": lambda here: ["a"],
     "session end": lambda here: [number(here, lambda server: server.machine.sessions.table.rows)],
     "tx resolve": lambda here: [
@@ -58,7 +58,9 @@ def run(proxy: FaultyProxy, words: list[str]) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_a_command_that_was_executed_succeeds(here: Site, proxy: FaultyProxy, name: str) -> None:
+def test_a_command_that_was_executed_succeeds(
+    here: InspectedCluster, proxy: FaultyProxy, name: str
+) -> None:
     proxy.fail_first("error page")
     code, output = run(proxy, [*name.split(), *COMMANDS[name](here)])
     assert code == 0, output
@@ -66,7 +68,7 @@ def test_a_command_that_was_executed_succeeds(here: Site, proxy: FaultyProxy, na
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_without_any_answer_has_an_unknown_outcome(
-    here: Site, proxy: FaultyProxy, name: str, monkeypatch: pytest.MonkeyPatch
+    here: InspectedCluster, proxy: FaultyProxy, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(common, "Client", partial(Client, patience=0.3))
     proxy.fail_writes("error page")

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.cli import main
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.machine import Machine
 from raftcoord.server.config.config import load
 from raftcoord.server.process import node_settings
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 CONFIG = """\
 [node]
@@ -78,7 +78,7 @@ def test_root_makes_no_data_that_its_owner_cannot_read(
     [
         (("access", "operator"), 0, "operator."),
         (("snapshot", "restore", "none.snap"), 66, "there is no snapshot none.snap"),
-        (("recover", "--force-new-cluster"), 66, "there is no data of a member"),
+        (("recover", "--force-new-cluster"), 66, "no member data found"),
     ],
 )
 def test_offline_commands_do_not_need_allow_plaintext(
@@ -98,7 +98,7 @@ def test_recover_runs_only_after_all_safety_checks_pass(tmp_path: Path) -> None:
     secret.write_text("0123456789abcdef0123456789abcdef")
     config.write_text(CONFIG.format(ports=[free_port(1) for _ in range(6)]))
     force = "--force-new-cluster"
-    assert "there is no data of a member" in recover(config, force, code=66)
+    assert "no member data found" in recover(config, force, code=66)
     subprocess.run([sys.executable, "-c", MAKE, str(config)], check=True, cwd=ROOT)
     assert force in recover(config, code=64)
     assert "give the new cluster another cluster.name" in recover(config, force, "--yes", code=78)

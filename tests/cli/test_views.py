@@ -11,13 +11,13 @@ from click.testing import CliRunner
 
 from raftcoord.cli import main
 from raftcoord.client import Client
-from tests.client.site import Site, site
+from tests.client.harness import InspectedCluster
 
 
 class Cli:
     """Runner of commands against one server."""
 
-    def __init__(self, here: Site) -> None:
+    def __init__(self, here: InspectedCluster) -> None:
         self.here = here
 
     def run(self, *words: str, code: int = 0) -> str:
@@ -34,10 +34,10 @@ class Cli:
 @pytest.fixture
 def cli() -> Iterator[Cli]:
     """Yield a runner for a server with a held lock, an election, a ring and a transaction."""
-    with site() as here, Client(here.address) as client:
+    with InspectedCluster() as here, Client(here.address) as client:
         client.lock("orders/42", meta={"for": "ship"}).acquire()
         client.election("mailer").lead(value=7).acquire()
-        client._core.ask("PUT", "/v1/rings/cache/members/m1", {"zone": "a"})
+        client._core.request("PUT", "/v1/rings/cache/members/m1", {"zone": "a"})
         with client.transaction(["db"]) as transaction:
             transaction.vote("db")
         yield Cli(here)
@@ -53,7 +53,7 @@ def test_a_malformed_credential_is_one_sentence(monkeypatch: pytest.MonkeyPatch)
     done = CliRunner().invoke(main, ["status"])
     assert (done.exit_code, done.output) == (
         64,
-        "raftcoord: the credential has characters that none has\n",
+        "raftcoord: the credential contains invalid characters\n",
     )
 
 

@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 from cluster.data.layout import free_port
 from raftcoord.cli import main
 from tests.cluster.harness import wait_for
-from tests.server.test_process import Serving, request
+from tests.server.process.test_process import NodeProcess, request
 
 NAMES = ("n1", "n2", "n3")
 CONFIG = """\
@@ -41,7 +41,7 @@ class OwnNodes:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.running: dict[str, Serving] = {}
+        self.running: dict[str, NodeProcess] = {}
         self.ports: dict[str, tuple[int, int]] = {}
         self.hosts = dict.fromkeys(NAMES, "127.0.0.1")
         self.more = ""
@@ -66,7 +66,7 @@ class OwnNodes:
 
     def start(self, *names: str, flags: tuple[str, ...] = ()) -> None:
         for name in names:
-            self.running[name] = Serving(self.folder, "--config", f"{name}.toml", *flags)
+            self.running[name] = NodeProcess(self.folder, "--config", f"{name}.toml", *flags)
 
     def stop(self, *names: str, how: signal.Signals = signal.SIGKILL) -> None:
         for name in names:

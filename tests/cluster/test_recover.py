@@ -87,7 +87,7 @@ def test_a_recovery_is_refused_with_all_as_it_was_or_finished_by_the_same_comman
             held.terminate()
     assert "is in use by another process" in said
     assert "n3 answers at" in other
-    assert "--anyway" not in other, "no word of this command"
+    assert "--force" not in other, "no word of this command"
     assert json.loads((cluster.folder / "state.json").read_text())["cluster"] == former
 
     with pytest.MonkeyPatch.context() as patch:

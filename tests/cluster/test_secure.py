@@ -47,7 +47,9 @@ def test_a_client_follows_the_leader_and_outlives_it(secure: Secure) -> None:
     leader = secure.leader
     others = [url for url in secure.urls if url != leader]
     with Client(others[0], ca=secure.ca) as client, client.lock("orders") as grant:
-        wait_for(lambda: client._core.caller._first == leader, "the client is at the leader")
+        wait_for(
+            lambda: client._core.connection._leader_url == leader, "the client is at the leader"
+        )
         killed = secure.cluster.status()["leader"]
         secure.cluster.run("kill", killed)
         with client.lock("other") as more:

@@ -13,7 +13,7 @@ from playwright.sync_api import Page, Route, expect
 
 from raftcoord.commands import AcquireLocks, Envelope, encode
 from raftcoord.testing import MemoryCluster
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemoryServer
 from tests.console.browser import TIMEOUT, Window
 
 Open = Callable[..., Window]
@@ -202,7 +202,7 @@ def test_the_watch_reconnects_after_an_invalid_response(
 
 
 def test_many_locks_are_paginated(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    def fill(server: InMemory) -> None:
+    def fill(server: InMemoryServer) -> None:
         for first in range(0, 20_000, 50):
             names = tuple(f"job/{number:06}" for number in range(first, first + 50))
             command = AcquireLocks(names, "worker-1", ttl=600_000)

@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 
 from raftcoord.server.console import FILES
-from tests.server.house import in_loop, served
+from tests.server.harness import in_loop, served
 
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 LINK = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document"}

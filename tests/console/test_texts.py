@@ -8,7 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftcoord.consensus.settings import MemberAddress, PeerStatus
+from raftcoord.consensus.settings import MemberAddress
+from raftcoord.consensus.status import PeerStatus
 from raftcoord.machine.events import SHOWN
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 
 class Environment:

@@ -13,8 +13,8 @@ import pytest
 from raftcoord.testing import MemoryCluster
 from tests.contrib.environment import Environment
 from tests.contrib.servers import USER, Server
-from tests.house.runner import ROOT
-from tests.house.test_readme import examples
+from tests.project.runner import ROOT
+from tests.project.test_readme import examples
 
 pytestmark = pytest.mark.slow
 PACKAGES = (

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.server.console import FILES
 from tests.cluster.harness import LocalCluster, real_cluster, wait_for
 from tests.contrib.environment import Environment
-from tests.house.runner import ROOT
-from tests.house.test_readme import examples, ready
+from tests.project.runner import ROOT
+from tests.project.test_readme import examples, ready
 
 pytestmark = pytest.mark.slow
 TOOZ = ("tooz[etcd3gw,redis,memcached,ipc]==9.1.0", "testtools", "fixtures", "pytest")
@@ -46,7 +46,7 @@ def test_the_example_of_the_readme_runs(environment: Environment) -> None:
         try:
             wait_for(lambda: ready(port), "the node is ready")
             code = re.sub(r"localhost:808\d", f"localhost:{port}", examples("README.md")[0])
-            assert "nobody else is here; token 1" in environment.run("-c", code)
+            assert "lock acquired; token 1" in environment.run("-c", code)
         finally:
             node.terminate()
 

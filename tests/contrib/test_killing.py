@@ -16,7 +16,7 @@ from raftcoord.client import Client
 from raftcoord.contrib.postgres import recover
 from tests.cluster.harness import LocalCluster, real_cluster, wait_for
 from tests.contrib.servers import Server
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 ACCOUNTS, EACH = 50, 1_000
 

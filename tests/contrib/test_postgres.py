@@ -31,7 +31,7 @@ from raftcoord.machine.fork import Successor
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
 from tests.contrib.servers import Server
-from tests.house.test_readme import examples
+from tests.project.test_readme import examples
 
 Connection = psycopg.Connection
 

@@ -16,13 +16,13 @@ import aiohttp
 import msgspec
 import pytest
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.client import Client
 from raftcoord.client.options import MAX_WAIT
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 DEPLOY = ROOT / "docs" / "deploy"
 NGINX = """

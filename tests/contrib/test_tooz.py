@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.places import Places
+from cluster.data.layout import ClusterLayout
 from raftcoord.client import Client
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import LocalCluster
@@ -119,7 +119,7 @@ def test_a_secured_node_is_reached_by_the_options_of_the_url(
     cluster = LocalCluster(tmp_path, fake=False)
     try:
         cluster.up("--secure", "--nodes", "1")
-        address, ca = f"localhost:{cluster.port}", Places(cluster.folder).authority
+        address, ca = f"localhost:{cluster.port}", ClusterLayout(cluster.folder).authority
         credential = tmp_path / "credential"
         with Client(f"https://{address}", ca=ca) as client:
             begun = client._core.request("POST", "/v1/access:begin", {"identity": "root"}).value

@@ -15,8 +15,8 @@ from raftcoord.errors import ERRORS
 from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
 from tests.fuzz.values import WORDS, damaged, like, pieces
-from tests.server.house import House, opened
-from tests.server.wire import Wire, furnished, quiet
+from tests.server.harness import Harness, opened
+from tests.server.http.wire import Wire, run_until_idle, seeded_server
 
 PACKED = "application/msgpack"
 NOT_HERE = ("/v1/snapshot", "/v1/watch", "/v1/stream", "/v1/cluster")
@@ -43,7 +43,7 @@ def _targets(draw: st.DrawFn, route: Route) -> str:
 
 
 def _body(route: Route) -> st.SearchStrategy[Any]:
-    return st.just({}) if route.body is None else like(route.body.shape)
+    return st.just({}) if route.body is None else like(route.body.schema)
 
 
 def _json(value: Any) -> bytes:
@@ -97,28 +97,28 @@ def no_bugs() -> Iterator[None]:
 
 async def _serve(data: bytes, greeting: bytes) -> bytes:
     """Return all responses to the data, and check that the next client is served normally."""
-    house: House = furnished()
+    house: Harness = seeded_server()
     manager = opened(house)
     wire = Wire(house)
     if greeting:
         wire.send(greeting)
-        await quiet(house, wire)
+        await run_until_idle(house, wire)
         assert b" 101 " in wire.written[:20]
         wire.written.clear()
     for part in pieces(data):
         wire.send(part)
-        await quiet(house, wire)
+        await run_until_idle(house, wire)
     wire.close()
-    await quiet(house, wire)
+    await run_until_idle(house, wire)
     after = Wire(house)
     after.send(LIVES)
-    await quiet(house, after)
+    await run_until_idle(house, after)
     assert after.written.startswith(b"HTTP/1.1 200 "), bytes(after.written[:80])
     after.close()
-    await quiet(house, after)
+    await run_until_idle(house, after)
     house.gateway.abort()
-    await quiet(house, after)
-    assert manager._door._active == 0, "a request was never over"
+    await run_until_idle(house, after)
+    assert manager.app._active == 0, "a request was never over"
     return bytes(wire.written)
 
 

@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 import yaml
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.keys import KEYS, Key
 from tests.cluster.harness import wait_for

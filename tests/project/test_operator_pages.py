@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.errors import (
     CannotListen,
     ConfigInvalid,

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from cluster.http import NoAnswer, request
-from cluster.places import free_port
+from cluster.data.layout import free_port
+from cluster.http import NoResponse, request
 from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
@@ -101,5 +101,5 @@ def test_chinese_page_uses_the_readme_examples() -> None:
 def ready(port: int) -> bool:
     try:
         return asyncio.run(request(port, "GET", "/readyz")).status == 200
-    except NoAnswer:
+    except NoResponse:
         return False

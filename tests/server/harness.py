@@ -14,7 +14,7 @@ from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.http.server import HttpServer
 from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.process import _bind
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemoryServer
 from tests.server import contract
 
 TIMEOUT = 60.0
@@ -78,12 +78,12 @@ class Connection:
         self.writer.transport.abort()
 
 
-class Harness(InMemory):
+class Harness(InMemoryServer):
     """An in-memory server with methods that send requests to it."""
 
     def allow(self, *urls: str) -> None:
         """Set the permitted callback URLs."""
-        object.__setattr__(self.front, "callbacks", AllowList(urls))
+        object.__setattr__(self.context, "callbacks", AllowList(urls))
 
     async def connect(self) -> Connection:
         return Connection(*await asyncio.open_connection("127.0.0.1", self.port))

@@ -16,7 +16,7 @@ import pytest
 from raftcoord.client import LockLost
 from raftcoord.errors import Malformed
 from raftcoord.testing import MemoryCluster
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 ENVIRONMENT = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 """An installed raftcoord would register the plugin a second time."""

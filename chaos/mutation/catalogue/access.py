@@ -15,7 +15,7 @@ MUTATIONS = (
         "Permissions are not rechecked when a command is applied.",
         (
             Edit(
-                "machine.execution:Execution._carry_out",
+                "machine.execution:Executor._dispatch",
                 "self._access.check(command, envelope.identity, envelope.credential)",
                 "pass",
             ),
@@ -30,8 +30,8 @@ MUTATIONS = (
         "A revoked credential stays valid while its identity exists.",
         (
             Edit(
-                "machine.access.changes:Changes.delete_credential",
-                "self._ledger.delete(self.credentials, command.credential)",
+                "machine.access.changes:AccessChanges.delete_credential",
+                "self._store.delete(self.credentials, command.credential)",
                 "pass",
             ),
         ),
@@ -44,7 +44,7 @@ MUTATIONS = (
         "A rule ignores the last character of its prefix.",
         (
             Edit(
-                "machine.access.access:reach_of",
+                "machine.access.access:index_rules",
                 "key = rule.kind, rule.prefix",
                 "key = rule.kind, rule.prefix[:-1]",
             ),
@@ -58,7 +58,7 @@ MUTATIONS = (
         "The last administrator can lose the right to manage access.",
         (
             Edit(
-                "machine.access.changes:Changes._keep_an_admin",
+                "machine.access.changes:AccessChanges._require_remaining_admin",
                 "if not self._access.begun:",
                 "if True:",
             ),
@@ -72,7 +72,7 @@ MUTATIONS = (
         "A waiter is granted a lock after losing permission for it.",
         (
             Edit(
-                "machine.access.revocation:EndedRights.refusal",
+                "machine.access.revocation:Revocation.refusal",
                 "if not self._access.begun:",
                 "if True:",
             ),
@@ -84,7 +84,7 @@ MUTATIONS = (
         "answer-not-looked-at-again",
         "access",
         "Permissions are not rechecked when a read completes.",
-        (Edit("server.api.auth:Auth.answered", "elif reads(route):", "elif False:"),),
+        (Edit("server.api.auth:Auth.check_response", "elif is_read(route):", "elif False:"),),
         within=20,
         base="access",
         focus={**_RIGHTS, "load": 200.0},

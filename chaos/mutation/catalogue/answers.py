@@ -10,8 +10,8 @@ MUTATIONS = (
         "answers",
         "A retried request is executed again.",
         (
-            Edit("machine.execution:Execution.answer", "if known is not None:", "if False:"),
-            Edit("machine.execution:Execution.answer_batch", "if known is not None:", "if False:"),
+            Edit("machine.execution:Executor.execute_single", "if known is not None:", "if False:"),
+            Edit("machine.execution:Executor.execute_batch", "if known is not None:", "if False:"),
         ),
         within=10,
         focus=CUTS,
@@ -20,14 +20,20 @@ MUTATIONS = (
         "answers-lost-in-a-snapshot",
         "answers",
         "Snapshots omit the replies stored for retries.",
-        (Edit("machine.machine:Machine._tables", "        self.answers.answers,\n", ""),),
+        (Edit("machine.machine:Machine._tables", "        self.dedup.replies,\n", ""),),
         focus=SNAPSHOTS,
     ),
     Mutation(
         "low-ignored",
         "answers",
         "Stored replies are kept after no retry can need them.",
-        (Edit("machine.requests.dedup:RequestDedup._note", "if low > gateway.low:", "if False:"),),
+        (
+            Edit(
+                "machine.requests.dedup:RequestDedup._update_gateway",
+                "if low > gateway.low:",
+                "if False:",
+            ),
+        ),
     ),
     Mutation(
         "answer-of-another-request",
@@ -36,8 +42,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.requests.dedup:RequestDedup.begin",
-                "self.answers.get((envelope.gateway, envelope.seq))",
-                "self.answers.get((envelope.gateway, envelope.seq - 1))",
+                "self.replies.get((envelope.gateway, envelope.seq))",
+                "self.replies.get((envelope.gateway, envelope.seq - 1))",
             ),
         ),
     ),
@@ -50,16 +56,16 @@ MUTATIONS = (
                 "machine.store.tables:Store.__init__",
                 "self.clock = 0\n",
                 "self.clock = 0\n"
-                "    Ledger.made = getattr(Ledger, 'made', 0) + 1\n"
-                "    self.second = Ledger.made % 2 == 0\n",
+                "    Store.made = getattr(Store, 'made', 0) + 1\n"
+                "    self.second = Store.made % 2 == 0\n",
             ),
             Edit(
                 "machine.sessions:Sessions._end",
                 "sorted(ending.get(kind, ()))",
-                "sorted(ending.get(kind, ()), reverse=ledger.second)",
+                "sorted(ending.get(kind, ()), reverse=store.second)",
             ),
             Edit(
-                "consensus.raft.replication:Replicating._compare_digests",
+                "consensus.raft.replication:Replication._compare_digests",
                 "if not self.digests.report(member, index, digest):",
                 "if True:",
             ),
@@ -73,8 +79,8 @@ MUTATIONS = (
         "A failing command's partial changes are not rolled back on any member.",
         (
             Edit(
-                "machine.execution:Execution._undo",
-                "self._ledger.undo(mark)",
+                "machine.execution:Executor._roll_back",
+                "self._store.rollback(savepoint)",
                 "pass",
             ),
             Edit(
@@ -94,8 +100,8 @@ MUTATIONS = (
         "A retry is sent without its request id.",
         (
             Edit(
-                "server.gateway.pending_commands:PendingCommands._try_again",
-                "            entry.go_on(self.now())",
+                "server.gateway.pending_commands:PendingCommands._retry_parked",
+                "            entry.resume(self.now())",
                 "            from msgspec.structs import replace\n"
                 "            from raftcoord.commands import Batch, decode\n"
                 "            again = decode(entry._payload)\n"
@@ -103,7 +109,7 @@ MUTATIONS = (
                 "                parts = [replace(part, seq=0) for part in again.command.parts]\n"
                 "                again = replace(again, command=Batch(tuple(parts)))\n"
                 "            entry._payload = encode(replace(again, seq=0))\n"
-                "            entry.go_on(self.now())",
+                "            entry.resume(self.now())",
             ),
         ),
         within=20,
@@ -115,8 +121,8 @@ MUTATIONS = (
         "A timed-out command that may have been executed is reported as rejected.",
         (
             Edit(
-                "server.gateway.pending_commands:Submission.run_out",
-                "if self.is_doubtful():",
+                "server.gateway.pending_commands:Submission.time_out",
+                "if self.may_have_executed():",
                 "if False:",
             ),
         ),
@@ -164,9 +170,9 @@ MUTATIONS = (
         "Batched keepalives get each other's replies.",
         (
             Edit(
-                "server.gateway.gateway:Gateway._send_gathered",
-                "zip(ended.reply.ids, ended.reply.expires_in, strict=True)",
-                "zip(ended.reply.ids, ended.reply.expires_in[::-1], strict=True)",
+                "server.gateway.gateway:Gateway._send_keepalives",
+                "zip(outcome.reply.ids, outcome.reply.expires_in, strict=True)",
+                "zip(outcome.reply.ids, outcome.reply.expires_in[::-1], strict=True)",
             ),
         ),
         within=20,
@@ -178,8 +184,8 @@ MUTATIONS = (
         "A command that times out never gets a response.",
         (
             Edit(
-                "server.gateway.pending_commands:_Deadlines._ring",
-                "                submission.run_out()",
+                "server.gateway.pending_commands:_Deadlines._expire",
+                "                submission.time_out()",
                 "                pass",
             ),
             Edit(

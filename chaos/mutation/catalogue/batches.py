@@ -20,7 +20,7 @@ MUTATIONS = (
         "The last command of a batch is not executed.",
         (
             Edit(
-                "machine.execution:Execution.answer_batch",
+                "machine.execution:Executor.execute_batch",
                 "parts = envelope.command.parts\n",
                 "parts = envelope.command.parts[:-1] or envelope.command.parts\n",
             ),
@@ -44,7 +44,7 @@ MUTATIONS = (
         "batch-with-one-revision",
         "batches",
         "All commands of a batch report the revision of the first.",
-        (Edit("server.gateway.in_flight:Submission.settle_in_batch", "first + place", "first"),),
+        (Edit("server.gateway.in_flight:Submission.settle_in_batch", "first + offset", "first"),),
         focus=CALM,
     ),
     Mutation(
@@ -53,9 +53,9 @@ MUTATIONS = (
         "Deadlines fire before the priority commands of a batch are executed.",
         (
             Edit(
-                "machine.execution:Execution.answer_batch",
-                "if ledger.clock < ledger.time and not parts[at].command.priority:",
-                "if ledger.clock < ledger.time:",
+                "machine.execution:Executor.execute_batch",
+                "if store.clock < store.time and not parts[at].command.priority:",
+                "if store.clock < store.time:",
             ),
         ),
         focus=CALM,
@@ -64,7 +64,7 @@ MUTATIONS = (
         "batch-carried-out-again",
         "batches",
         "A retried batch is executed again.",
-        (Edit("machine.execution:Execution.answer_batch", "if known is not None:", "if False:"),),
+        (Edit("machine.execution:Executor.execute_batch", "if known is not None:", "if False:"),),
         within=10,
         focus=CUTS,
     ),
@@ -74,7 +74,7 @@ MUTATIONS = (
         "A retried batch reports an acquire as queued although it has been granted.",
         (
             Edit(
-                "machine.requests.dedup:RequestDedup.present",
+                "machine.requests.dedup:RequestDedup.replay_batch",
                 "if isinstance(reply, CHANGING):",
                 "if False:",
             ),
@@ -86,28 +86,38 @@ MUTATIONS = (
         "fast-path-responses-swapped",
         "batches",
         "Plain HTTP requests of one batch get their responses in reverse order.",
-        (Edit("server.http.fast_path:Hot._answer_group", "zip(group, ", "zip(group[::-1], "),),
+        (
+            Edit(
+                "server.http.fast_path:FastPath._respond_to_group",
+                "zip(group, ",
+                "zip(group[::-1], ",
+            ),
+        ),
         focus=CALM,
     ),
     Mutation(
         "fast-path-responses-with-one-revision",
         "batches",
         "Plain HTTP requests of one batch all get the revision of the first.",
-        (Edit("server.http.fast_path:Hot._answer_group", "revision + number", "revision"),),
+        (
+            Edit(
+                "server.http.fast_path:FastPath._respond_to_group", "revision + number", "revision"
+            ),
+        ),
         focus=CALM,
     ),
     Mutation(
         "fast-path-grants-a-held-lock",
         "batches",
         "The state machine's fast path grants a lock that another client holds.",
-        (Edit("machine.fast_path:Plain._acquire", "former is not MISSING and", "False and"),),
+        (Edit("machine.fast_path:FastPath._acquire", "former is not MISSING and", "False and"),),
         focus=CALM,
     ),
     Mutation(
         "fast-path-drops-the-waiters",
         "batches",
         "The state machine's fast path releases a lock without serving its queue.",
-        (Edit("machine.fast_path:Plain._release", "if lock.head:", "if False:"),),
+        (Edit("machine.fast_path:FastPath._release", "if lock.head:", "if False:"),),
         focus=CALM,
     ),
     Mutation(
@@ -116,7 +126,7 @@ MUTATIONS = (
         "The state machine's fast path confirms a refresh without extending the lease.",
         (
             Edit(
-                "machine.fast_path:Plain._refresh",
+                "machine.fast_path:FastPath._refresh",
                 "grants.extend(command.token, grant, ttl)",
                 "grant",
             ),

@@ -21,13 +21,13 @@ MUTATIONS = (
         "A member that lost its log's tail still votes.",
         (
             Edit(
-                "consensus.raft.elections:Electing.on_pre_vote_request",
-                "not self.log.tail_cut and grants_pre_vote(",
+                "consensus.raft.elections:Elections.on_pre_vote_request",
+                "not core.log.tail_cut and grants_pre_vote(",
                 "grants_pre_vote(",
             ),
             Edit(
-                "consensus.raft.elections:Electing.on_vote_request",
-                "not self.log.tail_cut and grants_vote(",
+                "consensus.raft.elections:Elections.on_vote_request",
+                "not core.log.tail_cut and grants_vote(",
                 "grants_vote(",
             ),
         ),
@@ -40,7 +40,7 @@ MUTATIONS = (
         "Corruption after the last sync marker is treated as an incomplete write.",
         (
             Edit(
-                "consensus.storage.recovery:_Reader._judge",
+                "consensus.storage.recovery:_Reader._classify_tail",
                 'return "unfinished" if segments.is_unfinished(data, end) else "damaged"',
                 'return "unfinished"',
             ),
@@ -54,7 +54,7 @@ MUTATIONS = (
         "A new segment with a corrupted header is treated as unused.",
         (
             Edit(
-                "consensus.storage.recovery:_Reader._judge_headless",
+                "consensus.storage.recovery:_Reader._classify_headerless",
                 '    return "damaged"',
                 "    return cut",
             ),
@@ -82,9 +82,9 @@ MUTATIONS = (
         "A member that lost its log's tail votes again after any append from a leader.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.on_append",
+                "consensus.raft.replication:Replication.on_append",
                 "    self.heard_time = (m.term, m.time)\n",
-                "    self.heard_time = (m.term, m.time)\n    self.log.heal()\n",
+                "    self.heard_time = (m.term, m.time)\n    core.log.heal()\n",
             ),
         ),
         within=10,
@@ -94,7 +94,7 @@ MUTATIONS = (
         "cut-tail-stands",
         "journal",
         "A member that lost its log's tail becomes a candidate.",
-        (Edit("consensus.raft.elections:Electing.elect", "or self.log.tail_cut", ""),),
+        (Edit("consensus.raft.elections:Elections.elect", "or core.log.tail_cut", ""),),
         within=10,
         focus=TAILS,
     ),

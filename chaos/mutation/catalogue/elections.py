@@ -26,9 +26,9 @@ MUTATIONS = (
         "A vote is kept only in memory and lost on restart.",
         (
             Edit(
-                "consensus.raft.elections:Electing.on_vote_request",
-                "self.set_term(m.term, node.id)",
-                "self.voted_for = node.id",
+                "consensus.raft.elections:Elections.on_vote_request",
+                "core.set_term(m.term, node.id)",
+                "core.voted_for = node.id",
             ),
         ),
         within=30,
@@ -77,7 +77,7 @@ MUTATIONS = (
         "A leader adopts a higher term without stepping down.",
         (
             Edit(
-                "consensus.raft.elections:Electing.follow",
+                "consensus.raft.elections:Elections.follow",
                 "if was != FOLLOWER:",
                 "if was == LEADER and leader is None:\n        return\n    if was != FOLLOWER:",
             ),
@@ -90,11 +90,11 @@ MUTATIONS = (
         "A new leader truncates its log to its commit index.",
         (
             Edit(
-                "consensus.raft.core:Core.lead_from_here",
+                "consensus.raft.core:Core.start_leading",
                 "super()._SyncObj__onBecomeLeader()",
                 "if self.last().index > self.commit:\n"
-                "        self.cut_entries(self.commit + 1)\n"
-                "        self.entries_cut(self.commit + 1)\n"
+                "        self.truncate_log(self.commit + 1)\n"
+                "        self.hooks.log_truncated(self.commit + 1)\n"
                 "    super()._SyncObj__onBecomeLeader()",
             ),
         ),
@@ -107,7 +107,7 @@ MUTATIONS = (
         (
             Edit(
                 "consensus.bootstrap.startup:_create",
-                'int.from_bytes(edges.random_bytes(6), "big") + 1',
+                'int.from_bytes(environment.random_bytes(6), "big") + 1',
                 "0",
             ),
         ),
@@ -120,7 +120,7 @@ MUTATIONS = (
         "Responses from one incarnation of a member are counted for another.",
         (
             Edit(
-                "consensus.raft.core:Core.same_folder",
+                "consensus.raft.core:Core.same_incarnation",
                 "link is not None and link.incarnation == member.incarnation",
                 "link is not None",
             ),

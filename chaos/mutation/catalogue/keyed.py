@@ -21,8 +21,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.requests.idempotency:IdempotencyKeys.once",
-                "if kept is None:",
-                "if kept is None or not kept.answer:",
+                "if record is None:",
+                "if record is None or not record.answer:",
             ),
         ),
         focus=KEYED,
@@ -34,10 +34,11 @@ MUTATIONS = (
         (
             Edit(
                 "machine.requests.idempotency:IdempotencyKeys.once",
-                "kept = self.find(envelope.identity, key.name)\n",
-                "kept = self.find(envelope.identity, key.name)\n"
-                "    if kept and kept.attempts and kept.attempts[0].gateway != envelope.gateway:\n"
-                "        kept = None\n",
+                "record = self.find(envelope.identity, key.name)\n",
+                "record = self.find(envelope.identity, key.name)\n"
+                "    if record and record.attempts"
+                " and record.attempts[0].gateway != envelope.gateway:\n"
+                "        record = None\n",
             ),
         ),
         focus={**CUTS, **KEYED},
@@ -48,8 +49,8 @@ MUTATIONS = (
         "A grant is released when its first attempt is cancelled, even if a retry received it.",
         (
             Edit(
-                "machine.replays:Repeats._join",
-                "grants.answer_to(token, grant, joined(grant.requests, request), grant.again)",
+                "machine.replays:Replays._join",
+                "grants.set_requests(token, grant, joined(grant.requests, request), grant.again)",
                 "pass",
             ),
         ),
@@ -64,7 +65,7 @@ MUTATIONS = (
             Edit(
                 "machine.requests.idempotency:IdempotencyKeys.settle",
                 "if isinstance(reply, RaftcoordError):",
-                "if isinstance(reply, RaftcoordError) and kept.answer:\n"
+                "if isinstance(reply, RaftcoordError) and record.answer:\n"
                 "            continue\n"
                 "        if isinstance(reply, RaftcoordError):",
             ),

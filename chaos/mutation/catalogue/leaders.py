@@ -53,8 +53,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.locks.once:Once.claim",
-                'self._deadlines.arm(("slot", key), ledger.time + command.retention)',
-                'self._deadlines.arm(("slot", key), ledger.time + 2_000)',
+                'self._deadlines.arm(("slot", key), store.time + command.retention)',
+                'self._deadlines.arm(("slot", key), store.time + 2_000)',
             ),
         ),
         within=10,

@@ -14,10 +14,10 @@ MUTATIONS = (
         "A new leader's clock starts five seconds ahead.",
         (
             Edit(
-                "consensus.raft.proposals:Serving._first_applied",
-                "        self._clock.start(start, self.now())",
-                "        start += 5000 if index > 3 else 0\n"
-                "        self._clock.start(start, self.now())",
+                "consensus.raft.proposals:Proposals._noop_applied",
+                "        self._clock.start(start, core.now())",
+                "        start += 5000 if core.applied > 3 else 0\n"
+                "        self._clock.start(start, core.now())",
             ),
         ),
         focus={**KILLS, "workloads": ("locks", "sessions")},
@@ -54,8 +54,8 @@ MUTATIONS = (
         "An idle leader appends no entry when a deadline passes.",
         (
             Edit(
-                "consensus.raft.proposals:Serving._advance_clock",
-                "if self.settings.advance is None or",
+                "consensus.raft.proposals:Proposals._advance_clock",
+                "if core.settings.advance is None or",
                 "if True or",
             ),
         ),
@@ -69,14 +69,14 @@ MUTATIONS = (
         (
             Edit(
                 "machine.sessions:Sessions.live",
-                "session.expires <= self._ledger.clock",
-                "session.expires + 3000 <= self._ledger.clock",
+                "session.expires <= self._store.clock",
+                "session.expires + 3000 <= self._store.clock",
             ),
             Edit(
                 "machine.sessions:Sessions.expire",
                 'self._end(self.table.rows[number], "expired")',
                 "session = self.table.rows[number]\n"
-                "    if session.expires + 3000 > self._ledger.clock:\n"
+                "    if session.expires + 3000 > self._store.clock:\n"
                 '        self._deadlines.arm(("session", number), session.expires + 3000)\n'
                 "    else:\n"
                 '        self._end(session, "expired")',
@@ -103,7 +103,7 @@ MUTATIONS = (
         "members-outlive-their-session",
         "rings",
         "Ring members remain after their session ends.",
-        (Value("machine.sessions:ENDING", ("wait", "transaction", "grant")),),
+        (Value("machine.sessions:END_ORDER", ("wait", "transaction", "grant")),),
         within=10,
         focus=SESSIONS,
     ),
@@ -112,7 +112,7 @@ MUTATIONS = (
         "transactions",
         "Transactions stay open after their session ends.",
         (
-            Value("machine.sessions:ENDING", ("wait", "grant", "member")),
+            Value("machine.sessions:END_ORDER", ("wait", "grant", "member")),
             Edit(
                 "machine.transactions.transactions:Transactions._over",
                 "record.session is not None and self._sessions.live(record.session) is None",
@@ -145,8 +145,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.locks.grants:Grants.live",
-                "grant.expires <= self._ledger.clock",
-                "grant.expires - 200 <= self._ledger.clock",
+                "grant.expires <= self._store.clock",
+                "grant.expires - 200 <= self._store.clock",
             ),
         ),
         within=10,
@@ -159,8 +159,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.machine:Machine._load",
-                "self._deadlines.take(contents.armed)",
-                "self._deadlines.take({})",
+                "self._deadlines.load_in_steps(contents.armed)",
+                "self._deadlines.load_in_steps({})",
             ),
         ),
         focus=SNAPSHOTS,
@@ -172,8 +172,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.machine:Machine._load",
-                "ledger.counters.update(head.counters)",
-                'ledger.counters.update({**head.counters, "token": 0})',
+                "store.counters.update(head.counters)",
+                'store.counters.update({**head.counters, "token": 0})',
             ),
         ),
         focus=SNAPSHOTS,

@@ -20,7 +20,7 @@ MUTATIONS = (
         "A multi-lock waiter is granted all its locks when only the first is free.",
         (
             Edit(
-                "machine.locks.scheduler:LockScheduler._may_have_all",
+                "machine.locks.scheduler:LockScheduler._can_grant_all",
                 "if lock.taken + waiter.terms.permits > lock.limit:",
                 "if name == waiter.name and lock.taken + waiter.terms.permits > lock.limit:",
             ),
@@ -71,7 +71,7 @@ MUTATIONS = (
         "A client reports a lock as held until it releases it.",
         (
             Edit(
-                "client.book:Held.remaining",
+                "client.locks.registry:HeldLock.remaining",
                 "if self.lost is not None or not self._keys:\n        return 0.0",
                 "return 9.0",
             ),

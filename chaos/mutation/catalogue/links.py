@@ -24,7 +24,7 @@ MUTATIONS = (
         (
             Edit(
                 "consensus.transport.transport:PeerTransport.lost",
-                "            peer.lost(self._edges.monotonic() - connection.linked_at)\n",
+                "            peer.lost(self._environment.monotonic() - connection.linked_at)\n",
                 "            pass\n",
             ),
         ),
@@ -36,13 +36,13 @@ MUTATIONS = (
         "A proposal is forwarded to the leader twice and not deduplicated.",
         (
             Edit(
-                "consensus.raft.proposals:Serving.take_proposals",
-                "        self.send(self.leader, forward)\n",
-                "        self.send(self.leader, forward)\n"
-                "        self.send(self.leader, forward)\n",
+                "consensus.raft.proposals:Proposals.process_queue",
+                "        core.send(core.leader, forward)\n",
+                "        core.send(core.leader, forward)\n"
+                "        core.send(core.leader, forward)\n",
             ),
-            Edit("machine.execution:Execution.answer", "if known is not None:", "if False:"),
-            Edit("machine.execution:Execution.answer_batch", "if known is not None:", "if False:"),
+            Edit("machine.execution:Executor.execute_single", "if known is not None:", "if False:"),
+            Edit("machine.execution:Executor.execute_batch", "if known is not None:", "if False:"),
         ),
     ),
     Mutation(

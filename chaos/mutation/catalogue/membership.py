@@ -27,7 +27,7 @@ MUTATIONS = (
         (
             Edit(
                 "consensus.raft.raft:Raft.change_configuration",
-                "first_committed\n        and self._writable\n        and",
+                "first_committed\n        and self.proposals.writable\n        and",
                 "True and",
             ),
         ),
@@ -41,7 +41,7 @@ MUTATIONS = (
         (
             Edit(
                 "consensus.raft.raft:Raft.change_configuration",
-                "and self.history.index <= self.commit",
+                "and core.history.index <= core.commit",
                 "",
             ),
         ),
@@ -68,9 +68,9 @@ MUTATIONS = (
         "A snapshot stores the log's latest configuration, even if it is uncommitted.",
         (
             Edit(
-                "consensus.raft.snapshotter:Packing.take_snapshot",
-                "self.history.at(self.applied)",
-                "self.history.current",
+                "consensus.raft.snapshotter:Snapshotter.take_snapshot",
+                "core.history.at(core.applied)",
+                "core.history.current",
             ),
         ),
         base="five",

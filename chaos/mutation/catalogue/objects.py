@@ -18,7 +18,7 @@ MUTATIONS = (
         (
             Edit(
                 "machine.locks.locks:Locks.check_free",
-                "if queued or taken + terms.permits > lock.limit:",
+                "if queued or taken + options.permits > lock.limit:",
                 "if queued:",
             ),
         ),
@@ -30,9 +30,9 @@ MUTATIONS = (
         "Every seventh grant can reuse an earlier token.",
         (
             Edit(
-                "machine.locks.grants:Grants.give",
-                'token = ledger.next("token")',
-                'token = ledger.next("token")\n'
+                "machine.locks.grants:Grants.create",
+                'token = store.next("token")',
+                'token = store.next("token")\n'
                 "    if token % 7 == 0 and token - 3 not in self.table.rows:\n"
                 "        token -= 3",
             ),
@@ -57,8 +57,8 @@ MUTATIONS = (
             ),
             Edit(
                 "machine.locks.locks:Locks.release",
-                'self.turns.free(token, "released", grant)',
-                'self.turns.free(self.table.rows[name].token, "released")',
+                'self.scheduler.free(token, "released", grant)',
+                'self.scheduler.free(self.table.rows[name].token, "released")',
             ),
             Edit(
                 "machine.locks.locks:Locks.refresh",
@@ -89,23 +89,23 @@ MUTATIONS = (
         (
             Edit(
                 "machine.locks.queue:Queues.append",
-                'self._deadlines.arm(("wait", sequence), asked.ends)',
-                'self._deadlines.arm(("wait", sequence), asked.ends + 60_000)',
+                'self._deadlines.arm(("wait", sequence), pending.ends)',
+                'self._deadlines.arm(("wait", sequence), pending.ends + 60_000)',
             ),
             Edit(
-                "machine.locks.queue:Queues.lives",
-                "any(asked.ends > clock for asked in waiter.asked)",
+                "machine.locks.queue:Queues.is_live",
+                "any(pending.ends > clock for pending in waiter.asked)",
                 "True",
             ),
             Edit(
-                "machine.locks.scheduler:LockScheduler._heard",
-                "if asked.ends <= clock",
+                "machine.locks.scheduler:LockScheduler._live_requests",
+                "if pending.ends <= clock",
                 "if False",
             ),
             Edit(
-                "machine.locks.scheduler:LockScheduler._heard",
-                "for asked in waiter.asked if asked.ends > clock",
-                "for asked in waiter.asked",
+                "machine.locks.scheduler:LockScheduler._live_requests",
+                "for pending in waiter.asked if pending.ends > clock",
+                "for pending in waiter.asked",
             ),
         ),
         within=10,
@@ -130,9 +130,9 @@ MUTATIONS = (
         "locks",
         "A waiter stays queued after its session ends and is granted the lock.",
         (
-            Value("machine.sessions:ENDING", ("transaction", "grant", "member")),
+            Value("machine.sessions:END_ORDER", ("transaction", "grant", "member")),
             Edit(
-                "machine.locks.queue:Queues.lives",
+                "machine.locks.queue:Queues.is_live",
                 "session is not None and self._sessions.live(session) is None",
                 "False",
             ),
@@ -144,10 +144,10 @@ MUTATIONS = (
                 "    if grant.holder.session is not None:",
             ),
             Edit(
-                "machine.sessions:Sessions.hold",
-                "self._ledger.set(self.holdings[number], holding, True)",
+                "machine.sessions:Sessions.add_holding",
+                "self._store.set(self.holdings[number], holding, True)",
                 "if number in self.holdings and self.holdings[number] is not None:\n"
-                "        self._ledger.set(self.holdings[number], holding, True)",
+                "        self._store.set(self.holdings[number], holding, True)",
             ),
         ),
         within=30,
@@ -161,7 +161,7 @@ MUTATIONS = (
             Edit(
                 "machine.rings.rings:Rings._next",
                 "before.version + 1\n",
-                "before.version + (self._inside[name].get(member_id) is None)\n",
+                "before.version + (self._members_by_ring[name].get(member_id) is None)\n",
             ),
         ),
         focus=RINGS,
@@ -173,7 +173,7 @@ MUTATIONS = (
         (
             Edit(
                 "machine.rings.rings:Rings._place",
-                "        ledger.unset(inside, member_id)\n",
+                "        store.unset(inside, member_id)\n",
                 "",
             ),
         ),
@@ -185,9 +185,9 @@ MUTATIONS = (
         "A lookup uses the ring's previous version.",
         (
             Edit(
-                "machine.rings.points:RingPoints.of",
-                "kept[0] is ring:",
-                "kept[0].version >= ring.version - 1:",
+                "machine.rings.points:PointCache.of",
+                "cached[0] is ring:",
+                "cached[0].version >= ring.version - 1:",
             ),
         ),
         focus=RINGS,
@@ -236,7 +236,7 @@ MUTATIONS = (
         (
             Edit(
                 "machine.transactions.transactions:Transactions._over",
-                'return "timeout" if record.deadline <= self._ledger.clock else None',
+                'return "timeout" if record.deadline <= self._store.clock else None',
                 "return None",
             ),
             Edit(
@@ -255,8 +255,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.transactions.transactions:Transactions._over",
-                "record.deadline <= self._ledger.clock",
-                "record.deadline - 300 <= self._ledger.clock",
+                "record.deadline <= self._store.clock",
+                "record.deadline - 300 <= self._store.clock",
             ),
         ),
         within=10,
@@ -340,7 +340,7 @@ MUTATIONS = (
             Edit(
                 "machine.locks.locks:Locks.check_free",
                 "if queued or taken",
-                "if (queued and terms.permits == WHOLE) or taken",
+                "if (queued and options.permits == WHOLE) or taken",
             ),
         ),
         within=10,

@@ -12,9 +12,9 @@ MUTATIONS = (
         "A key is settled for its new owner at once, while the former one still serves it.",
         (
             Edit(
-                "machine.rings.handoff:_taken",
+                "machine.rings.handoff:_with_owner",
                 "former, lost = before, version",
-                "former, lost = NOBODY, 0",
+                "former, lost = NO_OWNER, 0",
             ),
         ),
         focus=HANDOFF,
@@ -43,9 +43,9 @@ MUTATIONS = (
         "A key's new owner gets the previous owner's token.",
         (
             Edit(
-                "machine.rings.handoff:_taken",
-                "return Part(part.last, owner, version, former, lost)",
-                "return Part(part.last, owner, part.since, former, lost)",
+                "machine.rings.handoff:_with_owner",
+                "return Partition(part.last, owner, version, former, lost)",
+                "return Partition(part.last, owner, part.since, former, lost)",
             ),
         ),
         focus=HANDOFF,

@@ -49,7 +49,7 @@ MUTATIONS = (
         "The limit on pending commands is ignored.",
         (
             Edit(
-                "server.gateway.pending_commands:PendingCommands._check_room",
+                "server.gateway.pending_commands:PendingCommands._check_capacity",
                 "is_full or span >= WINDOW",
                 "span >= WINDOW",
             ),
@@ -62,7 +62,7 @@ MUTATIONS = (
         "Request numbers can exceed the deduplication window.",
         (
             Edit(
-                "server.gateway.pending_commands:PendingCommands._check_room",
+                "server.gateway.pending_commands:PendingCommands._check_capacity",
                 "is_full or span >= WINDOW",
                 "is_full",
             ),
@@ -103,7 +103,7 @@ MUTATIONS = (
         (
             Edit(
                 "server.gateway.read_batcher:ReadBatcher.linearizable",
-                "if pace.is_full(load):",
+                "if limiter.is_full(load):",
                 "if False:",
             ),
         ),
@@ -129,7 +129,7 @@ MUTATIONS = (
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.finish",
-                "self.give_back(wait, ended)",
+                "self.release_abandoned(wait, outcome)",
                 "pass",
             ),
         ),
@@ -142,7 +142,7 @@ MUTATIONS = (
         (
             Edit(
                 "server.gateway.gateway:Gateway.resync",
-                "self.acquires.look_up(self._node.applied)",
+                "self.acquires.resync(self._node.applied)",
                 "pass",
             ),
         ),
@@ -169,7 +169,7 @@ MUTATIONS = (
         (
             Edit(
                 "machine.rings.rings:Rings._make",
-                'self._ledger.counters.get("ring", 0) + 1',
+                'self._store.counters.get("ring", 0) + 1',
                 "1",
             ),
         ),

@@ -25,8 +25,9 @@ MUTATIONS = (
         "A new leader serves reads before committing an entry of its own term.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.send_appends",
-                "self.reads.fresh and self.noop_index is not None and self.commit >= self.noop_index",
+                "consensus.raft.replication:Replication.send_appends",
+                "self.reads.fresh and core.noop_index is not None and core.commit >="
+                " core.noop_index",
                 "self.reads.fresh",
             ),
         ),
@@ -39,9 +40,9 @@ MUTATIONS = (
         "A follower serves reads from its local state.",
         (
             Edit(
-                "consensus.raft.proposals:Serving.read",
-                "self._asked_reads.add(self._when_applied(done))",
-                "done(self.applied)",
+                "consensus.raft.reads:Reads.read",
+                "self.forwarded.add(self._when_applied(done))",
+                "done(self._core.applied)",
             ),
         ),
         focus=CUTS,
@@ -52,8 +53,8 @@ MUTATIONS = (
         "A read is served before its read index is applied locally.",
         (
             Edit(
-                "consensus.raft.proposals:Serving._when_applied",
-                "if index is None or index <= self.applied:",
+                "consensus.raft.reads:Reads._when_applied",
+                "if index is None or index <= self._core.applied:",
                 "if True:",
             ),
         ),
@@ -79,12 +80,12 @@ MUTATIONS = (
         "A read joins a barrier that started before the read arrived.",
         (
             Edit(
-                "server.gateway.read_batcher:ReadBatcher._pass",
+                "server.gateway.read_batcher:ReadBatcher._send_batch",
                 "batch, self._batch = self._batch, None",
                 "batch = self._batch",
             ),
             Edit(
-                "server.gateway.read_batcher:ReadBatcher._ask",
+                "server.gateway.read_batcher:ReadBatcher._request_barrier",
                 "    def done(index: int | None) -> None:\n",
                 "    def done(index: int | None) -> None:\n"
                 "        if self._batch is batch:\n"
@@ -101,7 +102,7 @@ MUTATIONS = (
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.begin",
-                "self._check(lambda revision: self._confirm(wait, revision))",
+                "self._after_barrier(lambda revision: self._confirm(wait, revision))",
                 "self._confirm(wait, self._machine.applied)",
             ),
         ),

@@ -9,7 +9,13 @@ MUTATIONS = (
         "acknowledge-before-sync",
         "replication",
         "Votes and acknowledgements are sent before their records are durable.",
-        (Edit("consensus.raft.core:Core.send_durable", "self.needs <= self.log.synced", "True"),),
+        (
+            Edit(
+                "consensus.raft.core:Core.send_durable",
+                "self.required_sync <= self.log.synced",
+                "True",
+            ),
+        ),
         focus=POWER,
     ),
     Mutation(
@@ -18,9 +24,9 @@ MUTATIONS = (
         "The leader counts its own copy before syncing it.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.count_copies",
-                "self.log.synced_index",
-                "self.last().index",
+                "consensus.raft.replication:Replication.advance_commit",
+                "core.log.synced_index",
+                "core.last().index",
             ),
         ),
         focus=POWER,
@@ -29,7 +35,7 @@ MUTATIONS = (
         "refusal-counted",
         "replication",
         "A rejected append counts as acknowledged.",
-        (Edit("consensus.rules.replication:next_after_answer", "if ok:", "if True:"),),
+        (Edit("consensus.rules.replication:next_after_response", "if ok:", "if True:"),),
         focus=CUTS,
     ),
     Mutation(
@@ -38,9 +44,9 @@ MUTATIONS = (
         "A follower accepts entries from a leader with a stale term.",
         (
             Edit(
-                "consensus.raft.elections:Electing.heed_leader",
-                "if term < self.term:",
-                "if self.role == LEADER and term < self.term:",
+                "consensus.raft.elections:Elections.accept_leader",
+                "if term < core.term:",
+                "if core.role == LEADER and term < core.term:",
             ),
         ),
         within=20,
@@ -58,8 +64,8 @@ MUTATIONS = (
             ),
             # One entry per append, or the leader's no-op would travel with the older entries.
             Edit(
-                "consensus.raft.replication:Replicating._send_entries",
-                "if batch and size > self.settings.batch:",
+                "consensus.raft.replication:Replication._send_entries",
+                "if batch and size > core.settings.batch:",
                 "if batch:",
             ),
         ),
@@ -99,9 +105,9 @@ MUTATIONS = (
         "A follower acknowledges one entry more than it has.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.on_append",
-                "self.answer(node, m.round, ok=plan.ok, index=plan.index, carried",
-                "self.answer(node, m.round, ok=plan.ok, index=plan.index + plan.ok, carried",
+                "consensus.raft.replication:Replication.on_append",
+                "self._respond(node, m.round, ok=plan.ok, index=plan.index, carried",
+                "self._respond(node, m.round, ok=plan.ok, index=plan.index + plan.ok, carried",
             ),
         ),
         focus=CUTS,
@@ -126,16 +132,17 @@ MUTATIONS = (
         "A follower adopts the leader's commit index even if its log diverges.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.on_append",
+                "consensus.raft.replication:Replication.on_append",
                 "self._learn_commit(min(m.commit, plan.index))",
-                "self._learn_commit(min(m.commit, self.last().index))",
+                "self._learn_commit(min(m.commit, core.last().index))",
             ),
             Edit(
-                "consensus.raft.replication:Replicating.on_append",
+                "consensus.raft.replication:Replication.on_append",
                 "    if plan.ok:\n        if self._matched",
                 "    if not plan.ok:\n"
-                "        self._learn_commit(min(m.commit, self.last().index))\n"
-                "    if plan.ok:\n        if self._matched",
+                "        self._learn_commit(min(m.commit, core.last().index))\n"
+                "    if plan.ok:\n"
+                "        if self._matched",
             ),
         ),
         within=10,
@@ -147,10 +154,10 @@ MUTATIONS = (
         "A leader applies entries before they are committed.",
         (
             Edit(
-                "consensus.raft.proposals:Serving.apply_committed",
-                "while self.applied < self.commit and",
-                "while self.applied < (self.last().index if self.role == LEADER else self.commit)"
-                " and",
+                "consensus.raft.proposals:Proposals.apply_committed",
+                "while core.applied < core.commit and",
+                "while core.applied < (core.last().index if core.role == LEADER else"
+                " core.commit) and",
             ),
         ),
         focus=CUTS,
@@ -161,11 +168,11 @@ MUTATIONS = (
         "Every member skips every fiftieth entry.",
         (
             Edit(
-                "consensus.raft.proposals:Serving.apply_committed",
-                "index = self.applied + 1\n",
-                "index = self.applied + 1\n"
+                "consensus.raft.proposals:Proposals.apply_committed",
+                "index = core.applied + 1\n",
+                "index = core.applied + 1\n"
                 "        if index % 50 == 0:\n"
-                "            self.applied = index\n"
+                "            core.applied = index\n"
                 "            continue\n",
             ),
         ),

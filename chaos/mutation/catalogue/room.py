@@ -25,8 +25,8 @@ MUTATIONS = (
         "A leader with a full disk appends client commands.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.has_room",
-                "return not self.log.full and is_quorum(self.voters - full, self.voters)",
+                "consensus.raft.replication:Replication.has_space",
+                "return not core.log.full and is_quorum(core.voters - full, core.voters)",
                 "return True",
             ),
         ),
@@ -39,9 +39,9 @@ MUTATIONS = (
         "A leader appends client commands while a majority of disks is full.",
         (
             Edit(
-                "consensus.raft.replication:Replicating.has_room",
-                "return not self.log.full and is_quorum(self.voters - full, self.voters)",
-                "return not self.log.full",
+                "consensus.raft.replication:Replication.has_space",
+                "return not core.log.full and is_quorum(core.voters - full, core.voters)",
+                "return not core.log.full",
             ),
         ),
         within=10,
@@ -53,8 +53,8 @@ MUTATIONS = (
         "A leader with a full disk does not transfer leadership.",
         (
             Edit(
-                "consensus.raft.raft:Raft._hand_over_for_room",
-                "for node in self.peers():",
+                "consensus.raft.raft:Raft._transfer_for_space",
+                "for node in core.peers():",
                 "for node in ():",
             ),
         ),

@@ -24,7 +24,7 @@ MUTATIONS = (
         "A member continues after a failed sync.",
         (
             Edit(
-                "consensus.storage.writer:Stream.taken",
+                "consensus.storage.writer:JournalWriter.job_done",
                 "if error is not None:\n        raise error",
                 "pass",
             ),
@@ -79,12 +79,12 @@ MUTATIONS = (
         "A follower drops acknowledged but uncommitted entries when it takes a snapshot.",
         (
             Edit(
-                "consensus.raft.snapshotter:Packing.care_for_snapshots",
+                "consensus.raft.snapshotter:Snapshotter.maintain",
                 "        self._marked = None\n",
                 "        self._marked = None\n"
-                "        if self.role != LEADER:\n"
-                "            self.cut_entries(self.commit + 1)\n"
-                "            self.entries_cut(self.commit + 1)\n",
+                "        if core.role != LEADER:\n"
+                "            core.truncate_log(core.commit + 1)\n"
+                "            self._proposals.log_truncated(core.commit + 1)\n",
             ),
         ),
         focus=SNAPSHOTS,
@@ -95,9 +95,9 @@ MUTATIONS = (
         "A snapshot's index is one too high.",
         (
             Edit(
-                "consensus.raft.snapshotter:Packing.take_snapshot",
-                "        index=self.applied,",
-                "        index=min(self.applied + 1, self.last().index),",
+                "consensus.raft.snapshotter:Snapshotter.take_snapshot",
+                "        index=core.applied,",
+                "        index=min(core.applied + 1, core.last().index),",
             ),
         ),
         within=10,
@@ -109,8 +109,8 @@ MUTATIONS = (
         "A member installs a snapshot but keeps its old configuration.",
         (
             Edit(
-                "consensus.raft.snapshotter:Packing._install",
-                "    self.restore_history(marker.index, meta.configuration, keep=keep)\n",
+                "consensus.raft.snapshotter:Snapshotter._install",
+                "    core.restore_history(marker.index, meta.configuration, keep=keep)\n",
                 "",
             ),
         ),
@@ -124,9 +124,9 @@ MUTATIONS = (
         "A member installs a snapshot but keeps its old state.",
         (
             Edit(
-                "consensus.raft.snapshotter:Packing._install",
-                "chain(self._leaving or (), self.machine.become(prepared))",
-                "self._leaving",
+                "consensus.raft.snapshotter:Snapshotter._install",
+                "chain(self._old_state or (), core.machine.become(prepared))",
+                "self._old_state",
             ),
         ),
         within=10,

@@ -18,8 +18,8 @@ MUTATIONS = (
         breaks="The leader appends commands that some members do not support.",
         changes=(
             Edit(
-                "consensus.raft.proposals:Serving._append_asked",
-                "not self._is_known(proposal.payload)",
+                "consensus.raft.proposals:Proposals._append_proposals",
+                "not self._level_allows(proposal.payload)",
                 "False",
             ),
         ),
@@ -48,7 +48,7 @@ MUTATIONS = (
         changes=(
             Edit(
                 "consensus.raft.raft:Raft._raise_level",
-                "len(links) < len(self.others)",
+                "len(links) < len(core.others)",
                 "not links",
             ),
         ),
@@ -62,8 +62,8 @@ MUTATIONS = (
         changes=(
             Edit(
                 "machine.machine:Machine._load",
-                "ledger.counters.update(head.counters)",
-                'ledger.counters.update({**head.counters, "level": 1})',
+                "store.counters.update(head.counters)",
+                'store.counters.update({**head.counters, "level": 1})',
             ),
         ),
         base="upgrade",

@@ -17,8 +17,8 @@ from pathlib import Path
 
 from chaos.nemesis.fault import CannotInject
 from cluster.environment import ROOT
-from cluster.member import last_line
 from cluster.processes import Identity
+from cluster.supervision.member import last_line
 
 PREFIX = "raftcoord-chaos"
 MS_NOSUID, MS_NODEV = 2, 4

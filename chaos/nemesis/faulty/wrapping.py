@@ -11,8 +11,8 @@ from typing import ClassVar
 
 from chaos.nemesis.fault import CannotInject, Fault, FaultContext, NotReached
 from chaos.nemesis.faulty.control import Control
-from cluster.member import last_line
-from cluster.up import PROGRAM
+from cluster.commands.up import PROGRAM
+from cluster.supervision.member import last_line
 
 PRODUCT = ["-m", "raftcoord"]
 """Last arguments of a command that runs raftcoord itself."""

@@ -16,7 +16,7 @@ from chaos.nemesis.network import proxy
 from chaos.nemesis.network.proxy import Change, ProxyConfig
 from chaos.nemesis.network.relay import Counters
 from cluster.environment import ROOT
-from cluster.member import last_line
+from cluster.supervision.member import last_line
 
 TIMEOUT = 10.0
 """Response timeout of the proxy in seconds."""

@@ -20,11 +20,11 @@ from chaos.simulation.clients.library import LibraryClient
 from chaos.simulation.clients.streams import Streams
 from chaos.simulation.profiles import ClientMode
 from chaos.workloads import WORKLOADS, workload
-from chaos.workloads.caller import Caller, Grasp
-from chaos.workloads.heard import Heard
+from chaos.workloads.driver.caller import Caller, LibraryLock
+from chaos.workloads.driver.requests import Request
+from chaos.workloads.driver.responses import ObservedResult
 from chaos.workloads.locks import Locks, OwnLock
-from chaos.workloads.native import Native as LibraryWorkload
-from chaos.workloads.requests import Request
+from chaos.workloads.locks import Native as LibraryWorkload
 from chaos.workloads.workload import Workload
 
 if TYPE_CHECKING:
@@ -104,9 +104,9 @@ class SimAgent(Caller):
         if library is not None:
             library.join()
 
-    async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
+    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
         assert self._library is not None, "the client library requires stream mode"
-        return await self._library.grasp(name, self.name, ttl=ttl, wait=wait)
+        return await self._library.library_lock(name, self.name, ttl=ttl, wait=wait)
 
     def stop(self) -> None:
         """Let the current step finish, skipping its pauses."""
@@ -162,7 +162,7 @@ class SimAgent(Caller):
             return self.nodes[round(self._loop.time() / STEP) % len(self.nodes)]
         return super()._choose()
 
-    async def _exchange(self, node: str, request: Request, patience: float) -> Heard:
+    async def _exchange(self, node: str, request: Request, patience: float) -> ObservedResult:
         if self._impatient and self.chance(self._impatient):
             patience = 0.2 * self.random.random() ** 3
         if self._credential is not None and request.credential is None:
@@ -178,7 +178,7 @@ class SimAgent(Caller):
                         lambda: self._kind(port), port=port
                     )
             except OSError as error:
-                return Heard("never-sent", why=f"no connection: {error}")
+                return ObservedResult("never-sent", why=f"no connection: {error}")
             self._connections[node] = connection
         return await connection.send(request, patience)
 

@@ -10,8 +10,8 @@ from abc import abstractmethod
 from typing import cast
 
 from chaos.simulation.clients.direct import frame, parse_response
-from chaos.workloads.heard import Heard, hear
-from chaos.workloads.requests import Request
+from chaos.workloads.driver.requests import Request
+from chaos.workloads.driver.responses import ObservedResult, parse_response
 
 _END = b"\r\n\r\n"
 
@@ -23,13 +23,13 @@ class Connection(asyncio.Protocol):
         self.open = True
         self._port = port
         self._buffer = b""
-        self._waiting: asyncio.Future[Heard] | None = None
+        self._waiting: asyncio.Future[ObservedResult] | None = None
         self._transport: asyncio.Transport | None = None
 
-    async def send(self, request: Request, timeout: float) -> Heard:
+    async def send(self, request: Request, timeout: float) -> ObservedResult:
         """Send a request and return the response; disconnect if none arrives in time."""
         loop = asyncio.get_running_loop()
-        waiting: asyncio.Future[Heard] = loop.create_future()
+        waiting: asyncio.Future[ObservedResult] = loop.create_future()
         self._waiting = waiting
         timer = loop.call_later(timeout, self._time_out, timeout)
         assert self._transport is not None
@@ -53,7 +53,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
         why = "the connection was closed" if exc is None else f"{type(exc).__name__}: {exc}"
-        self._complete(Heard("unknown", why=why))
+        self._complete(ObservedResult("unknown", why=why))
 
     def close(self) -> None:
         self.open = False
@@ -62,9 +62,9 @@ class Connection(asyncio.Protocol):
 
     def _time_out(self, timeout: float) -> None:
         self.close()
-        self._complete(Heard("unknown", why=f"no answer within {timeout:.3f} s"))
+        self._complete(ObservedResult("unknown", why=f"no answer within {timeout:.3f} s"))
 
-    def _complete(self, response: Heard) -> None:
+    def _complete(self, response: ObservedResult) -> None:
         if self._waiting is not None and not self._waiting.done():
             self._waiting.set_result(response)
 
@@ -73,7 +73,7 @@ class Connection(asyncio.Protocol):
         """Encode a request."""
 
     @abstractmethod
-    def _parse(self, buffer: bytes) -> Heard | None:
+    def _parse(self, buffer: bytes) -> ObservedResult | None:
         """Parse the response, or return None if it is incomplete."""
 
 
@@ -84,12 +84,12 @@ class DirectConnection(Connection):
         key = () if request.key is None else (request.key,)
         return frame((request.method, request.path, request.body, *key))
 
-    def _parse(self, buffer: bytes) -> Heard | None:
+    def _parse(self, buffer: bytes) -> ObservedResult | None:
         answer = parse_response(buffer)
         if answer is None:
             return None
         status, revision, body = answer
-        return hear(status, str(revision), body)
+        return parse_response(status, str(revision), body)
 
 
 class HttpConnection(Connection):
@@ -103,7 +103,7 @@ class HttpConnection(Connection):
         )
         return head.encode() + request.body
 
-    def _parse(self, buffer: bytes) -> Heard | None:
+    def _parse(self, buffer: bytes) -> ObservedResult | None:
         end = buffer.find(_END)
         if end < 0:
             return None
@@ -118,4 +118,6 @@ class HttpConnection(Connection):
         if fields.get("connection", "").lower() == "close":
             self.close()
         status = int(first.split(" ")[1])
-        return hear(status, fields.get("raftcoord-revision"), buffer[begin : begin + size])
+        return parse_response(
+            status, fields.get("raftcoord-revision"), buffer[begin : begin + size]
+        )

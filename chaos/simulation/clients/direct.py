@@ -17,7 +17,7 @@ from multidict import CIMultiDict
 from raftcoord.errors import RaftcoordError
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
-from raftcoord.server.http.server import HttpApp
+from raftcoord.server.http.dispatch import HttpApp
 
 LISTEN = 0.5
 MANY_REVISIONS = -1
@@ -112,13 +112,13 @@ class DirectServer(asyncio.Protocol):
 
     async def _serve(self, incoming: _RequestFrame) -> None:
         app = self._app
-        app.begun()
+        app.request_started()
         try:
             response = await _handle(app, incoming)
             if response.messages is not None:
                 response = await _listen(response)
         finally:
-            app.ended()
+            app.request_finished()
             self._task = None
         data = b"" if response.status in _NO_BODY else _to_json(response.value)
         if self._transport is not None:
@@ -155,6 +155,6 @@ async def _handle(app: HttpApp, incoming: _RequestFrame) -> Response:
         path, _, query = incoming.target.partition("?")
         handler, names = app._router.resolve(incoming.method, path)
         request = cast(BaseRequest, _Request(incoming))
-        return await handler(app.front, Request(request, names, query))
+        return await handler(app.context, Request(request, names, query))
     except Exception as error:  # noqa: BLE001 - becomes an error response, as in HttpApp
-        return app.failed(error, incoming.method, incoming.target)
+        return app.error_response(error, incoming.method, incoming.target)

@@ -9,14 +9,15 @@ from contextlib import suppress
 from typing import Any, TypeVar, cast
 
 from chaos.simulation.clients.streams import HOST, Connector
-from chaos.workloads.caller import PATIENCE, Grasp
-from raftcoord.client import fast_path
-from raftcoord.client.agents import Agents
-from raftcoord.client.book import Book, Held
-from raftcoord.client.caller import Caller
-from raftcoord.client.leases import Leases
-from raftcoord.client.locking import Locker, Terms
-from raftcoord.client.sweeping import Sweeper
+from chaos.workloads.driver.caller import REQUEST_TIMEOUT, LibraryLock
+from raftcoord.client.leases import LeaseManager
+from raftcoord.client.locks import fast_path
+from raftcoord.client.locks.locker import Locker
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock, LockRegistry
+from raftcoord.client.locks.sweeper import Sweeper
+from raftcoord.client.options import LockSpec
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError
 
 T = TypeVar("T")
@@ -25,7 +26,7 @@ T = TypeVar("T")
 class _Loop:
     """Threadless replacement for the library's background loop."""
 
-    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         # Callers that await a concurrent future accept an asyncio task too.
         return cast("Future[T]", asyncio.get_running_loop().create_task(coroutine))
 
@@ -35,11 +36,11 @@ class LibraryClient:
 
     def __init__(self, name: str, ports: Mapping[str, int]) -> None:
         urls = tuple([f"http://{HOST}:{port}" for port in ports.values()])
-        caller = Caller(urls, PATIENCE, lambda: Connector(force_close=True))
-        book, loop = Book(), _Loop()
-        leases = Leases(loop, caller, {"client": name})
-        sweeper = Sweeper(caller, book, loop.begin)
-        self._locker = Locker(caller, Agents(name), leases, book, sweeper)
+        caller = ClusterConnection(urls, REQUEST_TIMEOUT, lambda: Connector(force_close=True))
+        book, loop = LockRegistry(), _Loop()
+        leases = LeaseManager(loop, caller, {"client": name})
+        sweeper = Sweeper(caller, book, loop.submit)
+        self._locker = Locker(caller, OwnerNames(name), leases, book, sweeper)
         leases.verify = self._locker.verify
         self._users = 0
 
@@ -55,19 +56,21 @@ class LibraryClient:
 
     async def _close(self) -> None:
         await self._locker.leases.close()
-        await self._locker.caller.close()
+        await self._locker.connection.close()
 
-    async def grasp(self, name: str, owner: str, *, ttl: float, wait: float) -> Grasp | None:
+    async def library_lock(
+        self, name: str, owner: str, *, ttl: float, wait: float
+    ) -> LibraryLock | None:
         """Acquire a lock through the library. Return None on failure."""
         try:
-            held = await fast_path.acquire(self._locker, Terms((name,), ttl), owner, wait)
+            held = await fast_path.acquire(self._locker, LockSpec((name,), ttl), owner, wait)
         except RaftcoordError:
             return None
         return _HeldLock(self._locker, held)
 
 
 class _HeldLock:
-    def __init__(self, locker: Locker, held: Held) -> None:
+    def __init__(self, locker: Locker, held: HeldLock) -> None:
         self._locker = locker
         self._held = held
         self.token = next(iter(held.tokens.values()))

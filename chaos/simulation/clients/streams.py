@@ -14,9 +14,9 @@ import msgspec
 from aiohttp.client_proto import ResponseHandler
 
 from chaos.simulation.clients.direct import LISTEN, MANY_REVISIONS
-from chaos.workloads.heard import Heard, hear
-from chaos.workloads.requests import Request
-from raftcoord.client.stream import Answer, ConnectionOver, Stream
+from chaos.workloads.driver.requests import Request
+from chaos.workloads.driver.responses import ObservedResult, parse_response
+from raftcoord.client.transport.stream import NoResponse, Response, Stream
 
 if TYPE_CHECKING:
     from chaos.simulation.runtime.loop import VirtualLoop
@@ -70,7 +70,7 @@ class Streams:
         request: Request,
         timeout: float,
         limited: Callable[[asyncio.Timeout], None],
-    ) -> Heard:
+    ) -> ObservedResult:
         """Send a request to a node.
 
         Args:
@@ -81,7 +81,7 @@ class Streams:
             async with asyncio.timeout(timeout):
                 stream = await self._connect(node)
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            return Heard("never-sent", why=f"no connection: {error}")
+            return ObservedResult("never-sent", why=f"no connection: {error}")
         body = _from_json(request.body) if request.body else None
         headers = {
             name: text
@@ -93,12 +93,12 @@ class Streams:
                 return await _listen(stream, request)
             async with asyncio.timeout(timeout) as limit:
                 limited(limit)
-                answer = await stream.ask(request.method, request.path, body, headers)
+                answer = await stream.request(request.method, request.path, body, headers)
         except TimeoutError:
-            return Heard("unknown", why=f"no answer within {timeout:.3f} s")
-        except ConnectionOver as over:
-            return Heard("unknown" if over.sent else "never-sent", why=str(over))
-        return hear(answer.status, str(answer.revision), _to_json(answer.value))
+            return ObservedResult("unknown", why=f"no answer within {timeout:.3f} s")
+        except NoResponse as over:
+            return ObservedResult("unknown" if over.sent else "never-sent", why=str(over))
+        return parse_response(answer.status, str(answer.revision), _to_json(answer.value))
 
     async def _connect(self, node: str) -> Stream:
         async with self._connecting[node]:
@@ -113,12 +113,12 @@ class Streams:
             return stream
 
 
-async def _listen(stream: Stream, request: Request) -> Heard:
+async def _listen(stream: Stream, request: Request) -> ObservedResult:
     """Collect the events of a watch for `LISTEN` seconds, as the direct protocol does."""
     since = seen = 0
     events: list[Any] = []
 
-    def on_event(answer: Answer) -> None:
+    def on_event(answer: Response) -> None:
         nonlocal since, seen
         place, data = answer.value["id"], answer.value["data"]
         seen = int(place.rpartition(":")[2])
@@ -131,12 +131,12 @@ async def _listen(stream: Stream, request: Request) -> Heard:
 
     try:
         async with asyncio.timeout(LISTEN):
-            answer = await stream.ask(request.method, request.path, more=on_event)
+            answer = await stream.request(request.method, request.path, on_partial=on_event)
     except TimeoutError:
         if not seen:
-            return Heard("unknown", why=f"no answer within {LISTEN} s")
+            return ObservedResult("unknown", why=f"no answer within {LISTEN} s")
     else:
         if not seen:
-            return hear(answer.status, str(answer.revision), _to_json(answer.value))
+            return parse_response(answer.status, str(answer.revision), _to_json(answer.value))
     value = {"since": since, "seen": seen, "told": events}
-    return hear(200, str(MANY_REVISIONS), _to_json(value))
+    return parse_response(200, str(MANY_REVISIONS), _to_json(value))

@@ -159,11 +159,11 @@ class Member:
     async def open(self, process: Process, loop: VirtualLoop, probe: Probe) -> None:
         """Open the data and start serving. Propagates the errors of `Process.start`."""
         await process.start(cast("socket.socket", Listener(HTTP_PORT + self.number)))
-        process.node.raft._queue._limit = self.sizes.queue
+        process.node.raft.proposals.queue._limit = self.sizes.queue
         probe.opened()
         self.process = process
         await loop.create_server(
-            lambda: DirectServer(process.door), ADDRESS, DIRECT_PORT + self.number
+            lambda: DirectServer(process.app), ADDRESS, DIRECT_PORT + self.number
         )
 
     def create_environment(

@@ -70,7 +70,7 @@ class MembershipTracker(Observer):
         node = self._hosts[member].node
         if payload or index <= self._index or node is None:
             return
-        entry = node.raft.entry_at(index)
+        entry = node.core.entry_at(index)
         if entry is not None and entry[0][:1] == CONFIGURATION:
             self._index, self._newest = index, decode_configuration(entry[0][HEADER:])
 
@@ -79,7 +79,7 @@ class MembershipTracker(Observer):
         for name, host in self._hosts.items():
             if host.node is None and self._waits(name, host):
                 return None
-            history = None if host.node is None else host.node.raft.history
+            history = None if host.node is None else host.node.core.history
             # A configuration restored from a snapshot has the snapshot's index, not its entry's.
             newer = history is not None and history.index > self._index
             if history is not None and newer and history.current != self._newest:

@@ -42,20 +42,20 @@ class Probe:
 
     def opened(self) -> None:
         """Report the recovered log and start reporting changes to it."""
-        raft = self._process.node.raft
-        entries = [(index, term, command) for command, index, term in raft.log[:]]
+        core = self._process.node.core
+        entries = [(index, term, command) for command, index, term in core.log[:]]
         self._observers.opened(self._loop.time(), self._member, self._life, entries)
         self._wrap_journal()
         self._report_role()
 
     def _report_role(self) -> None:
         """Report a change of role or term."""
-        raft = self._process.node.raft
+        core = self._process.node.core
         seen = self._seen
-        if raft.term == seen[0] and raft.role == seen[1] and raft.history.current is seen[2]:
+        if core.term == seen[0] and core.role == seen[1] and core.history.current is seen[2]:
             return
-        self._seen = (raft.term, raft.role, raft.history.current)
-        current = (self._process.node._role(), raft.term)
+        self._seen = (core.term, core.role, core.history.current)
+        current = (self._process.node.role, core.term)
         if current != self._reported:
             self._reported = current
             self._observers.role(self._loop.time(), self._member, *current)
@@ -130,7 +130,7 @@ class Probe:
         wrap(node, "_turn", probed_turn)
 
     def _wrap_journal(self) -> None:
-        journal, time, member = self._process.node.raft.log, self._loop.time, self._member
+        journal, time, member = self._process.node.core.log, self._loop.time, self._member
         report = self._observers
         add, cut, reset = journal.add, journal.deleteEntriesFrom, journal.reset
 

@@ -261,9 +261,9 @@ class Processes:
     def leader(self) -> str | None:
         """Return the live leader with the highest term."""
         leads = [
-            (m.node.raft.term, m.name)
+            (m.node.core.term, m.name)
             for m in self.members.values()
-            if m.node is not None and m.node.raft.role == LEADER
+            if m.node is not None and m.node.core.role == LEADER
         ]
         return max(leads)[1] if leads else None
 

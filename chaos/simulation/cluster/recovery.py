@@ -14,8 +14,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from chaos.workloads.caller import PATIENCE
-from chaos.workloads.everything import read_everything
+from chaos.workloads.driver.caller import REQUEST_TIMEOUT
+from chaos.workloads.driver.final_reads import read_everything
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
@@ -45,7 +45,9 @@ def settle(world: World) -> None:
         world.start_again(down)
     world.clients.stop()
     _must_write(world, "the whole cluster accepts a write")
-    world.until(lambda: world.clients.done, PATIENCE + RECOVERY, "all client operations complete")
+    world.until(
+        lambda: world.clients.done, REQUEST_TIMEOUT + RECOVERY, "all client operations complete"
+    )
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state")
     rest = _Quiescence(world)
     world.until(rest.reached, LONGEST_LEASE, "the cluster becomes quiescent")
@@ -91,8 +93,8 @@ def _all_vote(world: World) -> bool:
         return False
     return known.voters == set(world.members) == set(known.members) and all(
         member.node is not None
-        and member.node.raft.is_voter()
-        and not member.node.raft.log.tail_cut
+        and member.node.core.is_voter()
+        and not member.node.core.log.tail_cut
         for member in _running(world)
     )
 

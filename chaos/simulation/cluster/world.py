@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from chaos.checkers.clocks import HONEST
+from chaos.checkers.common.clocks import CLOCKS_HONEST
+from chaos.checkers.common.responses import FORGETFUL
 from chaos.checkers.counters import FRESH
-from chaos.checkers.facts import FORGETFUL
 from chaos.history import FORMAT, Header, History, Invoke, Result, paired
 from chaos.simulation.clients.agents import Clients
 from chaos.simulation.cluster.builds import OLD
@@ -27,7 +27,7 @@ from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Configuration
 from raftcoord.errors import AccessBegun
-from raftcoord.server.api.auth import operators
+from raftcoord.server.api.auth import operator_credential
 
 POLL = 0.01
 """Polling interval of `World.until`, in virtual seconds."""
@@ -82,7 +82,7 @@ class World(Processes):
             load=profile.load,
             loads=profile.workloads,
             way=way,
-            credential=operators(CLUSTER_SECRET) if profile.auth else None,
+            credential=operator_credential(CLUSTER_SECRET) if profile.auth else None,
         )
         self.observers.began(self)
 
@@ -208,7 +208,7 @@ class World(Processes):
         run = {
             "seed": self.seed,
             FRESH: self._way != "stream",  # the client library sends unrecorded requests
-            HONEST: self.clocks_honest,
+            CLOCKS_HONEST: self.clocks_honest,
             FORGETFUL: self.sizes.forgetful,
         }
         header = Header(FORMAT, tuple(self.members), run)
@@ -250,9 +250,9 @@ def _describe(member: Member) -> str:
     node = member.node
     if node is None:
         return f"{member.name} down ({member.stopped_for})"
-    raft = node.raft
+    core = node.core
     return (
-        f"{member.name}{' paused' if member.paused else ''} {node._role()} term {raft.term}"
-        f" commit {raft.commit} last {raft.last().index} applied {node.applied}"
-        f" voters {' '.join(sorted(raft.voters))}"
+        f"{member.name}{' paused' if member.paused else ''} {node.role} term {core.term}"
+        f" commit {core.commit} last {core.last().index} applied {node.applied}"
+        f" voters {' '.join(sorted(core.voters))}"
     )

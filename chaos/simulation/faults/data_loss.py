@@ -35,7 +35,7 @@ def _is_intact(member: Member) -> bool:
     if node is None:
         # If it was wiped, we cannot tell whether it has become a voter again.
         return member.start_as == "normal" and not member.damaged
-    if node.raft.log.tail_cut or not node.raft.is_voter():
+    if node.core.log.tail_cut or not node.core.is_voter():
         return False
     return not member.damaged
 
@@ -77,7 +77,7 @@ def restart_damaged(ctx: FaultContext, name: str, seconds: float) -> None:
     def poll() -> None:
         if member.disk is not disk or name not in world.members:
             return
-        if member.node is not None and _has_healed(member.node.raft.log):
+        if member.node is not None and _has_healed(member.node.core.log):
             member.damaged = False
         elif member.stopped_for is not None and not world.loop.is_alive(name):
             world.wipe(name)

@@ -80,14 +80,14 @@ def intruder(ctx: FaultContext) -> bool:
     if node is None:
         return False
     port = int(world.hosts[target].addresses[0].rpartition(":")[2])
-    incarnation, boot = (0, 1) if known is None else (known.incarnation, known.raft.log.boot)
+    incarnation, boot = (0, 1) if known is None else (known.incarnation, known.core.log.boot)
     me = Identity(node.settings.cluster, name, incarnation, boot + rng.randrange(2))
-    term = node.raft.term + rng.choice(_TERMS_AHEAD)
+    term = node.core.term + rng.choice(_TERMS_AHEAD)
     calls, seconds = rng.choice((1, 3, 10)), rng.uniform(0.5, 3.0)
     with world.loop.host(HOST):
         for _ in range(calls):
             hello = Hello.of(me, target, rng.randbytes(16)).pack()
-            caller = Intruder(Random(rng.random()), hello, _frames(rng, term, node.raft))
+            caller = Intruder(Random(rng.random()), hello, _frames(rng, term, node.core))
             world.loop.create_task(_connect(caller, port))
     ctx.note(f"{target}, {calls} times as {name}, of term {term}, for {seconds:.2f} s")
     ctx.until(seconds, world.loop.kill, HOST)
@@ -101,9 +101,9 @@ async def _connect(caller: Intruder, port: int) -> None:
         return  # the target is down
 
 
-def _frames(rng: Random, term: int, raft: Any) -> bytes:
+def _frames(rng: Random, term: int, core: Any) -> bytes:
     """Return one frame of messages that a member in this term could send."""
-    last, commit = raft.last(), raft.commit
+    last, commit = core.last(), core.commit
     entry = (term, REGULAR + bytes(8) + rng.randbytes(20))
     kinds: list[msg.Message] = [
         msg.VoteRequest(term=term, last_term=term, last_index=last.index + 1),

@@ -117,7 +117,7 @@ class _NeededTail:
     def _leave_when_heard(self, until: float) -> None:
         """Cut off the leader after the victim hears from it, before the response arrives."""
         node = self._member.node
-        if (node is not None and node.raft.leader) or self._ctx.world.loop.time() > until:
+        if (node is not None and node.core.leader) or self._ctx.world.loop.time() > until:
             self._leave()
         else:
             self._ctx.after(_POLL, self._leave_when_heard, until)

@@ -56,7 +56,7 @@ class _Changes:
             node = world.hosts[name].node
             if node is None:
                 continue
-            if node.raft.role == LEADER:
+            if node.core.role == LEADER:
                 leaders.append(name)
             with world.loop.host(name):
                 self._request_at(node)
@@ -69,7 +69,7 @@ class _Changes:
         return bool(leaders)
 
     def _request_at(self, node: Node) -> None:
-        known = node.raft.history.current
+        known = node.core.history.current
         voters = self._ctx.rng.sample(sorted(known.voters), len(known.voters))
         changes: list[Callable[[], None]] = [
             *(partial(node.promote, name, _ignore) for name in voters[:1]),
@@ -97,8 +97,8 @@ class _Changes:
             for host in (hosts[voter] for voter in left if voter in alive)
             if host.node is not None
             and not host.damaged
-            and host.node.raft.is_voter()
-            and not host.node.raft.log.tail_cut
+            and host.node.core.is_voter()
+            and not host.node.core.log.tail_cut
         ]
         return len(left) >= _MIN_VOTERS and len(healthy) * 2 > len(left)
 
@@ -131,7 +131,7 @@ def changes_at_first(ctx: FaultContext) -> bool:
     others = [name for name in sorted(world.members) if name != leader]
     if leader is None or node is None or leader not in world.alive() or not others:
         return False
-    changes, term = _Changes(ctx), node.raft.term
+    changes, term = _Changes(ctx), node.core.term
     how = rng.choice(("transfer", "kill", "cut", "cut"))
     if how == "transfer":
         with world.loop.host(leader):
@@ -147,9 +147,9 @@ def changes_at_first(ctx: FaultContext) -> bool:
     end = world.loop.time() + _ELECTION_WAIT
 
     def poll() -> None:
-        known = [host.node.raft for host in world.hosts.values() if host.node is not None]
-        newer = [raft for raft in known if raft.term > term]
-        if any(raft.role == LEADER for raft in newer):
+        known = [host.node.core for host in world.hosts.values() if host.node is not None]
+        newer = [core for core in known if core.term > term]
+        if any(core.role == LEADER for core in newer):
             changes.request()
             ctx.after(rng.uniform(0.0, 0.1), changes.request)
         elif world.loop.time() < end:

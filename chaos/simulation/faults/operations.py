@@ -21,7 +21,7 @@ def snapshot(ctx: FaultContext) -> bool:
     if name is None or node is None:
         return False
     with world.loop.host(name):
-        world.loop.call_soon(node.raft.take_snapshot)
+        world.loop.call_soon(node.raft.snapshotter.take_snapshot)
     ctx.note(name)
     return True
 

@@ -16,7 +16,7 @@ from typing import Any, cast
 from aiohttp import client, web_protocol
 from aiohttp.http_websocket import WebSocketWriter
 
-from raftcoord.client import clock
+from raftcoord.client.runtime import clock
 from raftcoord.server.api import auth, response
 
 _LOGS = ("raftcoord", "asyncio", "aiohttp")

@@ -5,7 +5,7 @@ With `handoff`, a key never has two owners. A member that loses a range stops se
 the member acknowledges or its session expires, and the member notices expiry before the cluster
 does.
 
-Source: docs/api.md, "Rings".
+Source: docs/rings.md.
 """
 
 from __future__ import annotations

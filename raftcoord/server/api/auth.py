@@ -13,11 +13,10 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
-from raftcoord.commands import Command
+from raftcoord.commands import Command, Need
 from raftcoord.commands.access import NOBODY, OPERATOR, Caller, Kind
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.access.rights import Need
 from raftcoord.server.api.client_certificates import identity_in, peer_certificate
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response

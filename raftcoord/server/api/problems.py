@@ -3,7 +3,7 @@
 from math import ceil
 from typing import Any, TypedDict
 
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import (
     LimitReached,
     MethodNotAllowed,
@@ -36,7 +36,7 @@ def problem(
         revision: as in `Response`; 0 uses the error's revision.
         **fields: fields to add to those of the error.
     """
-    if error.blame == "state" and LOCK in f"{error.fields.get('name')} {error.detail}":
+    if error.blame == "state" and ELECTION_PREFIX in f"{error.fields.get('name')} {error.detail}":
         error = _as_election_error(error)
     value = {
         "type": error.slug,
@@ -59,7 +59,9 @@ def problem(
 
 def _as_election_error(error: RaftcoordError) -> RaftcoordError:
     """Reword an error about the lock underlying an election so that it names the election."""
-    detail = error.detail.replace(f"lock {LOCK}", "election ").replace(LOCK, "election ")
+    detail = error.detail.replace(f"lock {ELECTION_PREFIX}", "election ").replace(
+        ELECTION_PREFIX, "election "
+    )
     return type(error)(detail, **_without_lock(error.fields))
 
 
@@ -68,7 +70,7 @@ def _without_lock(fields: dict[str, Any]) -> dict[str, Any]:
     stripped: dict[str, Any] = {}
     for field, value in fields.items():
         if field == "name":
-            stripped[field] = value.removeprefix(LOCK)
+            stripped[field] = value.removeprefix(ELECTION_PREFIX)
         elif field == "holders":
             stripped[field] = [{**one, "meta": (one["meta"] or {}).get("meta")} for one in value]
         else:

@@ -47,7 +47,7 @@ def refusal(
     if isinstance(command, SimpleLock):
         error = machine.locks.simple_refusal(command.key)
     elif isinstance(command, AcquireLocks):
-        error = machine.bundles.refusal(command, identity)
+        error = machine.multi_locks.refusal(command, identity)
     else:
         error = machine.locks.refusal(command, identity)
     return None if error is None or isinstance(error, _WITHOUT_EXPIRY) else _aged(error, elapsed)

@@ -389,7 +389,9 @@ class LockWaiters:
         if place is not None and request in place[1].requests():
             return None
         held = [locks.held_by(name, holder) for name in names]
-        grants = {one[1].name: one for one in held if one is not None and one[1].is_of(request)}
+        grants = {
+            one[1].name: one for one in held if one is not None and one[1].belongs_to(request)
+        }
         if len(grants) == len(names):
             left = min(locks.grants.expires_in(grant) for _, grant in grants.values())
             tokens = {name: token for name, (token, _) in grants.items()}

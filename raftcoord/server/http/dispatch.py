@@ -23,7 +23,7 @@ from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, SAFE_METHODS, Response
 from raftcoord.server.api.router import Handler, Router, decode
 from raftcoord.server.context import AppContext, authorize_rejection, to_response
-from raftcoord.server.gateway.in_flight import AnswerGroup, Member, PlainGroup, Submission
+from raftcoord.server.gateway.in_flight import GroupMember, OnGroupDone, PlainGroup, Submission
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
 from raftcoord.server.gateway.waiters import AcquireWait
 from raftcoord.server.http.origins import Origins
@@ -187,7 +187,7 @@ class Channel:
     certificate: Any
     msgpack: bool
     on_outcome: Callable[[Any, CommandOutcome], None]
-    on_group: AnswerGroup
+    on_group: OnGroupDone
 
 
 Dispatched = Literal["submitted", "overloaded", "needs-handler"]
@@ -228,7 +228,7 @@ class DirectRequest:
         self.id = ""
         self.caller = NOBODY
         self.group: PlainGroup | None = None
-        self.submission: Submission | Member | None = None
+        self.submission: Submission | GroupMember | None = None
         self.wait: AcquireWait | None = None
 
     def line(self) -> tuple[str, str]:
@@ -248,7 +248,7 @@ class DirectRequest:
         channel = self.channel
         context = channel.app.context
         gateway, is_acquire = context.gateway, self.operation is locks.ACQUIRE
-        if is_acquire and gateway.submissions.is_crowded():
+        if is_acquire and gateway.submissions.is_overloaded():
             return "overloaded"  # before parsing, so a rejection costs a fraction of a grant
 
         identifies = authorization is not None or channel.certificate is not None
@@ -346,7 +346,7 @@ class DirectRequest:
         This is done on demand, because a timely success does not need it.
         """
         if self.group is not None:
-            self.submission = Member(self.group, self.seq)
+            self.submission = GroupMember(self.group, self.seq)
 
     def abandon_wait(self) -> None:
         """Cancel an individually submitted acquire; its client will not see the response."""
@@ -357,7 +357,7 @@ class DirectRequest:
     def release_grant(self, outcome: CommandOutcome) -> None:
         """Undo a grouped acquire; its client will not see the response."""
         if self.operation is locks.ACQUIRE:
-            self.channel.app.context.gateway.acquires.give_back(self, outcome)
+            self.channel.app.context.gateway.acquires.release_abandoned(self, outcome)
 
 
 def parse_lock_name(segment: str) -> str:

@@ -365,7 +365,7 @@ class FastConnection(Connection):
             return False
         read = LockRead(self, line[1].decode(), data, fast_path.requests.now())
         try:
-            context.gateway.reading.join(read, fast_path.on_barrier)
+            context.gateway.reads.join(read, fast_path.on_barrier)
         except RaftcoordError:
             return False  # the handler reports the error
         self._start(read)

@@ -37,7 +37,6 @@ from raftcoord.commands.access import (
     PutRole,
 )
 from raftcoord.errors import RaftcoordError
-from raftcoord.machine.access.rights import needed
 from raftcoord.machine.events import Event, RequestId
 from raftcoord.machine.machine import Applied
 from raftcoord.server.addresses import normalize
@@ -152,7 +151,7 @@ class Audit:
             name: returns the request's id.
             read: whether the request returns data without changing any.
         """
-        refused = response.status in _REFUSED and not request.judged
+        refused = response.status in _REFUSED and not request.submitted
         if refused or (self._reads and read) or is_unlogged(route):
             slug = response.value.get("type") if response.problem else None
             self._record(
@@ -194,7 +193,7 @@ def _outcome(reply: Reply | RaftcoordError | None) -> str:
 
 def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -> list[str]:
     """Return the paths of the resources that a command affects, in the form used by watches."""
-    named = [f"{kind}/{name}" for verb, kind, name in needed(command) if name and verb != "read"]
+    named = [f"{kind}/{name}" for verb, kind, name in command.needs() if name and verb != "read"]
     if named:
         return named
     if isinstance(command, PutRole | DeleteRole):
@@ -224,7 +223,7 @@ def _request_resources(route: Route, request: Request, response: Response) -> li
 
 def _public_credential(request: Request) -> str | None:
     """Return the public part of an unknown or revoked credential, if it is well formed."""
-    found = _PUBLIC.fullmatch(request.request.headers.get("Authorization", ""))
+    found = _PUBLIC.fullmatch(request.http.headers.get("Authorization", ""))
     return None if found is None else found[1]
 
 
@@ -233,6 +232,6 @@ def _sanitized(text: str) -> str:
 
 
 def _address(request: Request) -> str | None:
-    transport = request.request.transport
+    transport = request.http.transport
     found = None if transport is None else transport.get_extra_info("peername")
     return normalize(str(found[0])) if isinstance(found, tuple) else None

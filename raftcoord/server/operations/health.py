@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 from raftcoord.consensus.addresses import differences
-from raftcoord.consensus.settings import MemberAddress, NodeStatus, PeerStatus
+from raftcoord.consensus.settings import MemberAddress
+from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.operations.members import members_of
@@ -24,12 +25,12 @@ class HealthSources(Protocol):
     @property
     def machine(self) -> Machine: ...
     @property
-    def worries(self) -> Callable[[], list[str]]: ...
+    def extra_problems(self) -> Callable[[], list[str]]: ...
 
 
 def problems_of(context: HealthSources) -> list[str]:
     """Return all problems that this node knows of."""
-    return problems(context.status(), context.machine.alarms) + context.worries()
+    return problems(context.status(), context.machine.alarms) + context.extra_problems()
 
 
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from raftcoord.consensus.raft.pending import NO_LEADER_TEXT, Done, Outcome
 from raftcoord.consensus.rules.elections import is_quorum
-from raftcoord.consensus.settings import NodeStatus, PeerStatus
+from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.errors import (
     MemberNeeded,
     NoLeader,

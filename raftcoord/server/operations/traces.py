@@ -40,11 +40,11 @@ class Traces:
 
     def begin(self, request: Request) -> Any:
         """Start a request's span. Return None if the request is untraced or not sampled."""
-        if TRACE not in request.request.headers:
+        if TRACE not in request.http.headers:
             return None
         span = self._tracer.start_span(
             request.method,
-            context=self._context(request.request.headers),
+            context=self._context(request.http.headers),
             kind=self._api.SpanKind.SERVER,
             attributes={
                 "http.request.method": request.method,

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from raftcoord.consensus.settings import NodeStatus, PeerStatus, Role
+from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request

@@ -19,7 +19,7 @@ from raftcoord.commands import (
     ReleaseLock,
     bounds,
 )
-from raftcoord.commands.elections import LOCK, candidacy
+from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.errors import Malformed
 from raftcoord.machine.locks.elections import ElectionView, TermView
 from raftcoord.server.api import fields
@@ -107,7 +107,7 @@ async def campaign(context: AppContext, request: Request) -> Response:
     if body.session is None and body.ttl is None:
         raise Malformed("ttl is required without a session", field="ttl", allowed=_TTL)
     command = AcquireLock(
-        LOCK + name,
+        ELECTION_PREFIX + name,
         fields.name("owner", body.owner),
         body.session,
         _ttl(body.ttl),
@@ -121,7 +121,7 @@ async def resign(context: AppContext, request: Request) -> Response:
     """Resign as leader."""
     name, body = await _parse(request, _RESIGN)
     owner = fields.name("owner", body.owner)
-    command = ReleaseLock(LOCK + name, owner, body.token, body.session)
+    command = ReleaseLock(ELECTION_PREFIX + name, owner, body.token, body.session)
     return to_response(await submit(context, request, command), _resigned)
 
 
@@ -129,14 +129,14 @@ async def refresh(context: AppContext, request: Request) -> Response:
     """Renew the leader's lease."""
     name, body = await _parse(request, _REFRESH)
     owner = fields.name("owner", body.owner)
-    command = RefreshLock(LOCK + name, owner, body.token, body.session, _ttl(body.ttl))
+    command = RefreshLock(ELECTION_PREFIX + name, owner, body.token, body.session, _ttl(body.ttl))
     return to_response(await submit(context, request, command), _refreshed)
 
 
 async def cancel(context: AppContext, request: Request) -> Response:
     """Withdraw a waiting candidate."""
     name, body = await _parse(request, _CANCEL)
-    command = CancelWait(LOCK + name, fields.name("owner", body.owner), body.session)
+    command = CancelWait(ELECTION_PREFIX + name, fields.name("owner", body.owner), body.session)
     return to_response(await submit(context, request, command), _cancelled)
 
 
@@ -144,7 +144,9 @@ async def depose(context: AppContext, request: Request) -> Response:
     """End the current leader's term by force."""
     params = request.query("token")
     name = fields.name("name", request.names[0])
-    command = ForceRelease(LOCK + name, parse_int(params, "token", None, 1, MAX_REVISION))
+    command = ForceRelease(
+        ELECTION_PREFIX + name, parse_int(params, "token", None, 1, MAX_REVISION)
+    )
     return to_response(await submit(context, request, command), _deposed)
 
 
@@ -189,7 +191,7 @@ def _elected(reply: Granted) -> schemas.Elected:
     if reply.session is not None:
         leader["session"] = reply.session
     return {
-        "name": reply.name.removeprefix(LOCK),
+        "name": reply.name.removeprefix(ELECTION_PREFIX),
         "token": reply.token,
         "leader": leader,
         "expires_in": seconds(reply.expires_in),
@@ -197,21 +199,21 @@ def _elected(reply: Granted) -> schemas.Elected:
 
 
 def _resigned(reply: Released) -> schemas.Led:
-    return {"name": reply.name.removeprefix(LOCK), "token": reply.token}
+    return {"name": reply.name.removeprefix(ELECTION_PREFIX), "token": reply.token}
 
 
 def _cancelled(reply: AcquireCancelled) -> schemas.Cancelled:
-    return {"name": reply.name.removeprefix(LOCK), "cancelled": reply.was == "waiting"}
+    return {"name": reply.name.removeprefix(ELECTION_PREFIX), "cancelled": reply.was == "waiting"}
 
 
 def _deposed(reply: ForceReleased) -> schemas.Deposed:
     token = reply.tokens[0] if reply.tokens else None
-    return {"name": reply.name.removeprefix(LOCK), "token": token}
+    return {"name": reply.name.removeprefix(ELECTION_PREFIX), "token": token}
 
 
 def _refreshed(reply: Refreshed) -> schemas.Refreshed:
     return {
-        "name": reply.name.removeprefix(LOCK),
+        "name": reply.name.removeprefix(ELECTION_PREFIX),
         "token": reply.token,
         "expires_in": seconds(reply.expires_in),
     }

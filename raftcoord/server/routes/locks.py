@@ -370,7 +370,7 @@ def _holder(context: AppContext, holder: HolderView) -> schemas.Holder:
         "token": holder.token,
         "mode": holder.mode,
         "expires_in": seconds_left(context, holder.expires_in),
-        "held_for": seconds(holder.held_for + context.gateway.behind()),
+        "held_for": seconds(holder.held_for + context.gateway.clock_lag()),
     }
     if holder.permits is not None:
         view["permits"] = holder.permits

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Struct
 
 from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
-from raftcoord.commands.once import RETENTION
+from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
 from raftcoord.server.api import fields
@@ -33,7 +33,7 @@ from raftcoord.server.schemas import locks as schemas
 
 class _Claim(Struct, forbid_unknown_fields=True, gc=False):
     owner: str
-    retention: float = RETENTION / 1000
+    retention: float = DEFAULT_SLOT_RETENTION / 1000
     meta: dict[str, Any] | None = None
 
 

@@ -14,7 +14,7 @@ from raftcoord.commands import (
     SessionOpened,
     bounds,
 )
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
 from raftcoord.server.api import fields
@@ -146,10 +146,10 @@ def kept_alive(context: AppContext, session: int, reply: KeptAlive) -> schemas.K
 
 
 def _revoked(grant: Revoked) -> schemas.Revoked:
-    kind = "elections" if grant.name.startswith(LOCK) else "locks"
+    kind = "elections" if grant.name.startswith(ELECTION_PREFIX) else "locks"
     shown: schemas.Revoked = {
         "kind": kind,
-        "name": grant.name.removeprefix(LOCK),
+        "name": grant.name.removeprefix(ELECTION_PREFIX),
         "token": grant.token,
     }
     if grant.by:

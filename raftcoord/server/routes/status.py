@@ -2,7 +2,7 @@
 
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from raftcoord.consensus.settings import NodeStatus, PeerStatus
+from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.errors import NotReady
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response

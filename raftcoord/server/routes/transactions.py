@@ -14,6 +14,7 @@ from raftcoord.commands import (
     Decide,
     ForgetTransaction,
     Guard,
+    Need,
     RetryCallbacks,
     RollbackTransaction,
     TransactionAnswer,
@@ -30,13 +31,12 @@ from raftcoord.errors import (
     TransactionDecided,
     UnknownTransaction,
 )
-from raftcoord.machine.access.rights import Need
 from raftcoord.machine.transactions.records import ParticipantView, TransactionView
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.callbacks.urls import AllowList, Unfit
+from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from raftcoord.server.context import (
     MAX_REVISION,
     READ_PARAMS,
@@ -142,7 +142,7 @@ def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:
         fields.number("callbacks", len(url), 1, bounds.CALLBACK_URL)
         try:
             fits = allowed.allows(url)
-        except Unfit as error:
+        except InvalidUrl as error:
             raise Malformed(
                 f"the URL of {name} {error}", field="callbacks", allowed="http and https URLs"
             ) from None
@@ -371,7 +371,7 @@ def _participant(context: AppContext, participant: ParticipantView) -> schemas.P
         view["callback"] = {
             "url": callback.url,
             "attempts": callback.attempts,
-            "next_in": seconds(max(callback.next_in - context.gateway.behind(), 0)),
+            "next_in": seconds(max(callback.next_in - context.gateway.clock_lag(), 0)),
             "error": callback.error,
         }
     return view

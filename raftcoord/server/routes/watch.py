@@ -59,7 +59,7 @@ async def watch(context: AppContext, request: Request) -> Response:
     _, now = await context.gateway.read(lambda: None)
     if since is None:
         since = now
-    await context.gateway.reading.reach(since, SUBMIT_TIMEOUT)
+    await context.gateway.reads.wait_for_revision(since, SUBMIT_TIMEOUT)
     subscription = context.gateway.watches.open(prefix, since)
     messages = _Messages(context, subscription, cluster, request.caller, needs_resync=needs_resync)
     return Response(None, since, headers=NO_STORE, messages=messages)

@@ -14,7 +14,7 @@ from typing import Any
 
 from chaos.checkers.counters import FRESH
 from chaos.history import FOREVER, SECOND, History, Operation, Outcome
-from tests.chaos.played import Answered, Cluster
+from tests.chaos.sequential_model import Cluster, ModelResponse
 
 MS = SECOND // 1000
 NODES = ("n1", "n2", "n3")
@@ -70,7 +70,7 @@ class _Play:
             self._next(caller, begin + 100 * MS)
             return
 
-        def answered(said: Answered) -> None:
+        def answered(said: ModelResponse) -> None:
             end = self.cluster.now + self.random.randrange(1, 5 * MS)
             outcome: Outcome = "ok" if said.slug is None else "refused"
             status = 200 if said.slug is None else 409
@@ -82,7 +82,7 @@ class _Play:
         self.at(begin + way, lambda: self.cluster.do(kind, arguments, answered))
 
 
-def _ignore(said: Answered) -> None:
+def _ignore(said: ModelResponse) -> None:
     """Discard the response."""
 
 

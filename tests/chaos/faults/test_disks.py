@@ -111,7 +111,7 @@ def test_damage_is_refused_and_the_member_rejoins(fault: str) -> None:
             assert " at byte " in why[0]
             assert member.node is not None
             assert member.node.incarnation != before
-            assert member.node.raft.is_voter()
+            assert member.node.core.is_voter()
             refused += 1
         assert not member.damaged
         sim.settle()
@@ -190,4 +190,4 @@ def test_wiped_member_returns_as_a_new_incarnation() -> None:
     node = sim.world.members[name].node
     assert node is not None
     assert node.incarnation > 0
-    assert node.raft.is_voter()
+    assert node.core.is_voter()

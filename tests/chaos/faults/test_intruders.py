@@ -32,7 +32,7 @@ def test_intruder_is_rejected_without_an_election() -> None:
         before, report = refused(sim), sim.inject("intruder", seed)
         sim.run(3.1)  # all intruders are gone by then
         assert refused(sim) - before == int(report.split()[1]), report
-        terms |= {m.node.raft.term for m in sim.world.members.values() if m.node is not None}
+        terms |= {m.node.core.term for m in sim.world.members.values() if m.node is not None}
     assert sim.world.leader() == leader
     assert len(terms) == 1
     sim.end()

@@ -21,7 +21,7 @@ from tests.chaos.faults.harness import FaultHarness
 
 
 def is_cut(member: Member) -> bool:
-    return member.node is not None and member.node.raft.log.tail_cut
+    return member.node is not None and member.node.core.log.tail_cut
 
 
 def test_tail_starts_after_the_last_sync_marker() -> None:
@@ -118,7 +118,7 @@ def test_remaining_majority_lacks_acknowledged_entries() -> None:
         name, applied = corrupt_tail(sim, "flip_needed_tail")
         sim.run(0.3)
         rest = [member for other, member in sim.world.members.items() if other != leader]
-        ends = [m.node.raft.last().index for m in rest if m.node is not None]
+        ends = [m.node.core.last().index for m in rest if m.node is not None]
         assert name != leader
         lacking += len(ends) == 2 and max(ends) < applied
         sim.settle()

@@ -19,9 +19,9 @@ def changes(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     change = Raft.change_configuration
 
     def counted(raft: Any, new: Any, done: Any) -> None:
-        began = raft.noop_index is not None and raft.commit >= raft.noop_index
-        free = raft.history.index <= raft.commit
-        last = raft.last().index
+        began = raft.core.noop_index is not None and raft.core.commit >= raft.core.noop_index
+        free = raft.core.history.index <= raft.core.commit
+        last = raft.core.last().index
 
         def on_done(outcome: Any) -> None:
             if isinstance(outcome.error, NotReady):
@@ -31,7 +31,7 @@ def changes(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
             done(outcome)
 
         change(raft, new, on_done)
-        counts["appended"] += raft.last().index - last
+        counts["appended"] += raft.core.last().index - last
 
     monkeypatch.setattr(Raft, "change_configuration", counted)
     return counts

@@ -9,7 +9,7 @@ def recorded(sim: FaultHarness) -> dict[str, set[str]]:
     found: dict[str, set[str]] = {name: set() for name in sim.world.members}
     for member in sim.world.members.values():
         assert member.node is not None
-        configuration: Configuration = member.node.raft.history.current
+        configuration: Configuration = member.node.core.history.current
         for name, one in configuration.members.items():
             found[name].add(one.peer)
     return found

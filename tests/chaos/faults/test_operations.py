@@ -79,7 +79,7 @@ def test_snapshot() -> None:
     sim.run(0.5)
     node = sim.world.members[name].node
     assert node is not None
-    assert node.raft.log.snapshot is not None
+    assert node.core.log.snapshot is not None
 
 
 def test_leadership_is_handed_over() -> None:
@@ -135,7 +135,7 @@ def test_learner_without_a_process_is_removed() -> None:
     node = sim.world.members[leader].node
     assert node is not None
     late = Member("10.0.0.1:7006", "10.0.0.1:8006", incarnation=6, voter=False, promote=True)
-    known = node.raft.history.current.with_member("n6", late)
+    known = node.core.history.current.with_member("n6", late)
     with sim.world.loop.host(leader):
         sim.world.loop.call_soon(node.raft.change_configuration, known, lambda _: None)
     sim.run(0.1)

@@ -95,14 +95,14 @@ def lead_without_a_majority(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_leading(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(replicating.Replicating, "hears_quorum", lambda raft: True)
+    patch.setattr(replicating.Replication, "hears_quorum", lambda core: True)
 
 
 def read_at_once(patch: pytest.MonkeyPatch) -> None:
-    def read(raft: Any, done: Callable[[int], None]) -> None:
-        done(raft.applied)
+    def read(self: Any, done: Callable[[int], None]) -> None:
+        done(self._core.applied)
 
-    patch.setattr("raftcoord.consensus.raft.proposals.Serving.read", read)
+    patch.setattr("raftcoord.consensus.raft.reads.Reads.read", read)
 
 
 def read_without_a_round(patch: pytest.MonkeyPatch) -> None:
@@ -115,25 +115,25 @@ def read_without_a_round(patch: pytest.MonkeyPatch) -> None:
 
 
 def repeat_a_token(patch: pytest.MonkeyPatch) -> None:
-    give = Grants.give
+    give = Grants.create
 
     def again(grants: Any, *known: Any, **named: Any) -> Any:
         reply = give(grants, *known, **named)
         if reply.token % 5 == 0:
-            grants._ledger.set(grants._ledger.counters, "token", reply.token - 1)
+            grants._store.set(grants._store.counters, "token", reply.token - 1)
         return reply
 
-    patch.setattr(Grants, "give", again)
+    patch.setattr(Grants, "create", again)
 
 
 def keep_locks_of_the_dead(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(sessions, "ENDING", ("wait", "transaction", "member"))
+    patch.setattr(sessions, "END_ORDER", ("wait", "transaction", "member"))
 
 
 def end_early(patch: pytest.MonkeyPatch) -> None:
     def live(table: Any, number: int) -> Any:
         session = table.table.get(number)
-        over = session is None or session.expires - 1_500 <= table._ledger.clock
+        over = session is None or session.expires - 1_500 <= table._store.clock
         return None if over else session
 
     patch.setattr(sessions.Sessions, "live", live)

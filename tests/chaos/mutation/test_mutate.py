@@ -15,19 +15,20 @@ from chaos.simulation.outcome import Failure
 from chaos.simulation.runner.pool import Lost
 from chaos.workloads import Workload, workload
 from raftcoord.consensus.messages import VoteRequest
-from raftcoord.consensus.raft import core, raft
+from raftcoord.consensus.raft import core
 from raftcoord.consensus.raft import elections as electing
 from raftcoord.consensus.rules import elections
 from raftcoord.consensus.rules.elections import grants_vote
 from raftcoord.machine import sessions
 from tests.chaos.simulation import fake_simulation as fake
+from tests.consensus.harness.lockstep import World
 
 
 def vote(mine: int, theirs: int) -> bool:
     """Return whether a member with last index `mine` votes for one with last index `theirs`."""
     mine_end, their_end = elections.LogEnd(1, mine), elections.LogEnd(1, theirs)
     return grants_vote(
-        asked_term=2, term=2, voted_for=None, candidate="n2", mine=mine_end, theirs=their_end
+        request_term=2, term=2, voted_for=None, candidate="n2", mine=mine_end, theirs=their_end
     )
 
 
@@ -43,21 +44,29 @@ def test_patch_affects_existing_references_and_is_undone() -> None:
 
 
 def test_patch_affects_handler_tables() -> None:
-    handler = raft._HANDLERS[VoteRequest]
-    where = "consensus.raft.elections:Electing.on_vote_request"
+    handler = World()["A"]._handlers[VoteRequest]
+    where = "consensus.raft.elections:Elections.on_vote_request"
     before = handler.__code__
-    with patched([Edit(where, "self.rearm()", "self.rearm(), self.rearm()")]):
+    with patched(
+        [
+            Edit(
+                where,
+                "core.reset_election_timer()",
+                "core.reset_election_timer(), core.reset_election_timer()",
+            )
+        ]
+    ):
         assert handler.__code__ is not before
-        assert handler.__code__ is electing.Electing.on_vote_request.__code__
+        assert handler.__code__ is electing.Elections.on_vote_request.__code__
     assert handler.__code__ is before
 
 
 def test_method_using_super_can_be_patched() -> None:
-    where = "consensus.raft.core:Core.lead_from_here"
-    before = core.Core.lead_from_here.__code__
+    where = "consensus.raft.core:Core.start_leading"
+    before = core.Core.start_leading.__code__
     with patched([Edit(where, "super()._SyncObj__onBecomeLeader()", "super().__class__")]):
-        assert core.Core.lead_from_here.__code__.co_freevars == ("__class__",)
-    assert core.Core.lead_from_here.__code__ is before
+        assert core.Core.start_leading.__code__.co_freevars == ("__class__",)
+    assert core.Core.start_leading.__code__ is before
 
 
 def test_value_is_changed_and_put_back() -> None:

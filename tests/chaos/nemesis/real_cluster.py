@@ -19,8 +19,8 @@ from chaos.nemesis.fault import Fault, FaultContext, NotReached
 from chaos.nemesis.faulty.wrapping import WrappedNodeFault
 from chaos.nemesis.members import status_of
 from chaos.nemesis.nodes import Nodes
-from cluster.folder import held
-from cluster.places import Places, free_port
+from cluster.data.folder import held
+from cluster.data.layout import ClusterLayout, free_port
 
 TIMEOUT = 60.0
 PROGRAM = (sys.executable, "-m", "raftcoord")
@@ -73,7 +73,7 @@ def real_cluster(
         start: start the nodes and wait until they are ready.
         settings: additional configuration sections.
     """
-    with held(Places(folder / "cluster"), make=True) as data:
+    with held(ClusterLayout(folder / "cluster"), make=True) as data:
         data.places.settings.write_text(settings)
         data.prepare(data.settle(3, free_port(3)))
         waits = Waits()

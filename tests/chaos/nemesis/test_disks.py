@@ -22,7 +22,7 @@ from chaos.nemesis.disks import (
 from chaos.nemesis.disks.corruption import newest_snapshot, synced_bytes
 from chaos.nemesis.fault import CannotInject, FaultContext, NotReached
 from chaos.nemesis.faulty.wrapping import PROGRAM, WrappedNodeFault
-from cluster.member import last_line
+from cluster.supervision.member import last_line
 from tests.chaos.nemesis.real_cluster import (
     TIMEOUT,
     real_cluster,

@@ -22,8 +22,8 @@ from chaos.running.monitor import Monitor
 from chaos.running.settings import Settings
 from chaos.workloads.driver.connections import Connections
 from chaos.workloads.driver.requests import request_for
-from cluster.folder import held
-from cluster.places import Places
+from cluster.data.folder import held
+from cluster.data.layout import ClusterLayout
 from cluster.processes import birth
 
 TIMEOUT = 60.0
@@ -87,7 +87,7 @@ class Cluster:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("nemesis")
     settings = Settings([], {"halves": FAULTS["halves"]}, 1, folder, folder / "h", program=PROGRAM)
-    with held(Places(folder), make=True) as data:
+    with held(ClusterLayout(folder), make=True) as data:
         own = LocalCluster(settings, data)
         try:
             own.start()

@@ -17,7 +17,7 @@ import pytest
 from chaos.nemesis.fault import Rule
 from chaos.nemesis.network.links import LinksFailed, ProxiedLinks
 from chaos.nemesis.network.proxy import HOST
-from cluster.places import free_port, is_free
+from cluster.data.layout import free_port, is_free
 from cluster.processes import birth
 from raftcoord.consensus.transport.handshake import Hello
 

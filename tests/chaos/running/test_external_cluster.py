@@ -19,9 +19,9 @@ from chaos.main import INTERRUPTED, UNAVAILABLE, UNREADABLE, USAGE, main
 from chaos.running.external_cluster import address_of, filter_own_objects
 from chaos.running.local_cluster import LocalCluster
 from chaos.running.settings import Settings
+from cluster.data.folder import held
+from cluster.data.layout import ClusterLayout
 from cluster.environment import ROOT
-from cluster.folder import held
-from cluster.places import Places
 
 FAKE = [sys.executable, "-I", str(Path(__file__).with_name("fake_node.py"))]
 SHORT = ("--workloads", "locks", "--clients", "2", "--rate", "150", "--seed", "5")
@@ -41,7 +41,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Yield a cluster of fake nodes."""
     folder = tmp_path_factory.mktemp("theirs")
-    with held(Places(folder), make=True) as data:
+    with held(ClusterLayout(folder), make=True) as data:
         own = LocalCluster(Settings([], {}, 1, folder, folder / "h", program=FAKE), data)
         try:
             own.start()

@@ -6,7 +6,7 @@ import socket
 from pathlib import Path
 
 from chaos import history, main
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from tests.chaos.running.fake_runs import KILLS, processes_of, run, scheduled
 
 

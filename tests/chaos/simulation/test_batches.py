@@ -12,7 +12,7 @@ from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.commands import Batch, Envelope
 from raftcoord.machine.machine import Applied
-from raftcoord.server.http.fast_writes import LockChange
+from raftcoord.server.http.fast_path import LockWrite
 
 
 class Batches(Observer):
@@ -54,13 +54,13 @@ class Batches(Observer):
 @pytest.mark.slow
 def test_commands_of_many_callers_share_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     taken = Counter[str]()
-    begin = LockChange.send
+    begin = LockWrite.submit_lock_write
 
-    def begun(request: LockChange, body: bytes) -> None:
+    def begun(request: LockWrite, *args: Any) -> Any:
         taken["fast"] += 1
-        begin(request, body)
+        return begin(request, *args)
 
-    monkeypatch.setattr(LockChange, "send", begun)
+    monkeypatch.setattr(LockWrite, "submit_lock_write", begun)
     batches = Batches()
     profile = replace(PROFILES["three"], way="direct")
     for seed in (1, 2, 3):

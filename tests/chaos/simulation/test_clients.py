@@ -11,7 +11,7 @@ from chaos.history import Operation
 from chaos.simulation.clients.agents import SimAgent
 from chaos.simulation.cluster.world import World
 from chaos.simulation.profiles import PROFILES, ClientMode, replace
-from chaos.workloads.caller import PATIENCE
+from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 
 IDLE = replace(PROFILES["three"], clients=0)
 
@@ -33,7 +33,7 @@ class Harness:
     def leader(self) -> str | None:
         leader = self.world.leader()
         node = None if leader is None else self.world.members[leader].node
-        return leader if node is not None and node.raft.is_ready() else None
+        return leader if node is not None and node.raft.proposals.is_ready() else None
 
     def follower(self) -> str:
         return next(name for name in self.world.alive() if name != self.leader)
@@ -111,7 +111,7 @@ def test_request_to_a_paused_node_times_out(sim: Harness) -> None:
     result = sim.ask("lock.read", node=node, name="a")
     # The kernel accepts the connection, but a stream sends nothing before its handshake.
     assert result.outcome == ("never-sent" if sim.way == "stream" else "unknown")
-    assert result.end - result.begin == pytest.approx(PATIENCE * 1e9, rel=0.01)
+    assert result.end - result.begin == pytest.approx(REQUEST_TIMEOUT * 1e9, rel=0.01)
 
 
 def test_node_that_is_cut_off_from_a_client_does_not_hear_it(sim: Harness) -> None:
@@ -151,8 +151,8 @@ def test_http_clients_use_the_fast_path() -> None:
     sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0)
     process = sim.world.members["n1"].process
     assert process is not None
-    assert process.manager.hot is not None
-    assert process.manager.hot.taken == 1
+    assert process.http_server.fast_path is not None
+    assert process.http_server.fast_path.handled == 1
 
 
 def test_operation_rate_matches_the_profile() -> None:

@@ -36,7 +36,7 @@ def cut(world: World, names: list[str], others: list[str]) -> None:
 
 def knows(world: World, name: str, learner: str) -> bool:
     """Return whether the member's latest configuration has the learner's new incarnation."""
-    members = node(world, name).raft.history.current.members
+    members = node(world, name).core.history.current.members
     return learner in members and members[learner].incarnation != 0
 
 
@@ -60,7 +60,7 @@ def test_wiped_member_retries_an_uncommitted_join() -> None:
     world.until(lambda: world.leader() in others, 10, "the others have a leader")
     world.loop.net.heal_all()
 
-    world.until(node(world, wiped).raft.is_voter, 30, "the wiped member votes again")
+    world.until(node(world, wiped).core.is_voter, 30, "the wiped member votes again")
     assert all(knows(world, name, wiped) for name in others)
     world.loop.close()
 
@@ -74,7 +74,7 @@ def test_keepalive_counts_from_its_request_while_commits_stall() -> None:
     leader = world.leader()
     assert leader is not None
     down, full = (name for name in world.members if name != leader)
-    space = node(world, full).raft.log._space
+    space = node(world, full).core.log._preallocator
     promised: list[float] = []
     over: list[float] = []
 
@@ -135,5 +135,5 @@ def test_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
     linked = lambda: removed in node(world, leader)._net.connected  # noqa: E731
     world.until(linked, 20, "it is connected again")
     world.run(5.0)
-    assert removed not in node(world, leader).raft.history.current.members
+    assert removed not in node(world, leader).core.history.current.members
     world.loop.close()

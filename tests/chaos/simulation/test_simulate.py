@@ -48,7 +48,7 @@ def test_http_and_stream_seeds_are_spread_over_both_profiles(way: str) -> None:
 
 
 def test_unknown_verdicts_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(search, "AT_ONCE", 0)
+    monkeypatch.setattr(search, "VISITS_PER_STEP", 0)
     outcome = simulate(1, CALM, steps=())
     assert sum(outcome.undecided.values()) > 5
     assert outcome.broken is None

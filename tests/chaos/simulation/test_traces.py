@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.machine.test_same_everywhere import ROOT, candidates
+from tests.machine.compatibility.test_determinism import ROOT, candidates
 
 PROGRAM = """
 from chaos.simulation.profiles import PROFILES, replace

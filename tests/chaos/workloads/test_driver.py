@@ -22,7 +22,7 @@ from chaos.workloads.driver.agent import Agent, drive
 from chaos.workloads.driver.connections import Connections
 from chaos.workloads.driver.requests import Request, request_for
 from chaos.workloads.locks import Native
-from tests.certificates import Office
+from tests.certificates import CertificateFolder
 
 HEADER = Header(FORMAT, ("n1", "n2", "n3"), {"seed": 3})
 
@@ -150,7 +150,7 @@ def test_a_connection_is_kept(peer: Peer) -> None:
 
 def test_a_secure_connection_is_kept_and_its_end_is_seen(tmp_path: Path) -> None:
     """A TLS session ticket must not be mistaken for a close or a response."""
-    office = Office(tmp_path)
+    office = CertificateFolder(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     files = office.files("n1")
     context.load_cert_chain(files.cert, files.key)

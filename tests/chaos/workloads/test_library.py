@@ -104,7 +104,11 @@ def test_answers_are_the_errors_that_they_name() -> None:
     for end, error in ((UNKNOWN, OutcomeUnknown), (NEVER, NotReady), (HELD, LockHeld)):
         caller: Any = Scripted(end)
         with pytest.raises(error):
-            drive(AgentPeer(caller).ask("GET", {"key": "k", "value": "v", "expire": "1"}, LockHeld))
+            drive(
+                AgentPeer(caller).request(
+                    "GET", {"key": "k", "value": "v", "expire": "1"}, LockHeld
+                )
+            )
 
 
 def test_a_load_that_is_over_ends_a_client_that_would_rest() -> None:

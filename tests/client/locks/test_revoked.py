@@ -8,7 +8,7 @@ import pytest
 
 from raftcoord.client import LockLost
 from tests.client.harness import Driver
-from tests.server.house import raise_level
+from tests.server.harness import raise_level
 
 TTL = 2.0
 

@@ -16,7 +16,7 @@ import pytest
 
 from raftcoord.client import Client, LockLost, Misused
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
-from tests.house.runner import ROOT
+from tests.project.runner import ROOT
 
 HOLD = """
 import sys

@@ -30,7 +30,9 @@ def test_an_unknown_host_name_is_named_as_the_cause(
     driver: Driver, name: str, sockets: str
 ) -> None:
     async def scenario(driver: Driver) -> None:
-        with pytest.raises(Forbidden, match=r"'orders.example' is no name of this node; add it to"):
+        with pytest.raises(
+            Forbidden, match=r"'orders.example' is not a host name of this node; add it to"
+        ):
             await ACTIONS[name](driver)
 
     with FaultyProxy(driver.cluster.address, sockets) as proxy:
@@ -67,7 +69,7 @@ def test_a_rate_limit_is_the_error_if_the_time_is_over(cluster: InspectedCluster
     cluster.do(limit(1))
     # Connecting uses up this second's quota.
     with Client(cluster.address, retry_timeout=0.3) as client:
-        with pytest.raises(RateLimited, match="more than 1 requests a second"):
+        with pytest.raises(RateLimited, match="more than 1 requests per second"):
             client.once("report", "monday")
 
 
@@ -89,7 +91,7 @@ def test_a_watch_resumes_after_a_rate_limit(driver: Driver) -> None:
 
 
 def test_too_many_connections_are_the_cause(cluster: InspectedCluster) -> None:
-    cluster.do(lambda server: setattr(server.http_server, "_of_one", 1))
+    cluster.do(lambda server: setattr(server.http_server, "_per_address", 1))
     with Client(cluster.address) as first, first.lock("a"):
         with Client(cluster.address, retry_timeout=0.3) as second:
             with pytest.raises(LimitReached, match="1 connections from this address"):
@@ -101,7 +103,7 @@ def test_a_lock_says_why_it_could_not_be_renewed(cluster: InspectedCluster) -> N
         grant = client.lock("a", ttl=2).acquire()
         operator._core.request("POST", "/v1/access:begin", {"identity": "root"})
         assert grant.lost.wait(10)
-        with pytest.raises(LockLost, match="for 2 s: this cluster wants a credential"):
+        with pytest.raises(LockLost, match="for 2 s: this cluster requires a credential"):
             grant.ensure_held()
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from chaos.simulation.disk import Moment, SimDisk, kill_at
+from chaos.simulation.runtime.disk import Moment, SimDisk, kill_at
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
 from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings

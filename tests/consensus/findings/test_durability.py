@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from pysyncobj.journal import ResizableFile
 
-from chaos.simulation.disk import Killed, kill_at
+from chaos.simulation.runtime.disk import Killed, kill_at
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
 from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import DataDamaged

@@ -13,7 +13,7 @@ from pysyncobj.journal import FileJournal
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from chaos.simulation.disk import kill_at
+from chaos.simulation.runtime.disk import kill_at
 from raftcoord.consensus.storage import records
 from raftcoord.consensus.storage.records import Kind
 from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots

@@ -17,7 +17,7 @@ from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.consensus.transport.frames import HEADER
 from tests.consensus.harness.peers_world import (
     BOUND,

@@ -9,7 +9,7 @@ import msgpack
 import msgspec
 from pysyncobj.transport import Transport
 
-from chaos.simulation.disk import SimDisk
+from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.messages import AnyMessage, Message
 from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import CannotApply

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, NoReturn
 
-from chaos.simulation.disk import Killed, SimDisk
+from chaos.simulation.runtime.disk import Killed, SimDisk
 from raftcoord.consensus.storage.contents import PLACEHOLDER
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import Entry, SnapshotMarker

@@ -11,7 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any
 
-from chaos.simulation.disk import SimDisk
+from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.messages import Message
 from raftcoord.consensus.raft.core import CONFIGURATION, LEADER, NO_OP, stamp
 from raftcoord.consensus.raft.pending import Outcome

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.disk import SimDisk
-from cluster.places import free_port
+from chaos.simulation.runtime.disk import SimDisk
+from cluster.data.layout import free_port
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings, Outcome
 from raftcoord.errors import CannotListen, ConfigInvalid, DataDamaged, DataLocked, DataMissing
 from tests.consensus.harness.journal_world import NothingKept

@@ -3,8 +3,8 @@
 import asyncio
 from dataclasses import replace
 
-from chaos.simulation.disk import SimDisk
-from cluster.places import free_port
+from chaos.simulation.runtime.disk import SimDisk
+from cluster.data.layout import free_port
 from raftcoord.consensus.node import MemberAddress, Node
 from raftcoord.consensus.settings import CoreSettings
 from tests.consensus.harness.lockstep import Log

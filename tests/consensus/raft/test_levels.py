@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.builds import ADVANCED, NEW, OLD, ORDINARY
+from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
 from raftcoord.commands import Envelope, KeepAlive, Levels, SessionOpened, encode, level_of
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.pending import Outcome
@@ -123,7 +123,7 @@ def test_a_committed_level_counts_before_it_is_applied() -> None:
     machine = world.members[leader].machine
     raised = next(i for command, i, _ in world[leader].core.log[:] if command[9:10] == b"\2")
     assert world[leader].proposals.raised == (raised, NEW_LEVEL)
-    machine._ledger.counters.clear()
+    machine._store.counters.clear()
     assert machine.level == OLD_LEVEL
     results: list[Outcome] = []
     payload = encode(Envelope("x", 1, 0, 0, "", ADVANCED, 2), NEW)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from chaos.simulation.disk import Killed, kill_at
+from chaos.simulation.runtime.disk import Killed, kill_at
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft import snapshot_transfer, snapshotter
 from raftcoord.consensus.transport.peers import PeerNode

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from chaos.simulation.disk import kill_at
+from chaos.simulation.runtime.disk import kill_at
 from raftcoord.consensus.storage.journal import Journal
 from tests.consensus.harness.journal_world import FOLDER, NothingKept, Step, World, killed
 

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from chaos.simulation.disk import kill_at
-from chaos.simulation.inodes import SECTOR
+from chaos.simulation.runtime.disk import kill_at
+from chaos.simulation.runtime.inodes import SECTOR
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import Kind, SnapshotMarker

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from chaos.simulation.disk import Killed, SimDisk, kill_at
-from chaos.simulation.inodes import SECTOR
+from chaos.simulation.runtime.disk import Killed, SimDisk, kill_at
+from chaos.simulation.runtime.inodes import SECTOR
 
 
 def disk_with(data: bytes, *, synced: bool) -> SimDisk:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from chaos.simulation.disk import kill_at
+from chaos.simulation.runtime.disk import kill_at
 from raftcoord.consensus.environment import RealEnvironment, RealFile
 from raftcoord.consensus.storage import snapshot_file
 from raftcoord.consensus.storage import snapshots as snapshots_module

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.loop import VirtualLoop
+from chaos.simulation.runtime.loop import VirtualLoop
 from raftcoord.consensus.transport.transport import PeerAddress, PeerNode, PeerTransport
 
 PORTS = {"n1": 7001, "n2": 7002, "n3": 7003}

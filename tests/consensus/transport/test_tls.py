@@ -6,15 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.server.operations.certificates import Made, make
-from tests.certificates import WRONG, Office, authority
+from raftcoord.server.operations.certificates import TlsContexts, load_contexts
+from tests.certificates import WRONG, CertificateFolder, authority
 from tests.consensus.harness.peers_world import RawConnection, World, on_each_loop, rogue
 
 
 @on_each_loop
 async def test_members_speak_tls(world: World, tmp_path: Path):
-    office = Office(tmp_path)
-    n1, n2 = [await world.peer(name, tls=make(office.files(name))) for name in ("n1", "n2")]
+    office = CertificateFolder(tmp_path)
+    n1, n2 = [
+        await world.peer(name, tls=load_contexts(office.files(name))) for name in ("n1", "n2")
+    ]
     n1.add_peers(n2)
     n2.add_peers(n1)
     await world.until(lambda: "n2" in n1.net.connected and "n1" in n2.net.connected)
@@ -35,7 +37,7 @@ async def test_no_plain_text_is_sent(world: World, tmp_path: Path):
 
     async with rogue(world, listen) as address:
         name = "first-node"  # long enough never to occur in the handshake's random bytes
-        peer = await world.peer(name, tls=make(Office(tmp_path).files(name)))
+        peer = await world.peer(name, tls=load_contexts(CertificateFolder(tmp_path).files(name)))
         peer.net.add_peer("n2", address)
         await world.until(lambda: bool(said))
     assert said[0][:2] == b"\x16\x03"  # a TLS handshake (RFC 8446 §5.1)
@@ -47,9 +49,9 @@ async def test_a_member_with_anothers_certificate_is_refused(
     world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ):
     """The peer knows the secret and has a valid certificate, but for n3."""
-    office = Office(tmp_path)
-    n1 = await world.peer("n1", tls=make(office.files("n1")))
-    thief = await world.peer("n2", tls=make(office.files("n3")))
+    office = CertificateFolder(tmp_path)
+    n1 = await world.peer("n1", tls=load_contexts(office.files("n1")))
+    thief = await world.peer("n2", tls=load_contexts(office.files("n3")))
     thief.add_peers(n1)
     await world.until(lambda: "name" in n1.refused())
     n1.add_peers(thief)
@@ -63,7 +65,7 @@ async def test_a_member_with_anothers_certificate_is_refused(
 class Renewed:
     """TLS contexts that the test can replace."""
 
-    def __init__(self, made: Made) -> None:
+    def __init__(self, made: TlsContexts) -> None:
         self.now = made
 
     @property
@@ -77,15 +79,15 @@ class Renewed:
 
 @on_each_loop
 async def test_a_new_certificate_is_for_new_connections(world: World, tmp_path: Path):
-    office = Office(tmp_path)
-    renewed = Renewed(make(office.files("n1", by=authority())))
+    office = CertificateFolder(tmp_path)
+    renewed = Renewed(load_contexts(office.files("n1", by=authority())))
     n1 = await world.peer("n1", tls=renewed)
-    n2 = await world.peer("n2", tls=make(office.files("n2")))
+    n2 = await world.peer("n2", tls=load_contexts(office.files("n2")))
     n2.add_peers(n1)
     await world.until(lambda: "tls" in n2.refused())
-    renewed.now = make(office.files("n1"))
+    renewed.now = load_contexts(office.files("n1"))
     await world.until(lambda: "n1" in n2.net.connected)
-    renewed.now = make(office.files("n1", by=authority()))
+    renewed.now = load_contexts(office.files("n1", by=authority()))
     assert n2.send("n1", {"still": "there"})
     await world.until(lambda: n1.received("n2") == [{"still": "there"}])
 
@@ -96,9 +98,9 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
     world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: str
 ):
     caplog.set_level(logging.WARNING)
-    office = Office(tmp_path)
-    n1 = await world.peer("n1", tls=make(office.files("n1")))
-    n2 = await world.peer("n2", tls=make(office.wrong(kind, "n2")))
+    office = CertificateFolder(tmp_path)
+    n1 = await world.peer("n1", tls=load_contexts(office.files("n1")))
+    n2 = await world.peer("n2", tls=load_contexts(office.wrong(kind, "n2")))
     n2.add_peers(n1)
     await world.until(lambda: "tls" in n1.refused() and "tls" in n2.refused())
     assert f"an incoming peer was refused: its certificate {WRONG[kind]}" in caplog.text
@@ -114,7 +116,7 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
 async def test_a_peer_without_tls_is_refused(
     world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ):
-    n1 = await world.peer("n1", tls=make(Office(tmp_path).files("n1")))
+    n1 = await world.peer("n1", tls=load_contexts(CertificateFolder(tmp_path).files("n1")))
     n2 = await world.peer("n2")
     n2.add_peers(n1)
     await world.until(lambda: "tls" in n1.refused())
@@ -127,7 +129,7 @@ async def test_a_peer_without_tls_is_refused(
 
 @on_each_loop
 async def test_a_stalled_tls_handshake_is_limited_and_times_out(world: World, tmp_path: Path):
-    tls = make(Office(tmp_path).files("n1"))
+    tls = load_contexts(CertificateFolder(tmp_path).files("n1"))
     peer = await world.peer("n1", tls=tls, handshake_timeout=0.1, handshakes=1)
     silent = await RawConnection.call(peer)
     await world.until(lambda: bool(peer.net._handshaking))

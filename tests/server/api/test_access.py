@@ -39,7 +39,7 @@ async def locked_down(
 ) -> AsyncIterator[tuple[Harness, ApiClient]]:
     """Run a server with access control enabled; yield it and its administrator."""
     async with served(host=host) as server:
-        object.__setattr__(server.front, "auth", Auth(SECRET, **auth))
+        object.__setattr__(server.context, "auth", Auth(SECRET, **auth))
         found = await server.post("/v1/access:begin", {"identity": "root"})
         assert found.status == 200
         yield server, ApiClient(server, found.json()["credential"])

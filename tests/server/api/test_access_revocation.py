@@ -62,7 +62,7 @@ async def test_a_keepalive_fails_after_a_concurrent_revocation() -> None:
             while not server.node.held:
                 await asyncio.sleep(0.001)
         apply_remotely(server, DeleteCredential(public))
-        server.node.let_go()
+        server.node.resume()
         assert (await pending).status == 401
 
 
@@ -77,7 +77,7 @@ async def test_a_demoted_admin_gets_no_backup() -> None:
             marker = Namespace(size=9)
             return Namespace(marker=marker, revision=1, close=lambda: closed.append(True))
 
-        object.__setattr__(server.front, "snapshot", snapshot)
+        object.__setattr__(server.context, "snapshot", snapshot)
         assert (await other("GET", "/v1/snapshot")).status == 403
         assert closed == [True]
 
@@ -92,12 +92,12 @@ async def test_membership_changes_are_authorized_when_executed() -> None:
             moved.append(to)
             return server.node.status()
 
-        object.__setattr__(server.front, "members", Namespace(transfer=transfer))
+        object.__setattr__(server.context, "members", Namespace(transfer=transfer))
         assert (await server.post("/v1/cluster/transfer")).status == 200
         connection = await server.connect()
         connection.send("POST", "/v1/cluster/transfer", None, {"Content-Length": "2"})
         async with asyncio.timeout(TIMEOUT):
-            while not server.manager.app._active:
+            while not server.http_server.app._active:
                 await asyncio.sleep(0.001)
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
         connection.writer.write(b"{}")
@@ -109,8 +109,8 @@ async def test_membership_changes_are_authorized_when_executed() -> None:
 async def test_an_unready_leader_rejects_membership_changes() -> None:
     async with served() as server:
         unready = replace(server.node.status(), ready=False)
-        object.__setattr__(server.front, "members", Namespace())
-        object.__setattr__(server.front, "status", lambda: unready)
+        object.__setattr__(server.context, "members", Namespace())
+        object.__setattr__(server.context, "status", lambda: unready)
         rejected = await server.post("/v1/cluster/transfer")
         assert (rejected.status, rejected.json()["reason"]) == (503, "not-now")
 
@@ -139,14 +139,14 @@ async def test_revoking_a_full_credential_does_not_echo_it() -> None:
 async def test_a_lagging_node_authenticates_after_catching_up(credential: str | None) -> None:
     """The node submits the command anonymously, then learns that access control is enabled."""
     async with served() as server:
-        object.__setattr__(server.front, "auth", Auth(SECRET))
+        object.__setattr__(server.context, "auth", Auth(SECRET))
         server.node.hold()
         pending = asyncio.create_task(ApiClient(server, credential).acquire("a"))
         async with asyncio.timeout(TIMEOUT):
             while not server.node.held:
                 await asyncio.sleep(0.001)
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
-        server.node.let_go()
+        server.node.resume()
         reply = await pending
         assert reply.status == (401 if credential is None else 200), reply.json()
         assert bool(server.machine.locks.get("a").holders) is (credential is not None)

@@ -79,12 +79,12 @@ async def secured(folder: Path) -> AsyncIterator[Secure]:
     ca = str(folder / "ca.pem")
     files = TlsConfig(str(folder / "n1.pem"), str(folder / "n1.key"), ca, ca)
     server = Harness()
-    object.__setattr__(server.front, "auth", Auth(SECRET, "scripts"))
+    object.__setattr__(server.context, "auth", Auth(SECRET, "scripts"))
     manager = opened(server)
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     server.port = listener.getsockname()[1]
-    acceptor = TlsListener(listener, manager, Certificates(files, "n1").door)
+    acceptor = TlsListener(listener, manager, Certificates(files, "n1").http_context)
     try:
         secure = Secure(server, folder)
         _, begun = await secure.request(None, "POST", "/v1/access:begin", {"identity": "root"})
@@ -105,8 +105,8 @@ async def test_a_certificate_authenticates_its_identity(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
         await secure.put_identity("ann", RULE)
         assert (await secure.request("ann", "POST", "/v1/locks/a/acquire", HOLD))[0] == 200
-        assert secure.server.manager.fast_path is not None
-        assert secure.server.manager.fast_path.handled == 1, "it takes the fast path"
+        assert secure.server.http_server.fast_path is not None
+        assert secure.server.http_server.fast_path.handled == 1, "it takes the fast path"
         status, problem = await secure.request("ann", "POST", "/v1/locks/b/acquire", HOLD)
         assert (status, problem["identity"]) == (403, "ann")
         assert (await secure.request("ann", "GET", "/lock?key=a2&expire=9&value=v"))[0] == 200
@@ -168,7 +168,7 @@ async def test_the_client_presents_its_certificate(tmp_path: Path) -> None:
         ca, cert, key = (secure.folder / name for name in ("ca.pem", "ann.pem", "ann.key"))
 
         def work(name: str) -> str:
-            with Client(url, ca=ca, cert=cert, key=key, patience=5) as client:
+            with Client(url, ca=ca, cert=cert, key=key, retry_timeout=5) as client:
                 return client.lock(name, ttl=5).acquire().owner
 
         assert await asyncio.to_thread(work, "a")
@@ -177,7 +177,7 @@ async def test_the_client_presents_its_certificate(tmp_path: Path) -> None:
         ):
             await asyncio.to_thread(work, "b")
         cert, key = (secure.folder / name for name in ("eve.pem", "eve.key"))
-        with pytest.raises(Unauthenticated, match="has to name an identity that there is"):
+        with pytest.raises(Unauthenticated, match="must name an existing identity"):
             await asyncio.to_thread(work, "a")
 
 
@@ -192,9 +192,9 @@ async def test_a_client_reloads_a_renewed_certificate(tmp_path: Path) -> None:
                 shutil.copyfile(secure.folder / f"{name}.{kind}", tmp_path / f"own.{kind}")
 
         def identity(client: Client) -> Any:
-            for connection in list(secure.server.manager.connections):
+            for connection in list(secure.server.http_server.connections):
                 asyncio.run_coroutine_threadsafe(_cut(connection), loop).result(TIMEOUT)
-            return client._core.ask("GET", "/v1/access").value["identity"]
+            return client._core.request("GET", "/v1/access").value["identity"]
 
         def work() -> None:
             put("ann")
@@ -240,7 +240,7 @@ def test_the_client_reports_invalid_certificate_options(tmp_path: Path) -> None:
     cert = tmp_path / "ann.pem"
     with pytest.raises(Malformed, match="cert is given, and http://a:8080 is not encrypted"):
         Client("a", cert=cert)
-    with pytest.raises(Malformed, match=r"ann.pem cannot be used: this is no certificate with its"):
+    with pytest.raises(Malformed, match=r"ann.pem cannot be used: expected a PEM certificate and"):
         Client("https://a", cert=cert)
     with pytest.raises(Malformed, match=r"none.pem cannot be used: No such file"):
         Client("https://a", cert=tmp_path / "none.pem")

@@ -239,7 +239,7 @@ async def test_a_stopping_node_releases_abandoned_grants() -> None:
         await until(lambda: server.node.proposed == 1)
         connection.close()
         await until(lambda: bool(server.gateway.acquires._lingering))
-        server.node.let_go()
+        server.node.resume()
         assert server.machine.locks.table.rows
         server.gateway.close()
         await until(lambda: not server.machine.locks.table.rows)

@@ -23,7 +23,7 @@ from raftcoord.server.callbacks import notifier
 from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender, NotDelivered
 from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from tests.server.callbacks.leader import NOON, SECRET, Leader, in_skipped_time
-from tests.server.house import in_loop, served
+from tests.server.harness import in_loop, served
 
 
 @in_skipped_time

@@ -14,9 +14,9 @@ from raftcoord.commands import (
     SimpleUnlock,
     encode,
 )
-from tests.server.house import House, in_loop, sent, served, until
+from tests.server.harness import Harness, in_loop, sent, served, until
 
-pytestmark = pytest.mark.usefixtures("each_way")
+pytestmark = pytest.mark.usefixtures("each_path")
 
 
 def elsewhere(*commands: AnyCommand) -> list[bytes]:
@@ -24,7 +24,7 @@ def elsewhere(*commands: AnyCommand) -> list[bytes]:
     return [encode(Envelope("n2", 1, 0, 0, "", command)) for command in commands]
 
 
-def lagging(server: House, *commands: AnyCommand) -> None:
+def lagging(server: Harness, *commands: AnyCommand) -> None:
     """Make the node act like a follower that has not yet applied these committed commands."""
     behind, barrier = elsewhere(*commands), server.node.read_barrier
 
@@ -201,7 +201,7 @@ async def test_a_disconnect_before_the_barrier_proposes_nothing() -> None:
         server.node.append(elsewhere(ReleaseLock("a", "w1", 1))[0])
         for done in held:
             done(server.node.applied)
-        assert (await connection2.answer()).json()["token"] == 2
+        assert (await connection2.read_response()).json()["token"] == 2
         assert (len(server.gateway.acquires), len(server.gateway.submissions)) == (0, 0)
         assert [one.command.owner for one in sent(server.node.entries)] == ["w1", "w1", "w3"]  # type: ignore[union-attr]
         connection2.close()

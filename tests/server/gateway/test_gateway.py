@@ -11,9 +11,9 @@ from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.pending_commands import WINDOW, PendingCommands
 from raftcoord.testing.node import Fault, LocalNode
-from tests.server.house import in_loop, sent, served, until
+from tests.server.harness import in_loop, sent, served, until
 
-pytestmark = pytest.mark.usefixtures("each_way")
+pytestmark = pytest.mark.usefixtures("each_path")
 
 
 def opened(**bounds: int) -> tuple[Gateway, LocalNode]:
@@ -152,7 +152,7 @@ async def test_an_outcome_after_the_timeout_is_ignored() -> None:
     node.hold()
     with pytest.raises(OutcomeUnknown):
         await gateway.submit(OpenSession(2_000), timeout=0.02)
-    node.let_go()
+    node.resume()
     assert len(node.entries) == 1
     assert len(gateway.submissions) == 0
 
@@ -165,7 +165,7 @@ async def test_low_is_the_lowest_number_without_an_answer() -> None:
     await until(lambda: node.proposed == 1)
     assert node.held is not None
     lost = node.held.pop()
-    node.let_go()
+    node.resume()
     for _ in range(3):
         await gateway.submit(OpenSession(2_000))
     node.faults.append("lost")
@@ -184,7 +184,7 @@ async def test_the_machine_keeps_few_answers_of_a_busy_gateway() -> None:
     gateway, node = opened()
     for _ in range(50):
         await asyncio.gather(*(gateway.submit(OpenSession(2_000)) for _ in range(20)))
-    assert len(node.machine.answers.answers.rows) <= 40
+    assert len(node.machine.dedup.replies.rows) <= 40
 
 
 @in_loop
@@ -197,7 +197,7 @@ async def test_pending_commands_are_limited_separately_by_priority() -> None:
         await gateway.submit(OpenSession(2_000))
     urgent = asyncio.create_task(gateway.submit(KeepAlive(())))
     await until(lambda: len(gateway.submissions) == 4)
-    node.let_go()
+    node.resume()
     await asyncio.gather(urgent, *waiting)
     assert isinstance(await gateway.submit(OpenSession(2_000)), CommandResult)
 
@@ -247,8 +247,8 @@ async def test_a_command_completes_after_its_client_disconnects() -> None:
         connection.send("POST", "/v1/sessions", {"ttl": 10})
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.manager._open == 0)
-        server.node.let_go()
+        await until(lambda: server.http_server._open == 0)
+        server.node.resume()
         assert len(server.gateway.submissions) == 0
         assert (await server.get("/v1/sessions/1")).status == 200
 
@@ -262,7 +262,7 @@ async def test_a_gateway_that_stops_takes_nothing_new() -> None:
         server.gateway.close()
         late = await server.post("/v1/sessions", {"ttl": 10})
         assert (late.status, late.json()["reason"]) == (503, "stopping")
-        server.node.let_go()
+        server.node.resume()
         assert (await waiting).status == 200
 
 

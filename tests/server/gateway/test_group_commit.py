@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.loop import VirtualLoop
+from chaos.simulation.runtime.loop import VirtualLoop
 from raftcoord.commands import AcquireLock, KeepAlive, OpenSession
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway.gateway import Gateway
@@ -18,7 +18,7 @@ from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
 from raftcoord.server.gateway.pending_commands import BATCH
 from raftcoord.testing.node import LocalNode
 from tests.server.gateway.test_gateway import opened
-from tests.server.house import sent, until
+from tests.server.harness import sent, until
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 

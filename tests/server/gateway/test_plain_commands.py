@@ -12,7 +12,7 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.server.api import fields
 from raftcoord.server.routes import locks
 
-CHANGES = list(locks.CHANGES.values())
+CHANGES = list(locks.OPERATIONS.values())
 ANY = st.one_of(
     st.none(),
     st.booleans(),
@@ -28,7 +28,7 @@ PLAIN = st.one_of(
 )
 
 
-def ordinary(change: locks.Change, name: str, data: bytes, *, msgpack: bool) -> Any:
+def ordinary(change: locks.Operation, name: str, data: bytes, *, msgpack: bool) -> Any:
     """Return the command that the ordinary path builds from a body, or None if it is rejected."""
     try:
         return change.command(name, change.body.decode(data, msgpack=msgpack))
@@ -43,7 +43,7 @@ def ordinary(change: locks.Change, name: str, data: bytes, *, msgpack: bool) -> 
     st.booleans(),
 )
 def test_a_plain_command_can_be_stored_and_is_the_ordinary_one(
-    change: locks.Change, name: str, body: dict[str, Any], msgpack: bool
+    change: locks.Operation, name: str, body: dict[str, Any], msgpack: bool
 ) -> None:
     try:
         fields.name("name", name)

@@ -9,12 +9,12 @@ import pytest
 from raftcoord.commands import AcquireLock, CancelAcquire, Envelope, ReleaseLock, encode
 from raftcoord.commands.access import NOBODY
 from raftcoord.errors import StorageFull
-from tests.server.house import Connection, House, Reply, in_loop, sent, served, until
+from tests.server.harness import Connection, Harness, Reply, in_loop, sent, served, until
 
-pytestmark = pytest.mark.usefixtures("each_way")
+pytestmark = pytest.mark.usefixtures("each_path")
 
 
-async def waiting(server: House, owner: str, **fields: object) -> asyncio.Task[Reply]:
+async def waiting(server: Harness, owner: str, **fields: object) -> asyncio.Task[Reply]:
     """Start an acquire of lock `a` and wait until it is queued."""
     before = sum(wait.queued for wait in server.gateway.acquires._waits.values())
     task = asyncio.create_task(server.acquire("a", owner, wait=60, **fields))
@@ -24,14 +24,14 @@ async def waiting(server: House, owner: str, **fields: object) -> asyncio.Task[R
     return task
 
 
-async def leaving(server: House, owner: str, **fields: object) -> Connection:
+async def leaving(server: Harness, owner: str, **fields: object) -> Connection:
     """Send an acquire of lock `a` on a connection that the test can close."""
     connection = await server.connect()
     connection.send("POST", "/v1/locks/a/acquire", {"owner": owner, "ttl": 30, **fields})
     return connection
 
 
-def cancels(server: House) -> list[CancelAcquire]:
+def cancels(server: Harness) -> list[CancelAcquire]:
     commands = [one.command for one in sent(server.node.entries)]
     return [command for command in commands if isinstance(command, CancelAcquire)]
 
@@ -108,7 +108,7 @@ async def test_a_grant_before_the_queued_reply_completes_the_acquire() -> None:
         server.node.append(_release())
         assert (await task).json()["token"] == 2
         assert len(server.gateway.submissions) == 0
-        server.node.let_go()
+        server.node.resume()
 
 
 def _release() -> bytes:
@@ -137,9 +137,9 @@ async def test_a_grant_after_a_disconnect_is_released(wait: int) -> None:
         connection = await leaving(server, "w", wait=wait)
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.manager._open == 0)
+        await until(lambda: server.http_server._open == 0)
         assert cancels(server) == []  # a cancel that overtook its acquire would cancel nothing
-        server.node.let_go()
+        server.node.resume()
         await until(lambda: len(cancels(server)) == 1)
         assert (await server.get("/v1/locks/a")).json()["holders"] == []
         assert len(server.gateway.submissions) == 0
@@ -200,8 +200,8 @@ async def test_a_disconnect_before_an_unknown_outcome_cancels_the_acquire() -> N
         connection = await leaving(server, "w")
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.manager._open == 0)
-        server.node.let_go()
+        await until(lambda: server.http_server._open == 0)
+        server.node.resume()
         await until(lambda: len(cancels(server)) == 1)
         assert (await server.get("/v1/locks/a")).json()["holders"] == []
 
@@ -216,8 +216,8 @@ async def test_a_rejected_acquire_needs_no_cancel_after_a_disconnect() -> None:
         connection = await leaving(server, "w2")
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.manager._open == 0)
-        server.node.let_go()
+        await until(lambda: server.http_server._open == 0)
+        server.node.resume()
         await until(lambda: server.node.applied == 2)
         assert cancels(server) == []
         assert (await server.get("/v1/locks/a")).json()["holders"][0]["owner"] == "w1"
@@ -231,8 +231,8 @@ async def test_a_simple_lock_is_released_after_a_disconnect() -> None:
         connection.send("GET", "/lock?key=a&expire=60&value=v")
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.manager._open == 0)
-        server.node.let_go()
+        await until(lambda: server.http_server._open == 0)
+        server.node.resume()
         await until(lambda: len(cancels(server)) == 1)
         assert (await server.get("/lock?key=a&expire=60&value=u")).status == 200
 
@@ -331,7 +331,7 @@ async def test_shutdown_cancels_waits() -> None:
         await until(lambda: len(server.gateway.submissions) == 1)
         server.gateway.close()
         assert not task.done()
-        server.node.let_go()
+        server.node.resume()
         for reply in (await task, await late):
             assert (reply.status, reply.json()["type"]) == (503, "not-ready")
             assert reply.json()["reason"] == "stopping"
@@ -352,7 +352,7 @@ async def test_a_grant_before_the_shutdown_cancel_is_not_delivered(passed_over: 
         assert [holder.owner for holder in server.machine.locks.get("a").holders] == ["w2"]
         if passed_over:
             server.gateway.resync()
-        server.node.let_go()
+        server.node.resume()
         reply = await task
         assert (reply.status, reply.json()["reason"]) == (503, "stopping")
         assert server.machine.locks.get("a").holders == ()
@@ -393,7 +393,7 @@ async def test_an_unread_grant_is_released() -> None:
         server.node.hold()
         task = asyncio.create_task(server.gateway.acquire(AcquireLock("a", "w", ttl=30_000)))
         await until(lambda: len(server.gateway.submissions) == 1)
-        server.node.let_go()
+        server.node.resume()
         assert len(server.gateway.acquires) == 0
         task.cancel()  # in the same loop iteration as the grant
         with pytest.raises(asyncio.CancelledError):

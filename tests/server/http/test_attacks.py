@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cluster.places import free_port
-from tests.server.test_process import PATIENCE, Serving, request
+from cluster.data.layout import free_port
+from tests.server.process.test_process import PROCESS_TIMEOUT, NodeProcess, request
 
 GROWTH = 48 << 20
 """Bytes that the node may grow by. Retaining a test's input would take several times as much,
@@ -32,7 +32,7 @@ class Victim:
 
     def __init__(self, folder: Path) -> None:
         self.port = free_port(1)
-        self.serving = Serving(folder, "--dev", "--data", "data", "--port", str(self.port))
+        self.serving = NodeProcess(folder, "--dev", "--data", "data", "--port", str(self.port))
         self.serving.ready(self.port)
 
     def size(self) -> int:
@@ -43,14 +43,14 @@ class Victim:
         return int(found[1]) << 10
 
     def connect(self) -> socket.socket:
-        return socket.create_connection(("127.0.0.1", self.port), PATIENCE)
+        return socket.create_connection(("127.0.0.1", self.port), PROCESS_TIMEOUT)
 
     @contextmanager
     def unharmed(self) -> Iterator[None]:
         """Assert that the node grows little during the block and still works afterwards."""
         before = self.size()
         yield
-        wanted, until = {"owner": "a", "ttl": 0.001}, time.monotonic() + PATIENCE
+        wanted, until = {"owner": "a", "ttl": 0.001}, time.monotonic() + PROCESS_TIMEOUT
         while request(self.port, "/v1/locks/x/acquire", wanted)[0] != 200:
             assert time.monotonic() < until
         assert self.size() - before < GROWTH
@@ -61,7 +61,7 @@ def victim(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Victim]:
     found = Victim(tmp_path_factory.mktemp("victim"))
     yield found
     found.serving.process.terminate()
-    found.serving.process.wait(PATIENCE)
+    found.serving.process.wait(PROCESS_TIMEOUT)
 
 
 def flood(connection: socket.socket, data: Callable[[int], bytes], size: int) -> int:
@@ -158,7 +158,7 @@ def test_slow_watchers_use_bounded_memory(victim: Victim) -> None:
         for connection in watching:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             connection.sendall(b"GET /v1/watch HTTP/1.1\r\n" + HOST + b"\r\n")
-        client = http.client.HTTPConnection("127.0.0.1", victim.port, timeout=PATIENCE)
+        client = http.client.HTTPConnection("127.0.0.1", victim.port, timeout=PROCESS_TIMEOUT)
         meta = "x" * 3_000
         for number in range(500):  # 1.5 MB of events per watcher
             body = msgspec.json.encode({"owner": "a", "ttl": 0.001, "meta": {"text": meta}})

@@ -11,7 +11,7 @@ import pytest
 from raftcoord.errors import OutcomeUnknown
 from raftcoord.server.api.request import Request
 from raftcoord.server.app import build
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemoryServer
 
 
 def test_an_acquire_with_unknown_outcome_can_be_abandoned(
@@ -25,7 +25,11 @@ def test_an_acquire_with_unknown_outcome_can_be_abandoned(
         raise OutcomeUnknown("timed out", reason="timeout", idempotency_key=None)
 
     app = build(
-        InMemory().front, revision=lambda: 1, incident=lambda: "i1", hosts=[], simple_protocol=True
+        InMemoryServer().context,
+        revision=lambda: 1,
+        incident=lambda: "i1",
+        hosts=[],
+        simple_protocol=True,
     )
     monkeypatch.setattr(app, "_router", SimpleNamespace(resolve=lambda *_: (handler, ())))
     app.context.gateway.submissions = cast("Any", SimpleNamespace(prefix="n1-1-"))

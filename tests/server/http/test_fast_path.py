@@ -41,8 +41,8 @@ BODY = b'{"owner":"w","ttl":30}'
 
 
 def handled(server: Harness) -> int:
-    assert server.manager.fast_path is not None
-    return server.manager.fast_path.handled
+    assert server.http_server.fast_path is not None
+    return server.http_server.fast_path.handled
 
 
 def cancels(server: Harness) -> int:
@@ -69,7 +69,7 @@ async def test_an_unsupported_aiohttp_disables_the_fast_path(
     monkeypatch.setattr(fast_path, "_AIOHTTP_INTERNALS", ("_waiter", "_of_another_release"))
     server, wire = wired()
     assert "_of_another_release" in caplog.text
-    assert server.manager.fast_path is None
+    assert server.http_server.fast_path is None
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 200 OK")
@@ -187,11 +187,11 @@ async def test_an_overload_rejection_is_cheap_and_counted() -> None:
         return time.process_time() - began
 
     served = min([await spent(20) for _ in range(20)])
-    server.gateway.submissions.pace.limit = 0
+    server.gateway.submissions.limiter.limit = 0
     rejected = min([await spent(20) for _ in range(20)])
     assert wire.written.startswith(b"HTTP/1.1 503 ")
     assert b"Retry-After: " in wire.written
-    metrics = render(server.manager.app.context)
+    metrics = render(server.http_server.app.context)
     assert re.search(rb'raftcoord_request_seconds_count{.*acquire",status="503"} 400\b', metrics)
     assert rejected < served / 3
 
@@ -258,7 +258,7 @@ async def test_only_disconnected_clients_lose_their_grants() -> None:
     await run_until_idle(server, wires[0])
     wires[1].protocol.connection_lost(None)
     wires[2].closing = True  # closing, but connection_lost has not been called yet
-    server.node.let_go()
+    server.node.resume()
     for wire in wires:
         await run_until_idle(server, wire)
     await until(lambda: not server.gateway.submissions)
@@ -276,7 +276,7 @@ async def test_a_disconnect_before_the_response_releases_the_grant() -> None:
     server.node.hold()
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
-    server.node.let_go()
+    server.node.resume()
     assert server.machine.locks.get("a").holders
     assert not wire.written  # responses are written after the consensus turn
     wire.protocol.connection_lost(None)
@@ -294,14 +294,14 @@ async def test_nothing_is_written_to_a_connection_that_closes(data: bytes) -> No
     wire.send(data)
     await run_until_idle(server, wire)
     wire.closing = True  # closing, but connection_lost has not been called yet
-    server.node.let_go()
+    server.node.resume()
     await run_until_idle(server, wire)
     assert cancels(server) == (data is ACQUIRE)
     wire.protocol.connection_lost(None)
     await run_until_idle(server, wire)
     assert cancels(server) == (data is ACQUIRE)
     async with asyncio.timeout(1):
-        await server.manager.app.drained(10)
+        await server.http_server.app.drained(10)
 
 
 # Connection lifecycle.
@@ -313,15 +313,15 @@ async def test_a_stopping_node_responds_before_closing() -> None:
     server.node.hold()
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
-    server.manager.pre_shutdown()
-    drained = asyncio.create_task(server.manager.app.drained(60))
+    server.http_server.pre_shutdown()
+    drained = asyncio.create_task(server.http_server.app.drained(60))
     for _ in range(fast_path.MAX_BUFFERED_CHUNKS):
         wire.send(RELEASE)
     assert wire.paused
     await run_until_idle(server, wire)
     assert not drained.done()
     assert not wire.closing
-    server.node.let_go()
+    server.node.resume()
     await asyncio.wait_for(drained, 60)
     await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 200 OK")
@@ -371,7 +371,7 @@ async def test_pipelined_input_is_buffered_up_to_a_limit(size: int) -> None:
         sent += size
     await run_until_idle(server, wire)
     assert not wire.written
-    server.node.let_go()
+    server.node.resume()
     await run_until_idle(server, wire)
     assert not wire.paused
     wire.send(rest[sent:])
@@ -464,7 +464,7 @@ async def test_requests_leave_no_reference_cycles() -> None:
 async def test_errors_are_written_in_the_next_loop_iteration_and_in_order(overloaded: bool) -> None:
     server, wire = wired()
     if overloaded:
-        server.gateway.submissions.pace.limit = 0
+        server.gateway.submissions.limiter.limit = 0
     wire.send(post(body={"owner": "w", "ttl": -1}))
     wire.send(STATUS)
     assert not wire.written

@@ -78,13 +78,15 @@ async def test_fast_and_ordinary_path_respond_alike(send: Callable[..., Any]) ->
             await admin("POST", "/v1/sessions", {"ttl": 60})
             await ann("POST", "/v1/sessions", {"ttl": 60})
             await admin("POST", "/v1/locks/other/acquire", HOLD)
-            assert server.manager.fast_path is not None
+            assert server.http_server.fast_path is not None
             if path == "ordinary":
-                object.__setattr__(server.front.auth, "try_authorize", lambda *args, **kwargs: None)
-            before = server.manager.fast_path.handled
+                object.__setattr__(
+                    server.context.auth, "try_authorize", lambda *args, **kwargs: None
+                )
+            before = server.http_server.fast_path.handled
             results.append(without_times(await send(server, ann, *REQUESTS)))
             if send is posted:
-                assert server.manager.fast_path.handled - before == (
+                assert server.http_server.fast_path.handled - before == (
                     0 if path == "ordinary" else ON_FAST_PATH
                 )
     assert results[0] == results[1]

@@ -64,7 +64,7 @@ def hold(server: Harness) -> None:
 
 
 def let_go(server: Harness) -> None:
-    server.node.let_go()
+    server.node.resume()
 
 
 def lose_outcome(server: Harness) -> None:
@@ -110,7 +110,10 @@ SCENARIOS: dict[str, list[Step]] = {
     "read with a query": [get("a?consistency=stale"), get("a?x=1"), get("a?")],
     "read and close": [get("a", b"Connection: close")],
     "read without a leader": [lose_leader, get(), ACQUIRE, find_leader, get()],
-    "read under overload": [lambda server: setattr(server.gateway.reading.pace, "limit", 0), get()],
+    "read under overload": [
+        lambda server: setattr(server.gateway.reads.limiter, "limit", 0),
+        get(),
+    ],
     "read while the node stops": [lambda server: server.gateway.close(), get()],
     "acquire and release": [ACQUIRE, RELEASE],
     "twice": [ACQUIRE, ACQUIRE],
@@ -170,7 +173,7 @@ SCENARIOS: dict[str, list[Step]] = {
     "a large body": [post(body=b'{"owner":"w","ttl":1' + b" " * 20_000 + b"}")],
     "the largest plain body": [post(body=b'{"owner":"w","ttl":1' + b" " * 8_171 + b"}")],
     "acquires under overload": [  # enough of them to change the length of the request id
-        lambda server: setattr(server.gateway.submissions.pace, "limit", 0),
+        lambda server: setattr(server.gateway.submissions.limiter, "limit", 0),
         *[ACQUIRE, RELEASE] * 11,
     ],
     "too many waiters": [
@@ -191,12 +194,12 @@ SCENARIOS: dict[str, list[Step]] = {
     "the node stops meanwhile": [
         hold,
         ACQUIRE,
-        lambda server: server.manager.pre_shutdown(),
+        lambda server: server.http_server.pre_shutdown(),
         RELEASE,
         let_go,
     ],
     "the node aborts": [hold, ACQUIRE, lambda server: server.gateway.abort()],
-    "idle and the node stops": [ACQUIRE, lambda server: server.manager.pre_shutdown(), RELEASE],
+    "idle and the node stops": [ACQUIRE, lambda server: server.http_server.pre_shutdown(), RELEASE],
     "a bug": [lambda server: setattr(server.gateway.submissions, "_next", None), ACQUIRE],
 }
 

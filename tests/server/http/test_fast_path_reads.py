@@ -30,7 +30,7 @@ async def test_reads_of_one_turn_share_a_barrier() -> None:
         assert b'"owner":"other"' in wire.written
     assert server.node.barriers == 1
     assert handled(server) == 50
-    assert server.gateway.reading._asking == 0
+    assert server.gateway.reads._in_flight == 0
 
 
 @in_loop
@@ -56,7 +56,7 @@ async def test_a_read_with_a_stuck_barrier_times_out(
     await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 503 ")
     assert b"no-leader" in wire.written
-    assert server.gateway.reading._asking == 0
+    assert server.gateway.reads._in_flight == 0
 
 
 @in_loop
@@ -68,7 +68,7 @@ async def test_a_client_that_disconnects_gets_no_response() -> None:
     await run_until_idle(server, callers[1])
     assert not callers[0].written
     assert callers[1].written
-    assert not server.manager.app._active
+    assert not server.http_server.app._active
 
 
 @in_loop

@@ -92,11 +92,11 @@ async def test_an_unencodable_response_does_not_affect_others(
         ]
         commands = server.gateway.submissions
         await until(lambda: len(commands) == 3 and not any(commands._gathered))
-        server.node.let_go()
+        server.node.resume()
         replies = await asyncio.gather(*requests)
         assert [reply.status for reply in replies] == [200, 500, 200]
         assert replies[1].value["incident"] == "i1"
-        await until(lambda: not server.manager.app._active)
+        await until(lambda: not server.http_server.app._active)
 
 
 @in_loop
@@ -138,7 +138,7 @@ async def test_cancel_ends_a_wait_or_releases_its_grant() -> None:
         await until(lambda: bool(server.node.held))
         client.put(number, "CANCEL")
         await until(lambda: len(replies) == 2)
-        server.node.let_go()
+        server.node.resume()
         await until(lambda: server.node.applied >= 5 and not held(server, "b"))
         client.put(77, "CANCEL")  # no request has this id
         assert (await acquire(client, "b")).status == 200
@@ -149,7 +149,7 @@ async def test_cancel_ends_a_wait_or_releases_its_grant() -> None:
 async def test_an_abandoned_grouped_grant_is_released(closing: bool) -> None:
     async with served() as server:
         wire = _Wire(closing=False)
-        connection = stream.Stream(server.manager.app, cast(asyncio.Transport, wire))
+        connection = stream.Stream(server.http_server.app, cast(asyncio.Transport, wire))
         server.node.hold()
         body = {"owner": "w", **TTL}
         rows = [[number, "POST", f"/v1/locks/l{number}/acquire", body] for number in range(3)]
@@ -160,12 +160,12 @@ async def test_an_abandoned_grouped_grant_is_released(closing: bool) -> None:
             wire.closing = True
         else:
             connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
-        server.node.let_go()
+        server.node.resume()
         left = set() if closing else {"l0", "l2"}
         await until(
             lambda: server.node.proposed > 1 and set(server.machine.locks.table.rows) == left
         )
-        assert not server.manager.app._active
+        assert not server.http_server.app._active
         responses = [
             msgspec.msgpack.decode(frame[2 if frame[1] < 126 else 4 :]) for frame in wire.written
         ]
@@ -186,7 +186,7 @@ async def test_closing_the_stream_cancels_its_requests(action: str) -> None:
                 await until(lambda: server.machine.locks.get("a").queue == 1)
             await until(lambda: server.machine.locks.get("a").queue == 0)
             assert held(server, "a")
-        await until(lambda: server.manager._open == 0)
+        await until(lambda: server.http_server._open == 0)
 
 
 @in_loop
@@ -252,8 +252,8 @@ async def test_an_invalid_frame_closes_the_stream_with_a_reason(frame: bytes, co
         await client.socket.send_bytes(frame)
         await client.closed.wait()
         assert client.socket.close_code == code
-        await until(lambda: server.manager._open == 0)
-        assert not server.manager.app._active
+        await until(lambda: server.http_server._open == 0)
+        assert not server.http_server.app._active
 
 
 @in_loop
@@ -275,10 +275,10 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
         for number in range(200):
             await acquire(client, f"{number:0250d}", meta={"text": "x" * 3_000})
         client._tasks[0].cancel()  # stop reading
-        [transport] = [handler.transport for handler in server.manager.connections]
+        [transport] = [handler.transport for handler in server.http_server.connections]
         assert transport is not None
         number, most = 1_000, 0
-        while server.manager._open:
+        while server.http_server._open:
             unread = transport.get_write_buffer_size()
             most = max(most, unread)
             if not unread:  # the socket buffers absorbed everything
@@ -287,7 +287,7 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
                 number += 10
             await asyncio.sleep(0.01)
         assert stream.MAX_UNREAD < most < 10_000_000
-        assert not server.manager.app._active
+        assert not server.http_server.app._active
 
 
 class _Wire:
@@ -325,7 +325,7 @@ async def test_a_grant_with_an_unwritten_response_is_released(
     """The handler has finished, and only writing its response remains."""
     async with served() as server:
         wire = _Wire(closing)
-        connection = stream.Stream(server.manager.app, cast(asyncio.Transport, wire))
+        connection = stream.Stream(server.http_server.app, cast(asyncio.Transport, wire))
         connection.receive(msgspec.msgpack.encode([[1, "POST", target, body]]))
         while not connection._ready:  # a ready response is written in the next loop iteration
             await asyncio.sleep(0)

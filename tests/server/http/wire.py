@@ -38,7 +38,7 @@ class Wire(asyncio.Transport):
         asyncio.get_running_loop().set_exception_handler(
             lambda _, context: self.failures.append(context)
         )
-        self.protocol: RequestHandler = server.manager()
+        self.protocol: RequestHandler = server.http_server()
         self.protocol.connection_made(self)
 
     def send(self, data: bytes) -> None:
@@ -124,7 +124,7 @@ async def run_scenario(
     """Run the steps on one connection, letting the server idle after each, then disconnect."""
     server = server or seeded_server()
     manager = opened(server, fast_path=fast_path)
-    server.gateway.acquires._behind = lambda: 0  # makes remaining lease times reproducible
+    server.gateway.acquires._clock_lag = lambda: 0  # makes remaining lease times reproducible
     wire = Wire(server)
     for step in steps:
         if callable(step):

@@ -16,22 +16,22 @@ import pytest
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.machine.machine import Applied
-from raftcoord.server.api.auth import reads
+from raftcoord.server.api.auth import is_read
 from raftcoord.server.app import ALL
 from raftcoord.server.operations import audit_file
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
-from tests.server.house import PATIENCE, House, in_loop
-from tests.server.test_access import (
+from tests.server.api.test_access import (
     OPEN,
     QUERIES,
-    Asker,
+    ApiClient,
     body_of,
     identity,
     locked_down,
     named,
 )
-from tests.server.test_access_late import behind
+from tests.server.api.test_access_revocation import apply_at_next_barrier
+from tests.server.harness import TIMEOUT, Harness, in_loop
 
 
 class AuditLog:
@@ -51,7 +51,7 @@ class AuditLog:
 @asynccontextmanager
 async def audited(
     path: Path, *, host: str = "127.0.0.1", **how: bool
-) -> AsyncIterator[tuple[House, Asker, AuditLog]]:
+) -> AsyncIterator[tuple[Harness, ApiClient, AuditLog]]:
     async with locked_down(simple="scripts", host=host) as (server, admin):
         log = AuditLog(path, **how)
         log.audit.client_request_id = server.gateway.client_request_id
@@ -63,7 +63,7 @@ async def audited(
             on_applied(revision, what)
 
         server.node.on_applied = applied
-        object.__setattr__(server.front, "audit", log.audit)
+        object.__setattr__(server.context, "audit", log.audit)
         yield server, admin, log
 
 
@@ -130,7 +130,7 @@ async def test_no_line_has_a_secret(tmp_path: Path) -> None:
         await ann("POST", "/transaction", deal)
         await server.post("/transaction", {**deal, "value": "V-refused"})
         for credential in ("no-credential-at-all", f"{shown[1]}half-a-secret", "half-a-secret.x"):
-            await Asker(server, credential)("GET", "/v1/locks")
+            await ApiClient(server, credential)("GET", "/v1/locks")
         await ann("DELETE", f"/v1/credentials/{shown[1]}")  # denied, with the secret in the path
         await admin("DELETE", f"/v1/credentials/{shown[1]}")
         await ann("GET", "/v1/locks")
@@ -152,11 +152,11 @@ async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
         for route in ALL:
             target = route.path.replace("{name}", "1").replace("{id}", "1").replace("{slot}", "1")
             target += QUERIES.get(route.path, "") if route.method == "GET" else ""
-            for asker in (Asker(server, None), nobody):
+            for asker in (ApiClient(server, None), nobody):
                 reply = await asker(route.method, target, body_of(route))
                 if reply.status in (401, 403):
                     refused.append((named(route), reply.json()["type"]))
-            if reads(route) and route.path not in OPEN and route.path != "/v1/snapshot":
+            if is_read(route) and route.path not in OPEN and route.path != "/v1/snapshot":
                 await admin(route.method, target, body_of(route))
     lines = [line for line in log.lines() if " " in line["what"]]
     assert [(line["what"], line["outcome"]) for line in lines] == refused
@@ -169,13 +169,13 @@ async def test_disconnecting_does_not_evade_the_audit(tmp_path: Path) -> None:
         server.node.hold()
         going = await server.connect()
         going.send("DELETE", "/v1/locks/a", None, admin.headers)
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + TIMEOUT
         while not server.node.held and time.monotonic() < until:
             await admin("GET", "/v1/locks")
         going.close()
-        while server.manager._door._active and time.monotonic() < until:
+        while server.http_server.app._active and time.monotonic() < until:
             await asyncio.sleep(0.001)
-        server.node.let_go()
+        server.node.resume()
     (line,) = log.lines()
     assert (line["what"], line["identity"], line["outcome"]) == (
         "lock.force-release",
@@ -190,7 +190,7 @@ async def test_a_withheld_rejection_has_a_line(tmp_path: Path, extra: dict[str, 
     async with audited(tmp_path / "audit") as (server, admin, log):
         ann = await identity(admin, "ann", "write locks")
         await admin.acquire("a")
-        behind(server, PutIdentity("ann", ()))
+        apply_at_next_barrier(server, PutIdentity("ann", ()))
         body = {"owner": "w", "ttl": 9}
         answer = await ann("POST", "/v1/locks/a/acquire", body, **extra)
         assert answer.status == 403
@@ -209,7 +209,7 @@ async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
         while not server.machine.locks.get("a").queue:
             await admin("GET", "/v1/locks")
         await admin("POST", "/v1/locks/a/release", {"owner": "me", "token": token})
-        assert (await waiting.answer()).status == 200
+        assert (await waiting.read_response()).status == 200
     _, queued, granted, released = log.lines()[:4]
     if granted["what"] != "lock.waited":
         granted, released = released, granted
@@ -230,10 +230,10 @@ async def test_lines_have_the_request_id_of_the_response(tmp_path: Path) -> None
             while not server.machine.locks.get("a").queue:
                 await admin("GET", "/livez")
             answers.append(await admin("DELETE", "/v1/locks/a", **name))
-            answers.append(await waiting.answer())
+            answers.append(await waiting.read_response())
             answers.append(await admin("DELETE", "/v1/locks/a", **name))
             answers.append(await admin("GET", "/v1/locks/a", **name))
-            answers.append(await Asker(server, None)("POST", acquire, body, **name))
+            answers.append(await ApiClient(server, None)("POST", acquire, body, **name))
     named = [answer.headers["x-request-id"] for answer in answers]
     lines = log.lines()  # public routes are not recorded
     assert sorted(line["request"] for line in lines) == sorted([*named, named[2], "mine"])
@@ -246,7 +246,7 @@ async def test_lines_have_the_request_id_of_the_response(tmp_path: Path) -> None
 
 
 def until(reached: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not reached():
         assert time.monotonic() < end
         time.sleep(0.005)

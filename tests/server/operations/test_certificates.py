@@ -15,44 +15,44 @@ from typing import Any, cast
 
 import pytest
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import TlsConfig
 from raftcoord.server.http.server import HttpServer
-from raftcoord.server.http.tls_listener import SecureListener
+from raftcoord.server.http.tls_listener import TlsListener
 from raftcoord.server.operations.certificates import Certificates
-from tests.certificates import WRONG, Office
+from tests.certificates import WRONG, CertificateFolder
 from tests.server.process.test_process import PROCESS_TIMEOUT, NodeProcess
 
 MESSAGES = {kind: f"n1.pem): the certificate {message}" for kind, message in WRONG.items()}
 
 
 @pytest.fixture
-def office(tmp_path: Path) -> Office:
-    return Office(tmp_path)
+def office(tmp_path: Path) -> CertificateFolder:
+    return CertificateFolder(tmp_path)
 
 
 @pytest.mark.parametrize("kind", MESSAGES)
-def test_an_invalid_certificate_prevents_startup(office: Office, kind: str) -> None:
+def test_an_invalid_certificate_prevents_startup(office: CertificateFolder, kind: str) -> None:
     with pytest.raises(ConfigInvalid, match=MESSAGES[kind].replace(")", r"\)")):
         Certificates(office.wrong(kind), "n1")
 
 
-def other_key(files: TlsConfig, office: Office) -> TlsConfig:
+def other_key(files: TlsConfig, office: CertificateFolder) -> TlsConfig:
     return TlsConfig(files.cert, office.files("n2").key, files.ca)
 
 
-def half(files: TlsConfig, _: Office) -> TlsConfig:
+def half(files: TlsConfig, _: CertificateFolder) -> TlsConfig:
     os.truncate(files.cert, os.path.getsize(files.cert) // 2)
     return files
 
 
-def no_authority(files: TlsConfig, _: Office) -> TlsConfig:
+def no_authority(files: TlsConfig, _: CertificateFolder) -> TlsConfig:
     Path(files.ca).write_text("nothing")
     return files
 
 
-def not_there(files: TlsConfig, _: Office) -> TlsConfig:
+def not_there(files: TlsConfig, _: CertificateFolder) -> TlsConfig:
     os.remove(files.key)
     return files
 
@@ -67,14 +67,17 @@ def not_there(files: TlsConfig, _: Office) -> TlsConfig:
     ],
 )
 def test_unusable_files_are_reported(
-    office: Office, change: Callable[[TlsConfig, Office], TlsConfig], field: str, message: str
+    office: CertificateFolder,
+    change: Callable[[TlsConfig, CertificateFolder], TlsConfig],
+    field: str,
+    message: str,
 ) -> None:
     with pytest.raises(ConfigInvalid, match=message) as refused:
         Certificates(change(office.files("n1"), office), "n1")
     assert refused.value.fields["field"] == field
 
 
-def test_a_certificate_has_to_name_its_node(office: Office) -> None:
+def test_a_certificate_has_to_name_its_node(office: CertificateFolder) -> None:
     with pytest.raises(ConfigInvalid, match="is for localhost, n1, not for n2"):
         Certificates(office.files("n1"), "n2")
 
@@ -103,7 +106,7 @@ http = "127.0.0.1:{port}"
 class Caller:
     """HTTPS connection to the node, with the certificate that the node presented."""
 
-    def __init__(self, port: int, office: Office) -> None:
+    def __init__(self, port: int, office: CertificateFolder) -> None:
         context = ssl.create_default_context(cafile=office.ca)
         self.http = http.client.HTTPSConnection(
             "127.0.0.1", port, context=context, timeout=PROCESS_TIMEOUT
@@ -152,7 +155,7 @@ def until(reached: Callable[[], bool], what: str) -> None:
 class Greeter(asyncio.Protocol):
     """Fake HTTP server with capacity for two connections; sends "hello" after the handshake."""
 
-    room = 2
+    free_connections = 2
 
     def __call__(self) -> asyncio.Protocol:
         return self
@@ -161,13 +164,13 @@ class Greeter(asyncio.Protocol):
         transport.write(b"hello")  # type: ignore[attr-defined]
 
 
-def test_pending_handshakes_count_against_the_connection_limit(office: Office) -> None:
+def test_pending_handshakes_count_against_the_connection_limit(office: CertificateFolder) -> None:
     async def scenario() -> None:
         made = Certificates(office.files("n1"), "n1")
         sock = socket.create_server(("127.0.0.1", 0))
         sock.setblocking(False)
         address = sock.getsockname()
-        listener = SecureListener(sock, cast(HttpServer, Greeter()), made.http_context)
+        listener = TlsListener(sock, cast(HttpServer, Greeter()), made.http_context)
         silent = [await asyncio.open_connection(*address) for _ in range(3)]
         assert await silent[2][0].read() == b""
         silent[0][1].close()
@@ -185,7 +188,7 @@ def test_pending_handshakes_count_against_the_connection_limit(office: Office) -
 
 
 def test_an_expired_certificate_ends_the_start_with_one_sentence(
-    office: Office, start: Callable[[], tuple[NodeProcess, int]]
+    office: CertificateFolder, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     office.wrong("expired")
     code, message = start()[0].ended()
@@ -195,7 +198,7 @@ def test_an_expired_certificate_ends_the_start_with_one_sentence(
 
 
 def test_a_node_waits_until_its_certificate_is_valid(
-    office: Office, start: Callable[[], tuple[NodeProcess, int]]
+    office: CertificateFolder, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     """After a boot with a clock that is behind, nothing would restart the node."""
     office.wrong("early")
@@ -215,7 +218,7 @@ def test_a_node_waits_until_its_certificate_is_valid(
 
 
 def test_a_node_that_waits_for_its_certificate_can_be_stopped(
-    office: Office, start: Callable[[], tuple[NodeProcess, int]]
+    office: CertificateFolder, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     office.wrong("early")
     node, _ = start()
@@ -225,7 +228,7 @@ def test_a_node_that_waits_for_its_certificate_can_be_stopped(
 
 
 def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(
-    office: Office, monkeypatch: pytest.MonkeyPatch
+    office: CertificateFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Certificates, "watch", lambda self: None)
     certificates = Certificates(office.files("n1", end=8), "n1")
@@ -236,7 +239,7 @@ def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(
 
 
 def test_a_certificate_is_reloaded_without_interrupting_requests(
-    office: Office, start: Callable[[], tuple[NodeProcess, int]]
+    office: CertificateFolder, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     files = office.files("n1")
     node, port = start()
@@ -275,7 +278,7 @@ def test_a_certificate_is_reloaded_without_interrupting_requests(
 
 
 def test_certificate_problems_are_reported_until_fixed(
-    office: Office, monkeypatch: pytest.MonkeyPatch
+    office: CertificateFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Certificates, "watch", lambda self: None)
     files = office.files("n1", end=8)

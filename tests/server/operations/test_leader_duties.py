@@ -18,7 +18,7 @@ from raftcoord.machine import Machine
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.leader_duties import advance_payload, merge_keepalives
 from raftcoord.testing.node import LocalNode
-from tests.server.house import in_loop
+from tests.server.harness import in_loop
 
 
 class GatheringNode(LocalNode):

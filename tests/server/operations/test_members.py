@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus.raft.pending import NOT_NOW, Done, Outcome, refused
-from raftcoord.consensus.settings import NodeStatus, PeerStatus
+from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.operations.health import problems
 from raftcoord.server.operations.members import Members
-from tests.server.house import House, in_loop, served
+from tests.server.harness import Harness, in_loop, served
 
 
 def member(**changes: Any) -> PeerStatus:
@@ -110,10 +110,10 @@ class FakeNode:
         done(self.moves)
 
 
-def fake_cluster(server: House, **changes: Any) -> FakeNode:
+def fake_cluster(server: Harness, **changes: Any) -> FakeNode:
     """Connect the membership routes to a fake node with this status."""
     node = FakeNode(status(**changes))
-    object.__setattr__(server.front, "members", Members(node, server.gateway))
+    object.__setattr__(server.context, "members", Members(node, server.gateway))
     return node
 
 

@@ -10,10 +10,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftcoord.commands import BeginTransaction
 from raftcoord.machine.machine import Machine
-from raftcoord.machine.transactions.records import begun
+from raftcoord.machine.transactions.records import new_transaction
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
-from tests.server.house import House, in_loop, served, until
+from tests.server.harness import Harness, in_loop, served, until
 
 PAGES = Path(__file__).parents[3] / "docs"
 OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
@@ -21,7 +21,7 @@ OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-async def samples(server: House) -> Samples:
+async def samples(server: Harness) -> Samples:
     """Scrape /metrics and return the values by name and labels."""
     reply = await server.get("/metrics")
     assert reply.headers["content-type"].startswith("text/plain; version=")
@@ -46,8 +46,8 @@ async def test_requests_are_counted_by_route_and_status_however_they_come() -> N
         await server.request("POST", "/v1/locks/y/acquire", {"owner": "a", "ttl": 9}, headers)
         await server.get("/nowhere")
         found = await samples(server)
-        assert server.manager.hot is not None
-        assert server.manager.hot.taken == 2
+        assert server.http_server.fast_path is not None
+        assert server.http_server.fast_path.handled == 2
     place = {"method": "POST", "route": "/v1/locks/{name}/acquire"}
     assert value(found, "raftcoord_request_seconds_count", **place, status="200") == 2
     assert value(found, "raftcoord_request_seconds_count", **place, status="409") == 1
@@ -110,7 +110,7 @@ async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
         named = set(OWN.findall(text))
         assert len(named) > 5, name
         assert named <= names, f"{name} names {named - names}"
-    rows = re.findall(r"^\| (`raftcoord_.*?) \|", (PAGES / "operating.md").read_text(), re.M)
+    rows = re.findall(r"^\| (`raftcoord_.*?) \|", (PAGES / "monitoring.md").read_text(), re.M)
     table = [name for row in rows for name in re.findall(r"`(raftcoord_\w+)", row)]
     assert sorted(table) == sorted(name for name in families if name.startswith("raftcoord_"))
     assert not re.findall(r"\b(?:max|sum)\(", files["alerts.yml"]), "one cluster would hide another"
@@ -142,7 +142,7 @@ async def test_transaction_ages_are_reported_by_state() -> None:
 
 def test_ages_of_finished_transactions_are_discarded() -> None:
     machine = Machine()
-    machine.transactions.table.rows[7] = begun(BeginTransaction(("db",), 900), 0)
+    machine.transactions.table.rows[7] = new_transaction(BeginTransaction(("db",), 900), 0)
     ages = TransactionAges(machine, lambda: 5.0)
     for number in range(3 * AGES_SLACK):
         ages.record(str(number))

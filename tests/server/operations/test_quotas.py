@@ -6,13 +6,12 @@ from typing import Any
 import pytest
 
 from raftcoord.errors import RateLimited
-from raftcoord.server.http import fast_path
 from raftcoord.server.http.server import HttpServer
 from raftcoord.server.operations import quotas
 from raftcoord.server.operations.quotas import Quotas, is_vital, network
-from tests.server.house import Connection, House, Reply, in_loop, served, until
-from tests.server.test_access import Asker, identity, locked_down
-from tests.server.test_stream import streaming
+from tests.server.api.test_access import ApiClient, identity, locked_down
+from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
+from tests.server.http.test_stream import streaming
 
 ACQUIRE = ("POST", "/v1/locks/a/acquire", {"owner": "w", "ttl": 9})
 RELEASE = ("POST", "/v1/locks/a/release", {"owner": "w", "token": 1})
@@ -34,10 +33,10 @@ class Clock:
         return self.now
 
 
-def limited(server: House, rate: int, burst: int) -> Clock:
+def limited(server: Harness, rate: int, burst: int) -> Clock:
     """Enable the rate limit and return its clock."""
     clock = Clock()
-    object.__setattr__(server.front, "quotas", Quotas(rate, burst, clock))
+    object.__setattr__(server.context, "quotas", Quotas(rate, burst, clock))
     return clock
 
 
@@ -132,7 +131,7 @@ async def statuses(ask: Any, *requests: tuple[Any, ...]) -> list[int]:
 @pytest.mark.parametrize("asked", [ACQUIRE, LIST], ids=["acquire", "list"])
 @in_loop
 async def test_the_rate_limit_applies_on_every_request_path(
-    asked: tuple[Any, ...], each_way: None
+    asked: tuple[Any, ...], each_path: None
 ) -> None:
     async with served() as server, streaming(server) as client:
         connection = await server.connect()
@@ -153,7 +152,7 @@ async def test_the_rate_limit_applies_on_every_request_path(
     ids=["body", "name", "id", "path", "method"],
 )
 @in_loop
-async def test_malformed_requests_count_too(asked: tuple[Any, ...], each_way: None) -> None:
+async def test_malformed_requests_count_too(asked: tuple[Any, ...], each_path: None) -> None:
     async with served() as server, streaming(server) as client:
         connection = await server.connect()
         clock = limited(server, 1, 3)
@@ -191,8 +190,8 @@ async def test_each_identity_has_its_own_allowance() -> None:
         assert [await ask(known) for _ in range(3)] == [200, 200, 429]
         refused = await server.request(*ACQUIRE, headers=known)  # on the fast path too
         assert refused.status == 429
-        assert server.manager.hot is not None
-        assert server.manager.hot.taken == 1
+        assert server.http_server.fast_path is not None
+        assert server.http_server.fast_path.handled == 1
 
 
 @in_loop
@@ -201,7 +200,7 @@ async def test_barriers_for_unknown_credentials_are_rate_limited() -> None:
         limited(server, 1, 3)
         before = server.node.barriers
         found = [
-            (await Asker(server, f"{number:016}.x")("GET", "/v1/locks")).status
+            (await ApiClient(server, f"{number:016}.x")("GET", "/v1/locks")).status
             for number in range(5)
         ]
         assert found == [401, 401, 401, 429, 429]
@@ -233,35 +232,35 @@ async def _answer(connection: Connection) -> Reply:
 @in_loop
 async def test_connections_per_address_are_limited() -> None:
     async with served() as server:
-        server.manager._of_one = 2
+        server.http_server._per_address = 2
         kept = [await server.connect() for _ in range(2)]
         assert [(await _answer(one)).status for one in kept] == [200, 200]
-        refused = await (await server.connect()).answer()
+        refused = await (await server.connect()).read_response()
         assert refused.status == 429
         assert refused.json()["field"] == "connections_per_address"
         kept.pop().close()
-        await until(lambda: server.manager._open == 1)
+        await until(lambda: server.http_server._open == 1)
         again = await server.connect()
         assert (await _answer(again)).status == 200
         for one in (again, *kept):
             one.close()
-        await until(lambda: server.manager._open == 0)
-        assert not server.manager._from
+        await until(lambda: server.http_server._open == 0)
+        assert not server.http_server._by_network
 
 
 @pytest.mark.parametrize("before", [b"", b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"])
 @in_loop
 async def test_an_incomplete_request_head_times_out(
-    before: bytes, each_way: None, monkeypatch: pytest.MonkeyPatch
+    before: bytes, each_path: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fast_path, "HEAD_PATIENCE", 0.05)
+    monkeypatch.setattr("raftcoord.server.http.connection.HEAD_TIMEOUT", 0.05)
     async with served() as server:
         connection = await server.connect()
         if before:
             connection.writer.write(before)
-            assert (await connection.answer()).status == 200
+            assert (await connection.read_response()).status == 200
         connection.writer.write(b"GET /livez HTTP/1.1\r\nHost: loc")
-        assert (await connection.answer()).status == 408
+        assert (await connection.read_response()).status == 408
         assert await asyncio.wait_for(connection.reader.read(), 60) == b""
         connection.close()
-        assert isinstance(server.manager, HttpServer)
+        assert isinstance(server.http_server, HttpServer)

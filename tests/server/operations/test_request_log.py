@@ -11,7 +11,7 @@ import pytest
 from raftcoord.consensus.slowness import LINES, RateLimitedLogger, Slowness
 from raftcoord.server.config import logs
 from raftcoord.server.gateway.request_ids import given_id
-from tests.server.house import House, in_loop, served, until
+from tests.server.harness import Harness, in_loop, served, until
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 PARENT = f"00-{TRACE}-00f067aa0ba902b7-01"
@@ -22,9 +22,9 @@ def logged_fields(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
     return [vars(record)["about"] for record in caplog.records if hasattr(record, "about")]
 
 
-def slow_from(server: House, seconds: float) -> None:
+def slow_from(server: Harness, seconds: float) -> None:
     """Set the slow-request threshold. Call this before the server starts."""
-    object.__setattr__(server.front, "slow", seconds)
+    object.__setattr__(server.context, "slow", seconds)
 
 
 # Request ids.
@@ -61,8 +61,8 @@ async def test_every_response_has_a_request_id() -> None:
         replies.append(await server.post("/v1/sessions", {"ttl": 9}))
         replies += [await server.get(path) for path in ("/v1/locks/x", "/nowhere")]
         named = await server.get("/v1/locks/x", {"X-Request-Id": "mine"})
-        assert server.manager.hot is not None
-        assert server.manager.hot.taken == 3
+        assert server.http_server.fast_path is not None
+        assert server.http_server.fast_path.handled == 3
     made = [reply.headers["x-request-id"] for reply in replies]
     assert made == ["n1-1-1", "n1-1-2", "n1-1-3", "n1-1-r1", "n1-1-r2"]
     assert named.headers["x-request-id"] == "mine"
@@ -114,11 +114,11 @@ async def test_a_bug_is_an_incident_of_its_request(
 
 @in_loop
 async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCaptureFixture) -> None:
-    server = House()
+    server = Harness()
     slow_from(server, 0.05)
-    object.__setattr__(server.front, "held_up", lambda began: {"sync": 0.04})
-    async with served(house=server):
-        requests = server.front.requests
+    object.__setattr__(server.context, "stalls_since", lambda began: {"sync": 0.04})
+    async with served(server=server):
+        requests = server.context.requests
         requests.now = lambda: 0.0  # no time passes
         await server.acquire("x", "a")
         assert logged_fields(caplog) == []
@@ -137,10 +137,10 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
 
 @in_loop
 async def test_a_requested_wait_does_not_count_as_slow(caplog: pytest.LogCaptureFixture) -> None:
-    server = House()
+    server = Harness()
     slow_from(server, 2.0)
-    async with served(house=server):
-        now = server.front.requests.now
+    async with served(server=server):
+        now = server.context.requests.now
         began = now()
         token = (await server.acquire("x", "a")).json()["token"]
         wait = asyncio.create_task(server.acquire("x", "b", wait=60))

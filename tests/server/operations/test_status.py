@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftcoord.commands import LEVELS, AcquireLock, Envelope, encode
-from tests.server.house import in_loop, served, until
+from tests.server.harness import in_loop, served, until
 
 
 @in_loop
@@ -48,7 +48,7 @@ async def test_reads_of_one_turn_share_a_barrier() -> None:
         for connection in connections:
             connection.send("GET", "/v1/locks/a")
         for connection in connections:
-            assert (await connection.answer()).status == 200
+            assert (await connection.read_response()).status == 200
             connection.close()
         assert server.node.barriers - before < 20
 

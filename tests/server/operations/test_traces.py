@@ -24,28 +24,28 @@ from raftcoord.server.config.config import load
 from raftcoord.server.operations import traces
 from raftcoord.server.operations.traces import Traces, open_traces
 from tests.cluster.harness import LocalCluster, wait_for
-from tests.server.house import House, in_loop, served, until
+from tests.server.harness import Harness, in_loop, served, until
 from tests.server.operations.test_request_log import PARENT, TRACE
 from tests.server.process.test_config import GOOD
 
 ACQUIRE = {"owner": "a", "ttl": 9}
 
 
-def traced(server: House) -> tuple[Traces, InMemorySpanExporter]:
+def traced(server: Harness) -> tuple[Traces, InMemorySpanExporter]:
     """Enable tracing with an in-memory exporter."""
     exporter = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     made = Traces(provider)
-    object.__setattr__(server.front, "traces", made)
+    object.__setattr__(server.context, "traces", made)
     return made, exporter
 
 
 @in_loop
 async def test_a_request_is_a_span_of_its_callers_trace() -> None:
-    server = House()
+    server = Harness()
     made, exporter = traced(server)
-    async with served(house=server):
+    async with served(server=server):
         await server.acquire("x", "a")
         assert exporter.get_finished_spans() == (), "it belongs to no trace"
         marks: list[str] = []
@@ -93,9 +93,9 @@ async def test_a_request_is_a_span_of_its_callers_trace() -> None:
 
 @in_loop
 async def test_a_disconnected_request_has_a_span() -> None:
-    server = House()
+    server = Harness()
     _, exporter = traced(server)
-    async with served(house=server):
+    async with served(server=server):
         await server.acquire("x", "a")
         connection = await server.connect()
         wait = {**ACQUIRE, "owner": "b", "wait": 60}

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.client.addresses import CA, CERT, CREDENTIAL, KEY, NODES
+from raftcoord.client.transport.addresses import CA, CERT, CREDENTIAL, KEY, NODES
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import (
@@ -23,7 +23,7 @@ from raftcoord.server.config.config import (
 )
 from raftcoord.server.config.keys import KEYS, Key
 from raftcoord.server.process import Process, _bind
-from tests.server.house import until
+from tests.server.harness import until
 
 GOOD = """
 [node]
@@ -444,12 +444,10 @@ def test_precedence_is_the_same_for_a_key_and_its_alias(
 
 
 def test_every_limit_is_on_the_page_with_its_default() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "operating.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "configuration.md").read_text()
     keys = {key.name: key for key in KEYS.values() if key.section == "limits"}
-    table = dict(re.findall(r"^\| `(?!raftcoord_)(\w+)` \| ([\d.]+|a second's)", page, re.M))
-    assert table == {
-        name: "a second's" if name == "burst" else str(key.default) for name, key in keys.items()
-    }
+    table = dict(re.findall(r"^\| `(?!raftcoord_)(\w+)` \| ([\d.]+)", page, re.M))
+    assert table == {name: str(key.default) for name, key in keys.items()}
 
 
 def test_audit_log_and_client_cas_are_configurable(folder: Path) -> None:

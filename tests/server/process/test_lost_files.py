@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.consensus.storage import records
 from tests.server.process.test_process import PROCESS_TIMEOUT, request, started
 

@@ -20,7 +20,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.errors import CannotListen
 from raftcoord.server import process
 from raftcoord.server.config.config import development

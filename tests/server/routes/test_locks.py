@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from raftcoord.commands import AcquireLock, Envelope, encode
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine import Machine
 from tests.server.harness import in_loop, served, until
 
@@ -236,7 +236,7 @@ async def test_a_list_sees_a_snapshot_installed_during_its_barrier(kind: str) ->
         await server.post("/v1/elections/old/campaign", {"owner": "me", "ttl": 30})
         await server.acquire("old", "me")
         later, barrier = Machine(), server.node.read_barrier
-        for index, name in enumerate(("new", f"{LOCK}new"), 5):
+        for index, name in enumerate(("new", f"{ELECTION_PREFIX}new"), 5):
             command = AcquireLock(name, "me", ttl=30_000)
             later.apply(index, 1, 2_000, encode(Envelope("n2", 1, index, 1, "", command)))
 

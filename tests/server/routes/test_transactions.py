@@ -113,7 +113,7 @@ async def test_an_unknown_transaction_is_never_answered_from_an_old_state() -> N
         assert server.node.barriers > before
         server.node.has_leader = False
         waiting = asyncio.create_task(server.get("/v1/transactions/9?consistency=stale"))
-        await until(lambda: bool(server.gateway.reading._parked))
+        await until(lambda: bool(server.gateway.reads._parked))
         assert not waiting.done()
         server.node.has_leader = True
         server.gateway.leader_changed()

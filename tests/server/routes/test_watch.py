@@ -184,7 +184,7 @@ async def test_a_node_that_is_behind_waits(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(watch, "SUBMIT_TIMEOUT", 0.2)
     async with served() as server:
         late = asyncio.create_task(watching(server, "?since=2"))
-        await until(lambda: bool(server.gateway.reading._reaching))
+        await until(lambda: bool(server.gateway.reads._reaching))
         await cycle(server, "a")
         watcher = await late
         await cycle(server, "b")
@@ -234,15 +234,15 @@ async def test_a_resync_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
             await server.acquire(name, "w")
         await server.post("/v1/once/report/monday", {"owner": "w7"})
         await server.post("/v1/once/other/monday", {"owner": "w8"})
-        state = await watch.current_state(server.front, "once/report")
+        state = await watch.current_state(server.context, "once/report")
         assert state["complete"]
         (slot,) = state["state"]["once"]
         assert (slot["name"], slot["slot"]) == ("report", "monday")
         assert slot["claimant"]["owner"] == "w7"
-        state = await watch.current_state(server.front, "locks/mine/")
+        state = await watch.current_state(server.context, "locks/mine/")
         assert state["complete"]
         assert [lock["name"] for lock in state["state"]["locks"]] == ["mine/1"]
-        assert not (await watch.current_state(server.front, ""))["complete"]
+        assert not (await watch.current_state(server.context, ""))["complete"]
 
 
 @in_loop
@@ -259,7 +259,7 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
                     await server.gateway.acquire(AcquireLock(name, "w" * 200, ttl=60_000))
                     sent += 1
         assert sent > 100
-        await until(lambda: server.manager._open == 0)
+        await until(lambda: server.http_server._open == 0)
         watcher.connection.close()
 
 

@@ -40,7 +40,7 @@ class CheckQuorum(Observer):
     def tick(self, time: float, world: Any) -> None:
         for member, since in list(self._leads.items()):
             host = world.hosts[member]
-            voters = frozenset(() if host.node is None else host.node.raft.voters)
+            voters = frozenset(() if host.node is None else host.node.core.voters)
             # A change of voters changes the majority, so the timeout restarts.
             others = self._voters.get(member, voters) != voters
             self._voters[member] = voters

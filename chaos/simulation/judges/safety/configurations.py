@@ -73,7 +73,7 @@ class Configurations(Observer):
     def _check_change(self, member: str, at: _EntryId, first: _EntryId) -> None:
         index = at[0]
         leads = f"{member} leads term {first[1]} and appends the configuration {index}"
-        commit = self._world.hosts[member].node.raft.commit
+        commit = self._world.hosts[member].node.core.commit
         if commit < first[0]:
             text = f"{leads} with {commit} committed: its own first entry, {first[0]}, is not"
             raise Violation(SAFETY, text)

@@ -29,14 +29,14 @@ class Membership(Observer):
         for name, host in world.members.items():
             if host.node is None:
                 continue
-            raft = host.node.raft
+            core = host.node.core
             index, mine = next(
-                (known for known in reversed(applied) if known[0] <= raft.applied), (0, None)
+                (known for known in reversed(applied) if known[0] <= core.applied), (0, None)
             )
-            held = raft.history.at(raft.applied)
+            held = core.history.at(core.applied)
             if mine is not None and held != mine:
                 text = (
-                    f"{name} has applied entry {raft.applied} and uses {format_members(held)};"
+                    f"{name} has applied entry {core.applied} and uses {format_members(held)};"
                     f" entry {index} says {format_members(mine)}"
                 )
                 raise Violation(SAFETY, text)

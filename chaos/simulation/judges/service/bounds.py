@@ -111,22 +111,22 @@ def _is_heartbeat(timer: Any) -> bool:
 
 def _sizes(member: Any) -> dict[str, int]:
     raft, gateway = member.node.raft, member.gateway
-    journal, net = raft.log, member.node._net
-    reading = gateway.reading if gateway.is_open else None
+    journal, net = raft.core.log, member.node._net
+    reading = gateway.reads if gateway.is_open else None
     return {
-        **raft.backlog(),
+        **raft.proposals.backlog(),
         "submissions": len(gateway.submissions) if gateway.is_open else 0,
         "acquires": len(gateway.acquires) if gateway.is_open else 0,
         "decisions": sum(map(len, gateway.decisions._waits.values())),
         "reads": (
-            len(raft._read_waits)
-            + sum(len(begun.reads) for begun in raft.reads._begun)
-            + len(raft.reads._fresh)
-            + sum(map(len, raft._asked_reads._asked.values()))
-            + len(raft._asked_reads._fresh)
-            + (0 if reading is None else reading._waiting + reading._asking)
+            len(raft.reads._read_waits)
+            + sum(len(begun.reads) for begun in raft.reads.rounds._begun)
+            + len(raft.reads.rounds._fresh)
+            + sum(map(len, raft.reads.forwarded._requests.values()))
+            + len(raft.reads.forwarded._fresh)
+            + (0 if reading is None else reading._waiting + reading._in_flight)
         ),
         "unsent": sum(link.unsent + link.writer.size for link in net._links.values()),
         "journal": sum(len(chunk) for batch in journal._batches for chunk in batch.chunks),
-        "answers": len(member.machine.answers.answers),
+        "answers": len(member.machine.dedup.replies),
     }

@@ -56,7 +56,7 @@ class Callbacks(Observer):
         if decision != self._decisions.decided(number):
             text = f"{member} sends {decision} for transaction {number}; the decision is"
             raise Violation(DECISIONS, f"{text} {self._decisions.decided(number)}")
-        if self._world.hosts[member].node.raft.role != LEADER:
+        if self._world.hosts[member].node.core.role != LEADER:
             text = f"{member} sends the decision of transaction {number} but is not the leader"
             raise Violation(DECISIONS, text)
 

@@ -115,7 +115,7 @@ class Disconnects(Observer):
     def _check_queued(self, name: str, member: Any) -> None:
         gateway, queues = member.gateway, member.machine.locks.queues
         for wait in gateway.acquires._waits.values():
-            if not wait.queued or wait.taken_back or wait.ended is not None:
+            if not wait.queued or wait.cancelling or wait.outcome is not None:
                 continue
             command = wait.command
             request = RequestId(gateway.submissions.gateway, gateway.submissions.boot, wait.seq)
@@ -144,7 +144,7 @@ class Disconnects(Observer):
             return False
         abandoned.known = abandoned.known or time
         gateway = member.gateway
-        if not gateway.is_open or len(gateway.submissions) or gateway.acquires.giving_back:
+        if not gateway.is_open or len(gateway.submissions) or gateway.acquires.cancel_retries:
             return False
         name, session = str(line.arguments["name"]), line.arguments.get("session")
         what = _has(member.machine, name, Holder(session, "", owner))

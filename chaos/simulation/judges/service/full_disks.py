@@ -55,13 +55,13 @@ class FullDisks(Observer):
             if not _full_majority(self._world, name):
                 del self._most[name]
         node = self._world.hosts[member].node
-        if node is None or command[:1] != REGULAR or node.raft.role != LEADER:
+        if node is None or command[:1] != REGULAR or node.core.role != LEADER:
             return
-        raft = node.raft
-        advance = raft.settings.advance
-        if term != raft.term or (advance is not None and command[HEADER:] == advance(term)):
+        core = node.core
+        advance = core.settings.advance
+        if term != core.term or (advance is not None and command[HEADER:] == advance(term)):
             return
-        if raft.log.full:
+        if core.log.full:
             text = f"the disk of {member} is full, and as leader it appends entry {index}"
             raise Violation(BOUNDS, text)
         since = self._most.get(member)
@@ -74,13 +74,13 @@ class FullDisks(Observer):
     def tick(self, time: float, world: Any) -> None:
         could, most = dict[tuple[str, int], float](), dict[str, float]()
         for name, member in world.members.items():
-            if member.node is None or member.node.raft.role != LEADER:
+            if member.node is None or member.node.core.role != LEADER:
                 continue
-            raft = member.node.raft
+            core = member.node.core
             if _full_majority(world, name):
                 most[name] = self._most.get(name, time)
-            if raft.log.full and _can_transfer(world, name, raft):
-                could[name, raft.term] = since = self._could.get((name, raft.term), time)
+            if core.log.full and _can_transfer(world, name, core):
+                could[name, core.term] = since = self._could.get((name, core.term), time)
                 if time - since > TRANSFER_TIMEOUT:
                     text = f"the disk of {name} has been full since {since:.3f}, but it still leads"
                     raise Violation(LIVENESS, f"{text} although others have space")
@@ -91,35 +91,35 @@ def _full_majority(world: Any, leader: str) -> list[str]:
     """Return the otherwise healthy voters with full disks if they are a majority, else []."""
     if not _is_healthy(world, leader) or not world.clocks_honest:
         return []
-    voters = world.members[leader].node.raft.voters
-    full = [n for n in voters if _is_healthy(world, n) and world.members[n].node.raft.log.full]
+    voters = world.members[leader].node.core.voters
+    full = [n for n in voters if _is_healthy(world, n) and world.members[n].node.core.log.full]
     return full if 2 * len(full) > len(voters) else []
 
 
 def _knows(world: Any, leader: str, seconds: float) -> bool:
     """Return whether the leader heard from every full voter in the last `seconds`."""
-    raft = world.members[leader].node.raft
+    core = world.members[leader].node.core
     full = _full_majority(world, leader)
     return bool(full) and all(
-        raft.now() - raft.heard.get(peer_node(name), float("-inf")) < seconds
+        core.now() - core.heard.get(peer_node(name), float("-inf")) < seconds
         for name in full
         if name != leader
     )
 
 
-def _can_transfer(world: Any, leader: str, raft: Any) -> bool:
+def _can_transfer(world: Any, leader: str, core: Any) -> bool:
     """Return whether a healthy majority has space and one of them is fully caught up."""
     if not _is_healthy(world, leader) or not world.clocks_honest:
         return False
     well = [
         name
-        for name in raft.voters
+        for name in core.voters
         if name != leader
         and _is_healthy(world, name)
-        and not world.members[name].node.raft.log.full
+        and not world.members[name].node.core.log.full
     ]
-    return 2 * len(well) > len(raft.voters) and any(
-        world.members[name].node.raft.last() == raft.last() and raft.votes_as(peer_node(name))
+    return 2 * len(well) > len(core.voters) and any(
+        world.members[name].node.core.last() == core.last() and core.vote_counts(peer_node(name))
         for name in well
     )
 
@@ -129,6 +129,6 @@ def _is_healthy(world: Any, name: str) -> bool:
     if not is_reachable(world, name):
         return False
     member = world.members[name]
-    raft, env = member.node.raft, member.env
+    core, env = member.node.core, member.env
     fast = env.sync == world.sync and not env.is_stalled
-    return fast and raft.is_voter() and not raft.log.tail_cut and member.disk.hook is None
+    return fast and core.is_voter() and not core.log.tail_cut and member.disk.hook is None

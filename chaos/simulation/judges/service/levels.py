@@ -47,9 +47,9 @@ class FeatureLevels(Observer):
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         node = self._world.hosts[member].node
-        if node is None or command[:1] != REGULAR or node.raft.role != LEADER:
+        if node is None or command[:1] != REGULAR or node.core.role != LEADER:
             return
-        if term != node.raft.term:
+        if term != node.core.term:
             return
         payload, level = command[HEADER:], self._level_of(node)
         needed = level_of(payload)
@@ -58,7 +58,7 @@ class FeatureLevels(Observer):
         says = f"{member} leads a log of feature level {level} and appends entry {index}"
         if type(decode(payload, NEW).command) is not RaiseLevel:
             raise Violation(SAFETY, f"{says}, which needs {needed}")
-        for name in sorted(node.raft.history.current.members):
+        for name in sorted(node.core.history.current.members):
             if self._knew(time, name) < needed:
                 raise Violation(
                     SAFETY, f"{says}, which raises it to {needed}: {name} lacks support"
@@ -68,11 +68,11 @@ class FeatureLevels(Observer):
 
     def _level_of(self, node: Any) -> int:
         """Return the level committed in a leader's log, which it may not have applied yet."""
-        raft = node.raft
+        core = node.core
         committed = [
             level
             for (index, term), level in self._raises.items()
-            if index <= raft.commit and raft.term_at(index) == term
+            if index <= core.commit and core.term_at(index) == term
         ]
         return max([int(node.machine.level), *committed])
 

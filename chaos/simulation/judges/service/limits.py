@@ -51,14 +51,14 @@ class Limits(Observer):
         load = gateway.submissions._load
         window = gateway.submissions._next - min(gateway.submissions._open, default=0)
         given = sizes.window + sum(load)  # a batch takes a number after those of its commands
-        short, long = member.node.raft._queue._queues
+        short, long = member.node.raft.proposals.queue._queues
         for what, size, limit in (
             ("pending commands", load[0], sizes.in_flight),
             ("pending priority commands", load[1], sizes.in_flight),
             ("request numbers in use", window if load[0] or load[1] else 0, given),
             ("acquires", len(gateway.acquires), sizes.waiting),
-            ("reads", gateway.reading._asking, sizes.waiting),
-            ("waits for a revision", gateway.reading._waiting, sizes.waiting),
+            ("reads", gateway.reads._in_flight, sizes.waiting),
+            ("waits for a revision", gateway.reads._waiting, sizes.waiting),
             ("proposals", len(long), sizes.queue),
             ("priority proposals", len(short), sizes.queue),
         ):

@@ -95,7 +95,7 @@ def is_healthy(world: Any) -> bool:
         disk, env, node = member.disk, member.env, member.node
         if node is None or member.paused or member.stopping or env is None:
             return False
-        if not node.raft.is_voter():
+        if not node.core.is_voter():
             return False
         if disk.capacity is not None or disk.hook is not None or disk.fail_next_sync:
             return False

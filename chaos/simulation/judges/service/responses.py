@@ -8,10 +8,10 @@ from chaos.history import Invoke, Result
 from chaos.simulation.judges.service.liveness import is_reachable
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from chaos.workloads.caller import PATIENCE
+from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 
 ANSWERS = "answers"
-MIN_WAIT = 0.95 * PATIENCE
+MIN_WAIT = 0.95 * REQUEST_TIMEOUT
 """A client that disconnects sooner than this has not given the node enough time."""
 CONNECTING = 1.0
 """Extra virtual seconds allowed for connecting."""
@@ -43,7 +43,7 @@ class Responses(Observer):
             raise Violation(ANSWERS, f"{line.id} completes as {line.outcome} but is not pending")
         took = time - pending.at
         wait = float(pending.line.arguments.get("wait", 0))
-        most = 2 * (PATIENCE + wait) + CONNECTING
+        most = 2 * (REQUEST_TIMEOUT + wait) + CONNECTING
         if took > most:
             text = f"{pending.line.kind} of {pending.line.client} took {took:.3f} s"
             raise Violation(ANSWERS, f"{text}, more than {most:.3f}")
@@ -62,7 +62,7 @@ class Responses(Observer):
     def fault(self, time: float, name: str, detail: str) -> None:
         """Account for faults that start and end between two ticks."""
         for pending in self._open.values():
-            if time - pending.at > PATIENCE - 2.0:
+            if time - pending.at > REQUEST_TIMEOUT - 2.0:
                 pending.undisturbed = False
 
     def tick(self, time: float, world: Any) -> None:

@@ -224,7 +224,7 @@ def test_wait_that_ends_too_early(log: Log, held: int) -> None:
     log.machine._deadlines.arm(("wait", sequence), log.time + 100)
     waiter = log.machine.locks.queues.waiters.rows[sequence]
     early = tuple(replace(asked, ends=log.time + 100) for asked in waiter.asked)
-    log.machine.locks.queues.waiters.rows[sequence] = waiter.with_asked(early)
+    log.machine.locks.queues.waiters.rows[sequence] = waiter.with_requests(early)
     with expect_violation("leases", "ms too early"):
         log.apply(acquire("y", "a"), after=200)
 

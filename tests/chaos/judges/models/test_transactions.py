@@ -130,7 +130,7 @@ def test_guards_by_the_rule_are_valid(log: Log) -> None:
     for breaking in (JoinRing("r", "n"), CloseSession(1), ReleaseLock("l", "w", 1)):
         log.apply(begin(votes=all_for_it, guards=guards))
         log.apply(breaking)
-        log.apply(CommitTransaction(log.machine._ledger.counters["transaction"]))
+        log.apply(CommitTransaction(log.machine._store.counters["transaction"]))
         guards = guards[:-1]
     decisions = [row.decision for row in log.machine.transactions.table.rows.values()]
     assert decisions == [None, "commit", "commit", "abort", "abort", "abort"]
@@ -291,7 +291,7 @@ def test_repeat_changes_the_state() -> None:
     log = Log()
     log.apply(OpenSession(9_000))
     report_unknown(log, OpenSession(9_000), 1)
-    log.machine.answers.answers.rows.clear()
+    log.machine.dedup.replies.rows.clear()
     with expect_violation("applied once", "and changes the state"):
         log.apply(OpenSession(9_000), seq=1, tamper=with_events)
 

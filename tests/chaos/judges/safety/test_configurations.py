@@ -49,7 +49,7 @@ class Node:
     """Stub of a node with a commit index."""
 
     def __init__(self) -> None:
-        self.raft = self
+        self.core = self
         self.commit = 1
 
 

@@ -21,7 +21,14 @@ from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.recovery import recover
 from tests.chaos.judges.harness import World as JudgedWorld
 from tests.chaos.judges.harness import expect_violation
-from tests.consensus.journal_world import CLUSTER, FOLDER, NODE, DirectEdges, NothingKept, World
+from tests.consensus.harness.journal_world import (
+    CLUSTER,
+    FOLDER,
+    NODE,
+    DirectEnvironment,
+    NothingKept,
+    World,
+)
 
 
 @pytest.fixture
@@ -195,7 +202,7 @@ class Three:
         disk = self.world.hosts[name].disk = SimDisk()  # type: ignore[assignment]
         disk.watch = lambda operation, path, size: self.disks.wrote(0, name, operation, path, size)
         self.journals[name] = Journal.create(
-            DirectEdges(disk),
+            DirectEnvironment(disk),
             FOLDER,
             cluster=CLUSTER,
             node=name,
@@ -210,10 +217,10 @@ class Three:
         for name, journal in self.journals.items():
             journal.add(b"\0command", index, 1)
             if name in synced:
-                job = journal.take()
+                job = journal.next_job()
                 assert job is not None
                 job()
-                journal.taken(None)
+                journal.job_done(None)
 
     def applied(self, index: int, member: str = "n1") -> None:
         """Report the first application of an entry."""
@@ -315,10 +322,10 @@ def vote(three: Three, name: str, term: int, whom: str, *, synced: bool = True) 
     """Record a vote in a member's journal."""
     journal = three.journals[name]
     journal.setCurrentTerm(term, whom)
-    job = journal.take() if synced else None
+    job = journal.next_job() if synced else None
     if job is not None:
         job()
-        journal.taken(None)
+        journal.job_done(None)
 
 
 def test_leader_needs_durable_votes_of_a_majority() -> None:

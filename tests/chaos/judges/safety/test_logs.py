@@ -210,7 +210,7 @@ class Follower:
     """Stub of a node with an applied index and a configuration history."""
 
     def __init__(self, applied: int, *known: Configuration) -> None:
-        self.raft = self
+        self.core = self
         self.history = ConfigurationHistory()
         self.applied = self.revision = applied
         for index, configuration in enumerate(known, 1):

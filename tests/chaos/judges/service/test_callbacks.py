@@ -30,7 +30,7 @@ class PendingCallback:
         )
         self.judge = self.log.judge(Callbacks)
         self.world: Any = World("n1")
-        self.world.hosts["n1"].node = Namespace(raft=Namespace(role=LEADER), cluster_time=0)
+        self.world.hosts["n1"].node = Namespace(core=Namespace(role=LEADER), cluster_time=0)
         self.world.hosts["n1"].machine = self.log.machine
         self.world.leader = lambda: "n1"
         self.judge.began(self.world)
@@ -71,7 +71,7 @@ def test_wrong_decision_is_sent(pending: PendingCallback) -> None:
 
 
 def test_follower_sends_a_callback(pending: PendingCallback) -> None:
-    pending.world.hosts["n1"].node.raft.role = FOLLOWER
+    pending.world.hosts["n1"].node.core.role = FOLLOWER
     with expect_violation("decisions", "but is not the leader"):
         pending.deliver("commit")
 

@@ -32,10 +32,10 @@ class Harness:
             is_open=True,
             submissions=load,
             acquires=_Acquires(self.acquires),
-            reading=SimpleNamespace(_waiting=0, _asking=0),
+            reads=SimpleNamespace(_waiting=0, _in_flight=0),
         )
         queue = SimpleNamespace(_queues=(deque[int](), deque[int]()))
-        node = SimpleNamespace(raft=SimpleNamespace(_queue=queue))
+        node = SimpleNamespace(raft=SimpleNamespace(proposals=SimpleNamespace(queue=queue)))
         self.member = SimpleNamespace(
             gateway=gateway, machine=self.machine, node=node, paused=False, stopping=False
         )
@@ -90,7 +90,7 @@ class _Submissions(dict[int, None]):
 class _Acquires:
     def __init__(self, waits: dict[int, Any]) -> None:
         self._waits = waits
-        self.giving_back = 0
+        self.cancel_retries = 0
 
     def __len__(self) -> int:
         return len(self._waits)
@@ -153,9 +153,9 @@ def test_pending_cancel_retry_defers_the_check(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
-    harness.member.gateway.acquires.giving_back = 1
+    harness.member.gateway.acquires.cancel_retries = 1
     harness.run_ticks(3.5, 4.0)
-    harness.member.gateway.acquires.giving_back = 0
+    harness.member.gateway.acquires.cancel_retries = 0
     with pytest.raises(Violation, match="me waits for x"):
         harness.run_ticks(4.5)
 
@@ -194,10 +194,10 @@ def test_reused_owner_name_is_exempt(harness: Harness) -> None:
     harness.run_ticks(3.5, 4.5)
 
 
-def wait_of(harness: Harness, seq: int, owner: str, *, taken_back: bool = False) -> None:
+def wait_of(harness: Harness, seq: int, owner: str, *, cancelling: bool = False) -> None:
     command = AcquireLock("x", owner, ttl=9_000, wait=5_000)
     harness.acquires[seq] = SimpleNamespace(
-        caller=NOBODY, queued=True, taken_back=taken_back, ended=None, command=command, seq=seq
+        caller=NOBODY, queued=True, cancelling=cancelling, outcome=None, command=command, seq=seq
     )
 
 
@@ -205,7 +205,7 @@ def test_local_waiter_must_be_in_the_replicated_queue(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.0)
     wait_of(harness, 2, "me")
-    wait_of(harness, 9, "stopping", taken_back=True)
+    wait_of(harness, 9, "stopping", cancelling=True)
     harness.run_ticks(1.5)
     harness.apply(ReleaseLock("x", "other", 1), 1.6)
     with pytest.raises(Violation, match="n1 lets me wait for x outside any queue"):
@@ -222,6 +222,6 @@ def test_bounds_of_requests(harness: Harness) -> None:
     harness.submissions[1], submissions._next = None, 7
     harness.limits.resolved(1.0, "n1", b"", "applied", 1)
     assert harness.limits.met == {"pending commands", "request numbers in use"}
-    harness.member.node.raft._queue._queues[1].extend((1, 2, 3))
+    harness.member.node.raft.proposals.queue._queues[1].extend((1, 2, 3))
     with pytest.raises(Violation, match="n1 has 3 proposals; the limit is 2"):
         harness.limits.barrier(1.0, "n1", 0.5, 1)

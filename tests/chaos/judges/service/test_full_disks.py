@@ -29,7 +29,7 @@ def world(*, full: str = "", far: str = "", behind: str = "") -> Any:
 
 def _member(name: str, full: str, behind: str) -> Any:
     last = 8 if name in behind else 9
-    raft = SimpleNamespace(
+    core = SimpleNamespace(
         role=LEADER if name == "n1" else FOLLOWER,
         term=4,
         voters=frozenset(("n1", "n2", "n3")),
@@ -37,12 +37,12 @@ def _member(name: str, full: str, behind: str) -> Any:
         settings=SimpleNamespace(advance=lambda term: b"time"),
         last=lambda: last,
         is_voter=lambda: True,
-        votes_as=lambda node: True,
+        vote_counts=lambda node: True,
         now=lambda: 100.0,
         heard={},
     )
     return SimpleNamespace(
-        node=SimpleNamespace(raft=raft),
+        node=SimpleNamespace(core=core),
         paused=False,
         stopping=False,
         env=SimpleNamespace(sync=(0, 1), is_stalled=False),
@@ -113,7 +113,7 @@ def test_leader_of_full_followers_appends_nothing_of_a_client(
 ) -> None:
     seen = world(full=full, far=far)
     for name in ("n2", "n3"):
-        seen.members["n1"].node.raft.heard[peer_node(name)] = heard
+        seen.members["n1"].node.core.heard[peer_node(name)] = heard
     judge = watch(seen)
     run_ticks(judge, seen, 0.5)
     judge.appended(REPORT_DELAY, "n1", 10, 4, CLIENTS)
@@ -126,10 +126,10 @@ def test_leader_of_full_followers_appends_nothing_of_a_client(
 
 def test_brief_free_space_restarts_the_timer() -> None:
     seen = world(full="n2 n3")
-    seen.members["n1"].node.raft.heard.update({peer_node("n2"): 99.9, peer_node("n3"): 99.9})
+    seen.members["n1"].node.core.heard.update({peer_node("n2"): 99.9, peer_node("n3"): 99.9})
     judge = watch(seen)
     run_ticks(judge, seen, 0.5)
-    log = seen.members["n2"].node.raft.log
+    log = seen.members["n2"].node.core.log
     log.full = False
     judge.appended(0.8, "n2", 10, 4, CLIENTS)
     log.full = True

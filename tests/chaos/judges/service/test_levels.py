@@ -31,14 +31,14 @@ def world(*, old: str = "", level: int = LOW, down: str = "") -> Any:
     hosts = {}
     for name in names:
         machine = SimpleNamespace(level=level)
-        raft = SimpleNamespace(
+        core = SimpleNamespace(
             role=LEADER if name == "n1" else FOLLOWER,
             term=4,
             commit=8,
             term_at=lambda index: 4,
             history=SimpleNamespace(current=configuration),
         )
-        node = SimpleNamespace(raft=raft, machine=machine)
+        node = SimpleNamespace(core=core, machine=machine)
         hosts[name] = SimpleNamespace(node=node, machine=machine, runs=OLD if name in old else NEW)
     loop = SimpleNamespace(is_alive=lambda name: name not in down)
     return SimpleNamespace(hosts=hosts, members=hosts, loop=loop)
@@ -78,7 +78,7 @@ def test_level_counts_once_it_is_committed() -> None:
     judge.appended(1.0, "n1", 9, 4, RAISE)
     with pytest.raises(Violation):
         judge.appended(1.0, "n1", 10, 4, NEWS)
-    seen.hosts["n1"].node.raft.commit = 9
+    seen.hosts["n1"].node.core.commit = 9
     judge.appended(1.0, "n1", 10, 4, NEWS)
 
 

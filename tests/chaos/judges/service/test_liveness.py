@@ -109,7 +109,7 @@ class Node:
     _stopped = False
 
     def __init__(self) -> None:
-        self.raft = self.Raft()
+        self.core = self.Raft()
 
 
 @pytest.fixture
@@ -145,7 +145,7 @@ def test_voter_change_restarts_the_timeout(world: World) -> None:
     for time in range(2, 6):
         judge.delivered(time, "n2", "n1", time, b"x")
         judge.tick(time + 0.5, world)
-    world.hosts["n1"].node.raft.voters = frozenset(("n1", "n3"))
+    world.hosts["n1"].node.core.voters = frozenset(("n1", "n3"))
     for later in (6.0, 6.5, 7.0, 7.5):
         judge.tick(later, world)
     with expect_violation("liveness", "without contact"):

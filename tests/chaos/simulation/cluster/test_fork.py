@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.checkers import judge
+from chaos.checkers import check_history
 from chaos.checkers.counters import FRESH
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.schedule import Nemesis, draw
-from raftcoord.cli.forcing import fork_cluster
+from raftcoord.cli.recovery import fork_cluster
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
 from raftcoord.machine.fork import LEAP
 from tests.chaos.simulation.cluster.test_restore import ALL, EPHEMERAL, judges, run_under_faults
@@ -57,10 +57,10 @@ def test_new_cluster_satisfies_all_invariants(seed: int) -> None:
     run_under_faults(new, seed + 100)
     history = new.history()
     history.run[FRESH] = False  # counters do not start at 1
-    assert not any(judge(history).violations.values())
+    assert not any(check_history(history).violations.values())
     for member in new.members.values():
         assert member.node is not None
         assert member.node.applied > LEAP + revision
-        assert member.node.raft.is_voter()
+        assert member.node.core.is_voter()
     old.loop.close()
     new.loop.close()

@@ -12,7 +12,7 @@ from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.assembly import all_judges
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.violation import Violation
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 
 FIVE = replace(PROFILES["five"], clients=2, load=20.0, sizes={"snapshot": 1 << 20})
 

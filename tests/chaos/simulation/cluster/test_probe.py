@@ -105,7 +105,7 @@ def test_logs_are_those_of_the_members(events: EventLog) -> None:
     assert events.world is not None
     for name, member in events.world.members.items():
         assert member.node is not None
-        log = {index: (term, command) for command, index, term in member.node.raft.log[:]}
+        log = {index: (term, command) for command, index, term in member.node.core.log[:]}
         assert len(log) > 30
         assert {index: events.logs[name][index] for index in log} == log
 
@@ -138,7 +138,7 @@ def test_role_changes_are_reported(events: EventLog) -> None:
     assert leader is not None
     node = events.world.members[leader].node
     assert node is not None
-    assert (leader, "leader", node.raft.term) in events.roles
+    assert (leader, "leader", node.core.term) in events.roles
     assert all(a != b for a, b in zip(events.roles, events.roles[1:], strict=False))
 
 

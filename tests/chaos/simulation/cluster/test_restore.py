@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.checkers import judge
+from chaos.checkers import check_history
 from chaos.checkers.counters import FRESH
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
@@ -93,7 +93,7 @@ def test_new_cluster_satisfies_all_invariants(seed: int, before: Profile) -> Non
     if before is EPHEMERAL:  # otherwise the checkers see state from the old cluster's clients
         history = new.history()
         history.run[FRESH] = False  # counters do not start at 1
-        assert not any(judge(history).violations.values())
+        assert not any(check_history(history).violations.values())
     for member in new.members.values():
         assert member.node is not None
         assert member.node.applied > LEAP + state.applied

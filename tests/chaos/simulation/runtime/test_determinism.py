@@ -21,7 +21,10 @@ REAL = (
 )
 OURS = {("chaos.simulation.simulate", "monotonic")}
 """Measures the real duration of the run."""
-SEEDED = {("raftcoord.client.caller", "uniform")}
+SEEDED = {
+    ("raftcoord.client.transport.cluster", "uniform"),
+    ("raftcoord.client.transport.retries", "uniform"),
+}
 """Seeded by `chaos.simulation.runtime.determinism`."""
 
 
