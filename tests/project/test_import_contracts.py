@@ -72,7 +72,8 @@ ALLOWED = [
 def project(tmp_path: Path) -> Path:
     """Create a skeleton of the project that contains only allowed imports."""
     files = [f"raftcoord.{package}" for package in PACKAGES]
-    files += ["raftcoord.consensus.raft.core", "raftcoord.consensus.node", "cluster.main"]
+    files += ["raftcoord.consensus.raft", "raftcoord.consensus.raft.core"]
+    files += ["raftcoord.consensus.node", "cluster.main"]
     for module in files:
         add(tmp_path, module, "")
     for root in ("raftcoord", "cluster", "chaos", "bench", "tests"):
