@@ -219,7 +219,7 @@ def test_bounds_of_requests(scene: Scene) -> None:
     scene.apply(AcquireLock("x", "a", ttl=1), 1.0)
     assert scene.limits.met == set()
     submissions._load[0] = 2
-    scene.submissions[1], submissions._next = None, 7
+    scene.submissions.update({seq: SimpleNamespace(seq=seq) for seq in (1, 4)})
     scene.limits.told(1.0, "n1", b"", "applied", 1)
     assert scene.limits.met == {"commands without an outcome", "numbers given out"}
     scene.member.node.raft._queue._queues[1].extend((1, 2, 3))
