@@ -239,9 +239,9 @@ def grid(found: Costs) -> Grid:
     sizes = [(3, 1, 0.0), *((nodes, nodes, across) for nodes in NODES for across in ACROSS)]
     rows = []
     for nodes, groups, across in sizes:
-        said = Model(nodes, groups, across, found).run()
-        rate = f"{float(f'{said.rate:.2g}'):,.0f}"
-        times = (f"{said.p50 * 1000:.0f}", f"{said.p99 * 1000:.0f}")
+        summary = Model(nodes, groups, across, found).run()
+        rate = f"{float(f'{summary.rate:.2g}'):,.0f}"
+        times = (f"{summary.p50 * 1000:.0f}", f"{summary.p99 * 1000:.0f}")
         rows.append([f"{nodes:,}", f"{groups:,}", f"{across:.0%}", rate, *times])
     return Grid(["nodes", "groups", "across two groups", "requests/s", "p50 ms", "p99 ms"], rows)
 

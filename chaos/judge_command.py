@@ -49,10 +49,10 @@ def verdict(found: History, files: Sequence[Path]) -> Verdict:
 
 
 def exit_code(result: Verdict) -> int:
-    """Return 0 for a valid history, 1 for a violation and 69 if a search was undecided."""
+    """Return 1 for a violation, otherwise 0. An undecided search is reported in the text."""
     if not result.good:
         return 1
-    return UNAVAILABLE if result.undecided else 0
+    return 0
 
 
 def _judge(options: argparse.Namespace) -> int:

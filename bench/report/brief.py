@@ -46,13 +46,13 @@ def cycles(results: Results) -> Grid:
 def failover_summary(results: Results) -> Iterator[str]:
     """Yield the sentence about failover time, if it was measured."""
     killed = [figure for figure in results.figures if figure.case == "killed (SIGKILL)"]
-    said = [
+    summary = [
         f"{figure.system}: median {figure.value:.3f} s, at most {max(figure.values):.3f} s"
         for figure in killed
     ]
-    if said:
+    if summary:
         yield f"Leader killed (SIGKILL) to the next accepted write, {len(killed[0].samples)} kills;"
-        yield f"{'; '.join(said)}."
+        yield f"{'; '.join(summary)}."
 
 
 def _cycles(results: Results) -> Iterator[Figure]:

@@ -17,7 +17,7 @@ def line_chart(title: str, values: Mapping[str, Sequence[float]]) -> str:
     """Return an SVG with one line per named series. All series have the same length."""
     most = max(max(course) for course in values.values()) or 1.0
     count = max(len(course) for course in values.values())
-    said = "; ".join(
+    summary = "; ".join(
         f"{name}: first {number(course[0])}, most {number(max(course))}, last {number(course[-1])}"
         for name, course in values.items()
     )
@@ -26,7 +26,7 @@ def line_chart(title: str, values: Mapping[str, Sequence[float]]) -> str:
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img" '
             f'aria-labelledby="t d"><title id="t">{escape(title)}</title>'
-            f'<desc id="d">{escape(said)}</desc><style>{STYLE}</style>'
+            f'<desc id="d">{escape(summary)}</desc><style>{STYLE}</style>'
         ),
         f'<text class="t" x="0" y="16">{escape(title)}</text>',
         *_axes(most, count),

@@ -39,12 +39,14 @@ def plot(results: Results, scenario: str) -> str:
     title = results.titles[scenario]
     better = "longer" if figures[0].more_is_better else "shorter"
     left = 12 + _LETTER * max(len(case) for case, _ in cases)
-    said = "; ".join(f"{figure.case}: {figure.system} {number(figure.value)}" for figure in figures)
+    summary = "; ".join(
+        f"{figure.case}: {figure.system} {number(figure.value)}" for figure in figures
+    )
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img" '
             f'aria-labelledby="t d"><title id="t">{escape(title)}</title>'
-            f'<desc id="d">{escape(said)}</desc><style>{STYLE}</style>'
+            f'<desc id="d">{escape(summary)}</desc><style>{STYLE}</style>'
         ),
         f'<text class="t" x="0" y="16">{escape(title)}</text>',
         *_legend(systems, f"{figures[0].unit}, {better} is better", left),

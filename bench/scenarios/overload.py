@@ -72,7 +72,7 @@ async def measure(
     finally:
         arrivals.close()
         await keeper.close()
-    errors.update({f"a session: {said}": times for said, times in tally.errors.items()})
+    errors.update({f"a session: {output}": times for output, times in tally.errors.items()})
     return found
 
 

@@ -24,10 +24,10 @@ class Etcd(System):
         return shutil.which(PROGRAM) is not None
 
     def version(self) -> str:
-        said = subprocess.run(
+        output = subprocess.run(
             [PROGRAM, "--version"], capture_output=True, text=True, timeout=10, check=False
         ).stdout
-        line = said.partition("\n")[0]
+        line = output.partition("\n")[0]
         return f"etcd {line.rpartition(' ')[2] or 'unknown'}"
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:

@@ -27,10 +27,10 @@ class Redis(System):
         return shutil.which(PROGRAM) is not None
 
     def version(self) -> str:
-        said = subprocess.run(
+        output = subprocess.run(
             [PROGRAM, "--version"], capture_output=True, text=True, timeout=10, check=False
         ).stdout
-        return f"redis {said.partition('v=')[2].partition(' ')[0] or 'unknown'} (one node)"
+        return f"redis {output.partition('v=')[2].partition(' ')[0] or 'unknown'} (one node)"
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
         (port,) = ports

@@ -60,12 +60,12 @@ class Zookeeper(System):
         try:
             with socket.create_connection((HOST, node.port), timeout=2) as connection:
                 connection.sendall(b"srvr")
-                said = b""
+                output = b""
                 while part := connection.recv(4096):
-                    said += part
+                    output += part
         except OSError:
             return ""
-        return said.decode("utf-8", "replace")
+        return output.decode("utf-8", "replace")
 
     def view(self, node: Node) -> View | None:
         """Return the status. ZooKeeper does not name the leader, so a placeholder is used."""

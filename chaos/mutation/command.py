@@ -56,7 +56,7 @@ def _main(options: argparse.Namespace, play: Play | None) -> int:
     chosen = [MUTATIONS[name] for name in options.only or MUTATIONS]
     if options.list:
         for mutation in chosen:
-            _echo(f"{mutation.name:42} {mutation.room:14} {mutation.breaks}")
+            _echo(f"{mutation.name:42} {mutation.area:14} {mutation.breaks}")
         return 0
     plan = search.Search(chosen, options.jobs, most=options.seeds, play=play or search.play)
     return _run_search(plan, options.write)
@@ -103,7 +103,7 @@ def format_table(findings: Sequence[Finding]) -> str:
     for finding in findings:
         mutation = finding.mutation
         judge = "NOT CAUGHT" if finding.broken is None else finding.broken.judge
-        cells = (mutation.name, mutation.room, mutation.breaks, judge, str(finding.seed or "-"))
+        cells = (mutation.name, mutation.area, mutation.breaks, judge, str(finding.seed or "-"))
         lines.append(f"| {' | '.join(cells)} |")
     judges = Counter(finding.broken.judge for finding in findings if finding.broken is not None)
     counts = ", ".join(f"{judge} {count}" for judge, count in judges.most_common())

@@ -16,7 +16,7 @@ class Mutation:
 
     Args:
         name: hyphenated identifier.
-        room: affected area, e.g. elections, replication, reads or journal.
+        area: affected area, e.g. elections, replication, reads or journal.
         breaks: one-sentence description of the bug.
         changes: the patch.
         within: number of seeds within which it must be caught.
@@ -25,7 +25,7 @@ class Mutation:
     """
 
     name: str
-    room: str
+    area: str
     breaks: str
     changes: tuple[Change, ...]
     within: int = 5

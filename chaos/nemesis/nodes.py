@@ -106,7 +106,7 @@ class Nodes(Members):
         return None if process is None else process.pid
 
     def start(self, *nodes: str) -> None:
-        """Start nodes. Raises OSError, or cluster.problem.Problem if data is missing."""
+        """Start nodes. Raises OSError, or ClusterError if data is missing."""
         for node in nodes:
             place = self.place(node)
             serve = ["serve", "--config", str(place.config), *self._folder.start_flags(place)]

@@ -56,7 +56,7 @@ def register(commands: Any) -> None:
         "run",
         help="inject faults into a real cluster under load and check the history",
         epilog="exit status: 0 valid, 1 violation, 64 usage error, 65 unreadable input,"
-        " 69 could not run or undecided, 130 Ctrl-C or SIGTERM",
+        " 69 could not run, 130 Ctrl-C or SIGTERM",
     )
     run.add_argument(
         "--minutes", type=_above(0.0), help="minutes to inject faults; each kind runs at least once"

@@ -25,7 +25,7 @@ RESPONSE_TIMEOUT = 10.0
 
 
 class LocalCluster:
-    """A three-node cluster in a locked data folder. Raises Problem if setup fails.
+    """A three-node cluster in a locked data folder. Raises ClusterError if setup fails.
 
     Network faults use one of two mechanisms. With `ProxiedLinks`, the configured peer addresses
     belong to the proxy and nodes listen on the ports after the client ports. With `Namespaces`,
@@ -73,7 +73,7 @@ class LocalCluster:
         return ProxiedLinks(ports, settings.folder / "links.log", f"{settings.seed}/links", markers)
 
     def start(self) -> None:
-        """Start all processes. Raises OSError, Problem, LinksFailed, CannotInject."""
+        """Start all processes. Raises OSError, ClusterError, LinksFailed, CannotInject."""
         if self.links is not None:
             self.links.start()
         if isinstance(self.links, Namespaces):

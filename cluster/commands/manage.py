@@ -62,28 +62,28 @@ def _lags(found: dict[str, Any]) -> dict[str, Any]:
 
 
 def _row(node: dict[str, Any], lags: dict[str, Any]) -> tuple[str, ...]:
-    said = node["status"] or {}
+    reported = node["status"] or {}
     lag = lags.get(node["node"])
     phase = node["phase"] + (" (silent)" if node["silent"] else "")
     note = "" if phase == "ready" else f"{phase}: {node['reason']}".rstrip(": ")
-    if not note and said.get("cut_off"):
+    if not note and reported.get("cut_off"):
         note = "hears no majority of the nodes"
     return (
         node["node"],
         node["url"],
         str(node["pid"] or "-"),
-        str(said.get("role", "-")),
-        str(said.get("term", "-")),
-        str(said.get("revision", "-")),
+        str(reported.get("role", "-")),
+        str(reported.get("term", "-")),
+        str(reported.get("revision", "-")),
         "-" if lag is None else str(lag),
-        _level(said),
+        _level(reported),
         note,
     )
 
 
-def _level(said: dict[str, Any]) -> str:
+def _level(reported: dict[str, Any]) -> str:
     """Format the cluster's feature level, and the node's if it supports a higher one."""
-    level, knows = said.get("level", "-"), said.get("knows_level", "-")
+    level, knows = reported.get("level", "-"), reported.get("knows_level", "-")
     return str(level) if knows == level else f"{level} (knows {knows})"
 
 

@@ -32,12 +32,12 @@ def recover(places: ClusterLayout, number: int, *, yes: bool) -> int:
         former = _note(folder, node)
         state = folder.known
         folder.prepare(state)
-        status, said = _force(node)
+        status, output = _force(node)
         if status:
             if former is not None and status != DISK_ERROR:
                 state.cluster, state.recovering = former, None
                 folder.prepare(state)
-            raise ClusterError(f"no new cluster can begin with {node.id}: {said}")
+            raise ClusterError(f"no new cluster can begin with {node.id}: {output}")
         for other in folder.nodes():
             if other.id != node.id:
                 aside = folder.begin_rejoin(other)
@@ -67,5 +67,5 @@ def _note(folder: DataFolder, node: NodeLayout) -> str | None:
 def _force(node: NodeLayout) -> tuple[int, str]:
     """Convert the node's data (idempotent). Return the exit status and the error message."""
     words = ["recover", "--force-new-cluster", "--yes", "--config", str(node.config)]
-    status, said = run_raftcoord(*words)
-    return status, said.removesuffix("; or pass --force")  # this command has no such flag
+    status, output = run_raftcoord(*words)
+    return status, output.removesuffix("; or pass --force")  # this command has no such flag

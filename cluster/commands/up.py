@@ -122,9 +122,9 @@ def certify(places: ClusterLayout, nodes: list[str]) -> None:
         return
     shutil.rmtree(places.new_certificates, ignore_errors=True)
     for_whom = [f"--node={node}" for node in nodes]
-    status, said = run_raftcoord("certs", "init", str(places.new_certificates), *for_whom, LIFE)
+    status, error = run_raftcoord("certs", "init", str(places.new_certificates), *for_whom, LIFE)
     if status:
-        raise ClusterError(f"there are no certificates for a secure cluster: {said}")
+        raise ClusterError(f"there are no certificates for a secure cluster: {error}")
     places.new_certificates.replace(places.certificates)
 
 
@@ -134,11 +134,11 @@ def _restore(folder: DataFolder, output: EventOutput) -> None:
     for node in folder.nodes():
         if not node.has_journal():
             words = ["snapshot", "restore", backup, "--config", str(node.config)]
-            status, said = run_raftcoord(*words)
+            status, error = run_raftcoord(*words)
             if status:
                 other = folder.places.command("up --restore FILE")
                 raise ClusterError(
-                    f"the backup cannot be restored: {said}; give another with `{other}`"
+                    f"the backup cannot be restored: {error}; give another with `{other}`"
                 )
             output.say(f"{node.id} begins with the backup")
     folder.note_restored()

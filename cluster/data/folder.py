@@ -60,8 +60,8 @@ def _merge_settings(config: str, more: str, file: Path) -> str:
         tomllib.loads(more)
         first, *sections = re.split(r"^(?=\[)", more, flags=re.MULTILINE)
         for section in sections:
-            said, _, keys = section.partition("\n")
-            header = said.partition("#")[0].strip() + "\n"
+            first_line, _, keys = section.partition("\n")
+            header = first_line.partition("#")[0].strip() + "\n"
             if header in config:
                 config = config.replace(header, f"{header}{keys.strip()}\n", 1)
             else:

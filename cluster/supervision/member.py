@@ -106,8 +106,8 @@ def last_line(log: Path) -> str:
             lines = file.read().decode(errors="replace").splitlines()
     except OSError:
         return ""
-    said = [line.strip() for line in lines if line.strip()]
-    return said[-1][:400] if said else ""
+    output = [line.strip() for line in lines if line.strip()]
+    return output[-1][:400] if output else ""
 
 
 def trim(log: Path) -> None:

@@ -14,7 +14,7 @@ _UPGRADES = {
 MUTATIONS = (
     Mutation(
         name="level-not-asked-for",
-        room="feature levels",
+        area="feature levels",
         breaks="The leader appends commands that some members do not support.",
         changes=(
             Edit(
@@ -28,7 +28,7 @@ MUTATIONS = (
     ),
     Mutation(
         name="level-of-a-majority",
-        room="feature levels",
+        area="feature levels",
         breaks="The feature level rises although one member does not support it.",
         changes=(
             Edit(
@@ -43,7 +43,7 @@ MUTATIONS = (
     ),
     Mutation(
         name="absent-member-not-asked",
-        room="feature levels",
+        area="feature levels",
         breaks="The feature level rises while a member is unreachable.",
         changes=(
             Edit(
@@ -57,7 +57,7 @@ MUTATIONS = (
     ),
     Mutation(
         name="level-lost-by-snapshots",
-        room="feature levels",
+        area="feature levels",
         breaks="Restoring a snapshot resets the feature level.",
         changes=(
             Edit(

@@ -9,7 +9,7 @@ import asyncio
 from abc import abstractmethod
 from typing import cast
 
-from chaos.simulation.clients.direct import frame, parse_response
+from chaos.simulation.clients.direct import frame, split_response
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult, parse_response
 
@@ -85,7 +85,7 @@ class DirectConnection(Connection):
         return frame((request.method, request.path, request.body, *key))
 
     def _parse(self, buffer: bytes) -> ObservedResult | None:
-        answer = parse_response(buffer)
+        answer = split_response(buffer)
         if answer is None:
             return None
         status, revision, body = answer

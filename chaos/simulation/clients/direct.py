@@ -50,7 +50,7 @@ def unframe(buffer: bytes) -> bytes | None:
     return buffer[4:end] if len(buffer) >= max(end, 4) else None
 
 
-def parse_response(buffer: bytes) -> tuple[int, int, bytes] | None:
+def split_response(buffer: bytes) -> tuple[int, int, bytes] | None:
     """Return (status, revision, body), or None if the response is incomplete."""
     data = unframe(buffer)
     return None if data is None else _decode_answer(data)

@@ -119,10 +119,10 @@ def test_mutation_applies_and_has_a_valid_profile(name: str) -> None:
 
 
 def test_catalogue_covers_the_main_areas() -> None:
-    rooms = [mutation.room for mutation in MUTATIONS.values()]
-    assert len(rooms) >= 45
-    for room in ("elections", "replication", "journal", "snapshots", "transport", "gateway"):
-        assert rooms.count(room) >= 2, room
+    areas = [mutation.area for mutation in MUTATIONS.values()]
+    assert len(areas) >= 45
+    for area in ("elections", "replication", "journal", "snapshots", "transport", "gateway"):
+        assert areas.count(area) >= 2, area
 
 
 # The search.

@@ -6,10 +6,12 @@ barrier and applied entry. Otherwise a check per tick is enough.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
+from raftcoord.server.gateway.in_flight import PlainGroup, Submission
 
 BOUNDS = "bounds"
 
@@ -49,13 +51,12 @@ class Limits(Observer):
             return
         sizes = self._world.sizes
         load = gateway.submissions._load
-        window = gateway.submissions._next - min(gateway.submissions._open, default=0)
-        given = sizes.window + sum(load)  # a batch takes a number after those of its commands
+        window = _span(gateway.submissions._open.values())
         short, long = member.node.raft.proposals.queue._queues
         for what, size, limit in (
             ("pending commands", load[0], sizes.in_flight),
             ("pending priority commands", load[1], sizes.in_flight),
-            ("request numbers in use", window if load[0] or load[1] else 0, given),
+            ("request numbers in use", window, sizes.window),
             ("acquires", len(gateway.acquires), sizes.waiting),
             ("reads", gateway.reads._in_flight, sizes.waiting),
             ("waits for a revision", gateway.reads._waiting, sizes.waiting),
@@ -67,3 +68,16 @@ class Limits(Observer):
                 if size > limit:
                     text = f"{name} has {size} {what}; the limit is {limit}"
                     raise Violation(BOUNDS, text)
+
+
+def _span(pending: Iterable[Submission]) -> int:
+    """Return the width of the range of sequence numbers that pending commands have.
+
+    Batches take numbers too, but those may lie beyond the window.
+    """
+    numbers = []
+    for one in pending:
+        numbers.append(one.seq)
+        if isinstance(one, PlainGroup):
+            numbers += [command.seq for command in one.commands]
+    return max(numbers) - min(numbers) + 1 if numbers else 0

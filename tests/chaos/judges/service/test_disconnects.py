@@ -219,7 +219,7 @@ def test_bounds_of_requests(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "a", ttl=1), 1.0)
     assert harness.limits.met == set()
     submissions._load[0] = 2
-    harness.submissions[1], submissions._next = None, 7
+    harness.submissions.update({seq: SimpleNamespace(seq=seq) for seq in (1, 4)})
     harness.limits.resolved(1.0, "n1", b"", "applied", 1)
     assert harness.limits.met == {"pending commands", "request numbers in use"}
     harness.member.node.raft.proposals.queue._queues[1].extend((1, 2, 3))
