@@ -39,9 +39,7 @@ def plot(results: Results, scenario: str) -> str:
     title = results.titles[scenario]
     better = "longer" if figures[0].more_is_better else "shorter"
     left = 12 + _LETTER * max(len(case) for case, _ in cases)
-    summary = "; ".join(
-        f"{figure.case}: {figure.system} {number(figure.value)}" for figure in figures
-    )
+    summary = "; ".join(f"{one.case}: {one.system} {number(one.value)}" for one in figures)
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img" '

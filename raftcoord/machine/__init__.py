@@ -24,6 +24,8 @@ from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.store.feed import shown
 
+Request = RequestId  # alias
+
 __all__ = [
     "Alarm",
     "AlarmRaised",
@@ -32,6 +34,7 @@ __all__ = [
     "LockGranted",
     "LockReleased",
     "Machine",
+    "Request",
     "RequestId",
     "SessionEvent",
     "TransactionEvent",

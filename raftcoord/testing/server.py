@@ -1,6 +1,7 @@
 """The real state machine, gateway and HTTP server, wired to a `LocalNode`."""
 
 import itertools
+from operator import attrgetter
 
 from raftcoord.machine.machine import Machine
 from raftcoord.server.app import build
@@ -45,3 +46,7 @@ class InMemoryServer:
         )
         self.http_server = HttpServer(app, limit=connections, fast_path=fast_path)
         return self.http_server
+
+    # Aliases, for functions that are passed to `MemoryCluster.do`.
+    front = property(attrgetter("context"))
+    manager = property(attrgetter("http_server"))

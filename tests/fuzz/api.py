@@ -97,27 +97,27 @@ def no_bugs() -> Iterator[None]:
 
 async def _serve(data: bytes, greeting: bytes) -> bytes:
     """Return all responses to the data, and check that the next client is served normally."""
-    house: Harness = seeded_server()
-    manager = opened(house)
-    wire = Wire(house)
+    server: Harness = seeded_server()
+    manager = opened(server)
+    wire = Wire(server)
     if greeting:
         wire.send(greeting)
-        await run_until_idle(house, wire)
+        await run_until_idle(server, wire)
         assert b" 101 " in wire.written[:20]
         wire.written.clear()
     for part in pieces(data):
         wire.send(part)
-        await run_until_idle(house, wire)
+        await run_until_idle(server, wire)
     wire.close()
-    await run_until_idle(house, wire)
-    after = Wire(house)
+    await run_until_idle(server, wire)
+    after = Wire(server)
     after.send(LIVES)
-    await run_until_idle(house, after)
+    await run_until_idle(server, after)
     assert after.written.startswith(b"HTTP/1.1 200 "), bytes(after.written[:80])
     after.close()
-    await run_until_idle(house, after)
-    house.gateway.abort()
-    await run_until_idle(house, after)
+    await run_until_idle(server, after)
+    server.gateway.abort()
+    await run_until_idle(server, after)
     assert manager.app._active == 0, "a request was never over"
     return bytes(wire.written)
 

@@ -43,8 +43,8 @@ def _passes_guided(name: str, seconds: float) -> bool:
     began = time.monotonic()
     command = [sys.executable, "-m", "tests.fuzz.guided", name, str(int(seconds))]
     done = subprocess.run(command, check=False, capture_output=True, text=True)
-    told = dict(re.findall(r"stat::(\w+): +(\d+)", done.stderr))
-    count, memory = int(told.get("number_of_executed_units", 0)), told.get("peak_rss_mb", "?")
+    stats = dict(re.findall(r"stat::(\w+): +(\d+)", done.stderr))
+    count, memory = int(stats.get("number_of_executed_units", 0)), stats.get("peak_rss_mb", "?")
     took = time.monotonic() - began
     print(f"{name:<10} {count:>11,} inputs in {took:4.0f} s, in {memory} MiB", flush=True)
     if done.returncode:

@@ -143,7 +143,7 @@ class _Owner:
     """Fake transport and socket."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.reports: list[str] = []
         self.messages = 0
 
     def opened(self, connection: PeerConnection) -> bool:
@@ -153,22 +153,22 @@ class _Owner:
         return True
 
     def linked(self, connection: PeerConnection) -> None:
-        self.told.append("linked")
+        self.reports.append("linked")
 
     def deliver(self, connection: PeerConnection, messages: list[Any]) -> None:
-        assert self.told == ["linked"], (
+        assert self.reports == ["linked"], (
             "nothing is delivered before the handshake, or after the end"
         )
         self.messages += len(messages)
 
     def refused(self, connection: PeerConnection, reason: str) -> None:
-        self.told.append("refused")
+        self.reports.append("refused")
 
     def broken(self, connection: PeerConnection, reason: str) -> None:
-        self.told.append("broken")
+        self.reports.append("broken")
 
     def lost(self, connection: PeerConnection) -> None:
-        self.told.append("lost")
+        self.reports.append("lost")
 
 
 class _Socket(asyncio.Transport):
@@ -199,11 +199,11 @@ async def _connect(data: bytes) -> None:
             room[: len(now)] = now
             link.buffer_updated(len(now))
     link.connection_lost(None)
-    assert owner.told in (
+    assert owner.reports in (
         ["refused", "lost"],
         ["linked", "lost"],
         ["linked", "broken", "lost"],
-    ), owner.told
+    ), owner.reports
 
 
 def connection(data: bytes) -> None:

@@ -300,10 +300,10 @@ class DecisionNotifier:
         except NotDelivered as error:
             problem = str(error)
         except RaftcoordError as error:
-            problem = f"it was told, and perhaps not written down: {error.detail}"
+            problem = f"delivered, but the acknowledgement may not be recorded: {error.detail}"
         except Exception as bug:  # noqa: BLE001  # other callbacks must continue
             _log.exception("a callback failed: transaction %d, %s", *key)
-            problem = f"a bug of raftcoord: {type(bug).__name__}"
+            problem = f"internal error: {type(bug).__name__}"
         if problem is None:
             self._plans.pop(key, None)
         else:
@@ -337,11 +337,11 @@ class DecisionNotifier:
         }
         status = await self._sender.post(callback.url, headers, body)
         if not 200 <= status < 300:
-            return f"the answer was {status}"
+            return f"the response status was {status}"
         command = AcknowledgeTransaction(number, name, record.decision)
         await self._log.submit(command, caller=CLUSTER_CALLER)
         left = self._machine.transactions.callbacks.table.get(key)
-        return None if left is None else "it was told, and that could not be written down"
+        return None if left is None else "delivered, but the acknowledgement was not recorded"
 
     def _failed(self, key: Key, problem: str) -> None:
         plan = self._plans[key]

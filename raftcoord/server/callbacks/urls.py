@@ -18,16 +18,16 @@ class InvalidUrl(ValueError):
 def parse(text: str) -> URL:
     """Parse a URL. Raises InvalidUrl if it is malformed or ambiguous."""
     if not text.isascii() or not text.isprintable() or " " in text or "\\" in text:
-        raise InvalidUrl("has characters that a URL writes in percent encoding")
+        raise InvalidUrl("has characters that must be percent-encoded")
     try:
         url = URL(text)
         port = url.port
     except ValueError as error:
-        raise InvalidUrl(f"is no URL: {error}") from error
+        raise InvalidUrl(f"is not a valid URL: {error}") from error
     if url.scheme not in PORTS or not url.host or not port:
-        raise InvalidUrl("is no http or https URL")
+        raise InvalidUrl("is not an http or https URL")
     if url.user is not None or url.password is not None:
-        raise InvalidUrl("carries a user")
+        raise InvalidUrl("contains a user name")
     if url.raw_fragment or "#" in text:
         raise InvalidUrl("has a fragment")
     # The receiving server may decode the path and then follow `..` out of the allowed prefix.

@@ -79,7 +79,6 @@ function show(route) {
     render();
   };
   const tried = tries.get(key);
-  const [success] = Object.values(operation.responses);
   return h(
     "details",
     { key, ontoggle: open },
@@ -88,7 +87,7 @@ function show(route) {
       null,
       h("b", { class: method }, method),
       h("code", null, path),
-      h("small", null, success.description.replaceAll("`", "")),
+      h("small", null, operation.summary.replaceAll("`", "")),
     ),
     tried && form(route, tried),
   );

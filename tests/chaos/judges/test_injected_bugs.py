@@ -24,7 +24,7 @@ from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.consensus.messages import AppendAnswer, Vote
 from raftcoord.consensus.raft import elections, reads
-from raftcoord.consensus.raft import replication as replicating
+from raftcoord.consensus.raft import replication as raft_replication
 from raftcoord.consensus.raft.core import Core
 from raftcoord.consensus.rules import replication
 from raftcoord.consensus.rules.clock import ClusterClock
@@ -95,7 +95,7 @@ def lead_without_a_majority(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_leading(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(replicating.Replication, "hears_quorum", lambda core: True)
+    patch.setattr(raft_replication.Replication, "hears_quorum", lambda core: True)
 
 
 def read_at_once(patch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from chaos.simulation.runner.pool import Lost
 from chaos.workloads import Workload, workload
 from raftcoord.consensus.messages import VoteRequest
 from raftcoord.consensus.raft import core
-from raftcoord.consensus.raft import elections as electing
+from raftcoord.consensus.raft import elections as raft_elections
 from raftcoord.consensus.rules import elections
 from raftcoord.consensus.rules.elections import grants_vote
 from raftcoord.machine import sessions
@@ -57,7 +57,7 @@ def test_patch_affects_handler_tables() -> None:
         ]
     ):
         assert handler.__code__ is not before
-        assert handler.__code__ is electing.Elections.on_vote_request.__code__
+        assert handler.__code__ is raft_elections.Elections.on_vote_request.__code__
     assert handler.__code__ is before
 
 

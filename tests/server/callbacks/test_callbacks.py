@@ -87,7 +87,7 @@ async def test_backoff_doubles_up_to_five_minutes_and_is_visible() -> None:
         wanted = min(2.0**count, 300)
         assert 0.74 * wanted <= pause <= 1.26 * wanted
     callback = leader.callback(number, "a")
-    assert (callback.attempts, callback.error) == (len(times), "the answer was 503")
+    assert (callback.attempts, callback.error) == (len(times), "the response status was 503")
     assert 0 < callback.next_in <= 375_000
     leader.sender.responses["http://r/a"] = 200
     await asyncio.sleep(400)

@@ -46,14 +46,24 @@ class _Grant:
         times: reentrancy count; 0 if unknown.
     """
 
-    __slots__ = ("closed", "expires", "owner", "session", "since", "times", "token", "ttl", "wish")
+    __slots__ = (
+        "closed",
+        "expires",
+        "options",
+        "owner",
+        "session",
+        "since",
+        "times",
+        "token",
+        "ttl",
+    )
 
-    def __init__(self, reply: Granted, wish: AcquireOptions, since: int) -> None:
+    def __init__(self, reply: Granted, options: AcquireOptions, since: int) -> None:
         self.token = reply.token
         self.session = reply.session
         self.owner = reply.owner
-        self.wish = wish
-        self.ttl = wish.ttl
+        self.options = options
+        self.ttl = options.ttl
         self.since = since
         self.expires = self.lease(since)
         self.closed: int | None = None
@@ -62,16 +72,16 @@ class _Grant:
     def lease(self, now: int) -> int | None:
         """Return the expiry of a lease that starts at `now`."""
         ends = [] if self.ttl is None else [now + self.ttl]
-        if self.wish.at_most is not None:
-            ends.append(self.since + self.wish.at_most)
+        if self.options.at_most is not None:
+            ends.append(self.since + self.options.at_most)
         return min(ends, default=None)
 
     def opens(self, now: int, reason: str) -> int:
         """Return when the permits become free if the grant ends at `now`."""
         if reason in ("cancelled", "forced"):
             return now
-        delay = 0 if reason == "released" else self.wish.delay
-        return max(now + delay, self.since + self.wish.at_least)
+        delay = 0 if reason == "released" else self.options.delay
+        return max(now + delay, self.since + self.options.at_least)
 
 
 class LockModel:
@@ -153,12 +163,12 @@ class LockModel:
         self._check_permits(entry, name, reply, None)
         place = self._waiting.place_of(entry, name, data)
         if place is None:
-            wish = self._taken(entry, name, data)
+            options = self._taken(entry, name, data)
         else:
             self._waiting.serve(entry, name, place, data)
-            wish = place.wish
-        self._check_permits(entry, name, reply, wish)
-        grant = _Grant(reply, wish, entry.now)
+            options = place.options
+        self._check_permits(entry, name, reply, options)
+        grant = _Grant(reply, options, entry.now)
         self._grants.setdefault(name, {})[reply.token] = grant
         ends = []
         if grant.expires is not None:
@@ -186,18 +196,20 @@ class LockModel:
         return list(grants.values())
 
     def _check_permits(
-        self, entry: Entry, name: str, reply: Granted, wish: AcquireOptions | None
+        self, entry: Entry, name: str, reply: Granted, options: AcquireOptions | None
     ) -> None:
         """Check that enough permits are free; at least one if the options are not yet known."""
         others = self._occupying(entry, name)
         if not others:
             return
         held = others[0]
-        permits, limit = (1, held.wish.limit) if wish is None else (wish.permits, wish.limit)
+        permits, limit = (
+            (1, held.options.limit) if options is None else (options.permits, options.limit)
+        )
         text = f"entry {entry.number} grants {name} to {reply.owner} (token {reply.token}),"
-        if limit != held.wish.limit:
+        if limit != held.options.limit:
             raise Violation(ONE_HOLDER, f"{text} but with a different permit limit")
-        if sum(other.wish.permits for other in others) + permits > limit:
+        if sum(other.options.permits for other in others) + permits > limit:
             what = "holds it" if held.closed is None else f"blocks it until {held.closed}"
             raise Violation(ONE_HOLDER, f"{text} {held.owner} {what} (token {held.token})")
 
@@ -361,12 +373,12 @@ class LockModel:
         self._waiting.tidy(name)
 
     def _permits(self, entry: Entry, name: str) -> int:
-        return sum(grant.wish.permits for grant in self._occupying(entry, name))
+        return sum(grant.options.permits for grant in self._occupying(entry, name))
 
     def _fits(self, entry: Entry, place: Waiter) -> bool:
         """Return whether the waiter heads all its queues and enough permits are free."""
         return all(
-            self._permits(entry, name) + place.wish.permits <= place.wish.limit
+            self._permits(entry, name) + place.options.permits <= place.options.limit
             and self._waiting.queue(name).head() is place
             for name in place.names
         )

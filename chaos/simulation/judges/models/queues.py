@@ -51,13 +51,13 @@ class Waiter:
         asked: the requests that share this place, in arrival order.
     """
 
-    __slots__ = ("asked", "holder", "names", "together", "wish")
+    __slots__ = ("asked", "holder", "names", "options", "together")
 
     def __init__(
-        self, holder: Holder, wish: AcquireOptions, names: tuple[str, ...], *, together: bool
+        self, holder: Holder, options: AcquireOptions, names: tuple[str, ...], *, together: bool
     ) -> None:
         self.holder = holder
-        self.wish = wish
+        self.options = options
         self.names = names
         self.together = together
         self.asked: list[RequestId] = []
