@@ -89,7 +89,7 @@ class ReadError(WrappedNodeFault):
         self.control.fail_reads(where=JOURNAL)
         self.context.nodes.start(node)
         self.context.nodes.expect_exit(node)
-        self.wait_for_exit("cannot go on")
+        self.wait_for_exit("cannot continue")
 
 
 class FlippedRead(WrappedNodeFault):

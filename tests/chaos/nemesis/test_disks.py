@@ -160,7 +160,7 @@ def test_a_follower_whose_disk_is_full_stops_acknowledging(
 
 @pytest.mark.parametrize(
     ("kind", "code", "words"),
-    [(ReadError, 74, "cannot go on: [Errno 5]"), (FlippedRead, 65, "at byte 0: the header")],
+    [(ReadError, 74, "cannot continue: [Errno 5]"), (FlippedRead, 65, "at byte 0: the header")],
     ids=lambda value: getattr(value, "name", None),
 )
 def test_a_node_does_not_start_on_what_it_cannot_read(

@@ -39,7 +39,7 @@ def in_virtual_time(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[
 
 def committing_in(seconds: float) -> tuple[Gateway, LocalNode]:
     gateway, node = opened()
-    node._take = partial(asyncio.get_running_loop().call_later, seconds, node._take)
+    node._process = partial(asyncio.get_running_loop().call_later, seconds, node._process)
     return gateway, node
 
 
