@@ -174,8 +174,7 @@ def _status(options: argparse.Namespace) -> int:
 
 
 def _logs(options: argparse.Namespace) -> int:
-    from cluster.commands.logs import logs
-    from cluster.commands.manage import nodes_of
+    from cluster.commands.manage import logs, nodes_of
 
     nodes = nodes_of(options.places, options.node)
     return logs(options.places, nodes, lines=options.lines, follow=options.follow)
