@@ -33,9 +33,15 @@ def check(history: History) -> Iterator[Violation]:
     keys: dict[str, list[Operation]] = defaultdict(list)
     for item in history.of(*RESULT_FIELDS):
         keys[str(item.arguments["idempotency_key"])].append(item)
-    grants = {item.answer.get("token"): item for item in history.of("keyed.acquire") if item.ok}
-    for name, attempts in keys.items():
+    for attempts in keys.values():
         attempts.sort(key=lambda item: item.begin)
+    # A replay does not renew the lease, so it counts from the key's first attempt.
+    grants = {
+        item.answer.get("token"): keys[str(item.arguments["idempotency_key"])][0]
+        for item in history.of("keyed.acquire")
+        if item.ok
+    }
+    for name, attempts in keys.items():
         yield from _same_response(name, attempts)
         yield from _no_self_conflict(name, attempts)
         yield from _releasable(name, attempts, grants)

@@ -55,6 +55,11 @@ VALID: dict[str, Scenario] = {
         opened(2, 3, "k", 1, node="n3"),
         opened(3, 4, "k2", 2),
     ],
+    "a grant expires soon after a late replay": lambda: [
+        taken(0, 1, "k", 1),
+        taken(18, 19, "k", 1),
+        freed(22, 23, "f", 1, slug="not-holder"),
+    ],
     "refused, and then taken": lambda: [
         taken(0, 1, "k", slug="lock-held"),
         taken(1, 2, "k", 3),
