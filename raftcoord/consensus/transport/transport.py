@@ -36,7 +36,7 @@ from raftcoord.consensus.transport.tls import Contexts
 
 __all__ = ["PeerAddress", "PeerConnection", "PeerNode", "PeerTransport"]
 
-_LOG = logging.getLogger(__name__)
+_LOG = logging.getLogger("raftcoord.consensus.transport")
 _COUNTED = (
     *("frames_in", "frames_out", "bytes_in", "bytes_out", "connections", "calls"),
     *("dropped_sends", "slow_peers", "broken_length", "broken_checksum", "broken_body"),
