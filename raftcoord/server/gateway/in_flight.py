@@ -242,7 +242,7 @@ class GroupMember(NamedTuple):
 
 
 class SentEntry:
-    """Log entry that carries one or more commands and is retried unchanged.
+    """Log entry that carries one or more commands and is retried until it has an outcome.
 
     Attributes:
         submissions: the commands, priority commands first.
@@ -292,9 +292,18 @@ class SentEntry:
         self._parked -= now
 
     def resume(self, now: float) -> None:
-        """Stop waiting and propose the entry again."""
+        """Stop waiting and propose the entry again.
+
+        A command that timed out meanwhile was reported as not executed, so the others get a new
+        entry without it. An entry that may have been executed must stay unchanged; its commands
+        time out with an unknown outcome.
+        """
         self._parked += now
-        self.propose()
+        entry = self
+        if not self.unsure and any(one.finished for one in self.submissions):
+            entry = self._owner.entry_of([one for one in self._detach() if not one.finished])
+            entry._parked = self._parked
+        entry.propose()
 
     def idle(self) -> float:
         """Return the seconds spent between attempts."""
