@@ -52,6 +52,8 @@ def settle(world: World) -> None:
     rest = _Quiescence(world)
     world.until(rest.reached, LONGEST_LEASE, "the cluster becomes quiescent")
     _final_reads(world)
+    if any(len(m.gateway.submissions) for m in _running(world) if m.gateway and m.gateway.is_open):
+        world.run(REST)  # a delayed cancel of an abandoned acquire is in flight, not leaked
     # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state in the end")
     world.observers.ended(world.loop.time(), world)
