@@ -12,7 +12,7 @@ from tests.server.harness import in_loop, raise_level, served, until
 @in_loop
 async def test_command_reported_as_not_executed_is_left_out_of_the_retry(unsure: bool) -> None:
     async with served() as server:
-        raise_level(server.node)
+        raise_level(server)
         server.node.has_leader = False
         outcomes: list[CommandOutcome] = []
         early, late = (
