@@ -118,7 +118,7 @@ def cycled(system: System) -> float:
 # 9.3 to 10.7 units on Python 3.11, 12.2 to 13.3 on 3.12, 10.2 to 12.1 on 3.13 to 3.15.
 MACHINE = Check("a lock+unlock in the state machine", 16, applied)
 LOOKUP = Check("a lookup in a client's ring", 0.25, looked_up)
-CYCLE_LIMIT = 50.0
+CYCLE_LIMIT = 36.0  # measured: 18.5 to 23.8 units on Python 3.11
 
 
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:

@@ -189,7 +189,7 @@ def free_port(count: int) -> int:
         numbers = range(port, port + count)
         if _reserve(port) and all(is_free(one) and is_free(one + PEER_OFFSET) for one in numbers):
             return port
-    raise ClusterError("no free ports were found on 127.0.0.1; stop what uses them")
+    raise ClusterError("no free ports were found on 127.0.0.1; stop the programs that use them")
 
 
 def _reserve(port: int) -> bool:
