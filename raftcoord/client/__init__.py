@@ -12,7 +12,7 @@ The implementation, from top to bottom:
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
 - `options`: option types and their validation.
-- `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `locks`, `rings`, `sagas`, `transactions`, `watches`: one feature each.
 - `leases`: sessions and their renewal.
 - `transport`: connections, leader discovery and retries.
 - `runtime`: the background thread, the clock and process exit.
@@ -25,9 +25,10 @@ from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
 from raftcoord.client.aio.rings import AsyncMember, AsyncRing
 from raftcoord.client.aio.transactions import AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
-from raftcoord.client.errors import LockLost, LockTimeout, Misused, Unavailable
+from raftcoord.client.errors import InvalidMessage, LockLost, LockTimeout, Misused, Unavailable
 from raftcoord.client.options import LeadOptions, LockOptions, MemberOptions, RingOptions
 from raftcoord.client.rings.membership import Range
+from raftcoord.client.sagas.messages import Message, receive
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.locks import Grant, Lock
@@ -65,6 +66,7 @@ __all__ = [
     "Election",
     "Grant",
     "GuardFailed",
+    "InvalidMessage",
     "LeadOptions",
     "Lock",
     "LockHeld",
@@ -74,6 +76,7 @@ __all__ = [
     "Malformed",
     "Member",
     "MemberOptions",
+    "Message",
     "Misused",
     "NotHolder",
     "OutcomeUnknown",
@@ -87,4 +90,5 @@ __all__ = [
     "Unavailable",
     "WaitCancelled",
     "Watch",
+    "receive",
 ]

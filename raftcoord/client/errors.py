@@ -4,7 +4,7 @@ Each subclasses an error of `raftcoord.errors` and inherits its slug and exit st
 for the base class catches it too.
 """
 
-from raftcoord.errors import CallerError, LockHeld, NotHolder, NotReady
+from raftcoord.errors import CallerError, LockHeld, NotHolder, NotReady, Unauthenticated
 
 
 class Unavailable(NotReady):
@@ -27,4 +27,11 @@ class Misused(CallerError):
 
     Fields: reason (closed | forked | blocked-loop | other-loop | not-begun | not-joined | foreign |
     tls).
+    """
+
+
+class InvalidMessage(Unauthenticated):
+    """Raised by `receive` for a request that it cannot attribute to the cluster. Respond with 401.
+
+    Fields: reason (unsigned | signature | time | body).
     """

@@ -1,0 +1,121 @@
+"""The participant's side of a callback: signature check and parsing."""
+
+import hmac
+import math
+import time
+from collections.abc import Iterable
+from typing import Any, Final, Literal, Protocol, cast
+
+import msgspec
+
+from raftcoord import arguments
+from raftcoord.client.errors import InvalidMessage
+from raftcoord.client.options import Duration
+from raftcoord.errors import Malformed
+
+MIN_SECRET: Final = 16
+"""Bytes of the shortest secret that a node accepts."""
+
+
+class Message(msgspec.Struct, frozen=True):
+    """A request from the leader to one participant of a transaction.
+
+    Attributes:
+        cluster: name of the cluster that began the transaction.
+        transaction: id of the transaction.
+        participant: name of the participant that the request is for.
+        decision: None to do or reserve the work, `"commit"` to confirm it, `"abort"` to undo it.
+        vote: the participant's recorded vote. If None, the work may or may not have been done.
+        reason: cause of an abort.
+        meta: JSON object that the transaction began with.
+        key: the transaction's key, if it has one.
+        ask: `"in_order"` for a saga, `"at_once"` for TCC, otherwise None.
+        uid: identifies the transaction even if its cluster is wiped and recreated.
+        results: the results so far, by participant.
+    """
+
+    cluster: str
+    transaction: int
+    participant: str
+    decision: Literal["commit", "abort"] | None = None
+    vote: Literal["commit", "abort"] | None = None
+    reason: str | None = None
+    meta: dict[str, Any] = {}
+    key: str | None = None
+    ask: str | None = None
+    uid: str | None = None
+    results: dict[str, Any] = {}
+
+
+class _HasItems(Protocol):
+    def items(self) -> Iterable[tuple[Any, Any]]: ...
+
+
+def receive(
+    headers: _HasItems | Iterable[tuple[Any, Any]],
+    body: bytes | bytearray | memoryview | str,
+    secret: str | bytes | Iterable[str | bytes],
+    *,
+    tolerance: Duration = 300.0,
+) -> Message:
+    """Verify the signature of a request from the leader, and return its message.
+
+    Example:
+        message = receive(request.headers, request.get_data(), SECRET)
+
+    Args:
+        headers: the headers of any web framework, a WSGI environment, or (name, value) pairs.
+        body: the raw request body.
+        secret: content of `callbacks.secret_file`; surrounding whitespace is ignored, as on the
+            nodes. Pass a list to accept several secrets during a rotation.
+        tolerance: seconds by which the timestamp may differ from this machine's clock.
+
+    Raises:
+        InvalidMessage: the request is unsigned, wrongly signed, too old, or not a message.
+        Malformed: an argument is invalid.
+    """
+    keys = _signing_keys(secret)
+    tolerance = arguments.seconds("tolerance", tolerance, high=math.inf)
+    if not isinstance(cast(object, body), bytes | bytearray | memoryview | str):
+        text = f"body must be the raw bytes of the request, not {type(body).__name__}"
+        raise arguments.WrongType(text, field="body", allowed="bytes")
+    pairs = list(headers.items() if hasattr(headers, "items") else headers)
+    timestamp = _header(pairs, "Raftcoord-Timestamp")
+    signature = _header(pairs, "Raftcoord-Signature")
+    signed = timestamp + b"." + _bytes(body)
+    expected = (b"v1=" + hmac.new(key, signed, "sha256").hexdigest().encode() for key in keys)
+    if not timestamp.isdigit() or not any(hmac.compare_digest(one, signature) for one in expected):
+        text = "the signature is wrong; pass the raw body and the content of callbacks.secret_file"
+        raise InvalidMessage(text, reason="signature")
+    if (skew := abs(time.time() - float(timestamp))) > tolerance:
+        text = f"the timestamp is {skew:.0f} s from this clock, and {tolerance:g} s are allowed"
+        raise InvalidMessage(f"{text}; the request is a replay, or a clock is wrong", reason="time")
+    try:
+        return msgspec.json.decode(body, type=Message)
+    except msgspec.DecodeError as error:
+        raise InvalidMessage(f"the body is not a message: {error}", reason="body") from None
+
+
+def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:
+    return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
+
+
+def _signing_keys(secret: Any) -> list[bytes]:
+    several = isinstance(secret, Iterable) and not isinstance(secret, str | bytes)
+    given = secret if several else [secret]
+    keys = [_bytes(one).strip() if isinstance(one, str | bytes) else b"" for one in given]
+    # An empty secret, such as that of an unset variable, would let any sender sign.
+    if min(map(len, keys), default=0) < MIN_SECRET:
+        allowed = f"str or bytes of at least {MIN_SECRET} bytes"
+        text = f"secret must be the content of callbacks.secret_file: {allowed}"
+        raise Malformed(text, field="secret", allowed=allowed)
+    return keys
+
+
+def _header(pairs: list[tuple[Any, Any]], wanted: str) -> bytes:
+    for name, value in pairs:
+        normal = _bytes(name).lower().removeprefix(b"http_").replace(b"_", b"-")
+        if normal == wanted.lower().encode():
+            return _bytes(value).strip()
+    text = f"the header {wanted} is missing: raftcoord is not the sender, or a proxy removed it"
+    raise InvalidMessage(text, reason="unsigned")
