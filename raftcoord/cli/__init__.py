@@ -2,7 +2,7 @@
 
 - `node`: `serve`.
 - `locks`, `child_process`: `lock`, including `lock run`.
-- `transactions`: `tx`.
+- `transactions`, `postgres`: `tx`.
 - `views`: `status`, `election`, `ring`, `session` and `watch`.
 - `members`: `cluster`.
 - `snapshots`, `recovery`: `snapshot` and `recover`.
