@@ -53,6 +53,10 @@ class Command(
         """Return the permissions that the caller needs: by default, those of a full admin."""
         return (Need("admin", "*"),)
 
+    def requested(self) -> "Command":
+        """Return the command without the fields that differ when a client retries its request."""
+        return self
+
 
 class Reply(
     Struct,

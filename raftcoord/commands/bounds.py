@@ -50,6 +50,13 @@ CALLBACK_URL: Final = 1_024
 CALLBACK_ERROR: Final = 200
 CALLBACK_NOTES: Final = 1_024
 TRANSACTION_TIMEOUT: Final = 86_400_000
+ASK_TIMEOUT: Final = 2_592_000_000
+"""Timeout of a transaction in which the leader requests the votes."""
+RESULT_BYTES: Final = 1_024
+RESULTS_BYTES: Final = 16_384
+"""Results of all participants of a transaction, as JSON."""
+TRACKED_BYTES: Final = 512 << 20
+"""Memory for all transactions with `ask` or callbacks."""
 RETENTION: Final = 3_600_000
 """Default retention of a transaction."""
 RETENTION_MAX: Final = 2_592_000_000

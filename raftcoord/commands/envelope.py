@@ -172,10 +172,11 @@ def keyed(name: str, command: AnyCommand) -> Key:
     The digest omits fields at their default, so a retry is recognised even if it arrives through a
     newer node that knows more fields.
     """
+    requested = command.requested()
     fields = {
         field.name: value
         for field in msgspec.structs.fields(command)
-        if (value := getattr(command, field.name)) != field.default
+        if (value := getattr(requested, field.name)) != field.default
     }
     try:
         data = _stable_encoder.encode((command.__struct_config__.tag, fields))

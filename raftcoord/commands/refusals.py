@@ -220,6 +220,14 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
         "{limit} commits have been forgotten, the maximum, and their markers are permanent;"
         " acknowledge this one instead"
     ),
+    "limit-reached:results": (
+        "the results of a transaction may have {limit} bytes together; vote with a smaller result"
+    ),
+    "limit-reached:tracked-bytes": (
+        "transactions with ask or callbacks have reached the limit of {limit} bytes; retry later,"
+        " resolve stuck ones, or pass a shorter retention"
+    ),
+    "malformed:ask-timeout": "timeout must be 1 ms to 30 days",
     "malformed:callback-url": "a callback URL may have at most {limit} characters",
     "malformed:expire": "expire must be positive and at most 86400 seconds",
     "malformed:guard": (
@@ -231,6 +239,8 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     "malformed:guards": "at most {limit} guards are allowed",
     "malformed:no-votes": "at least one vote is needed",
     "malformed:participants": "participants must list 1 to 64 distinct names",
+    "malformed:result": "a result may have at most {limit} bytes as JSON",
+    "malformed:result-without-ask": "only a transaction with ask keeps results; omit result",
     "malformed:retention": "retention must be 1 ms to 30 days",
     "malformed:rollback-value": 'the value "0" means rollback and cannot be prepared',
     "malformed:timeout": "timeout must be 1 ms to 86400 s",

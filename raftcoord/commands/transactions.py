@@ -1,11 +1,11 @@
-"""Commands for two-phase commit.
+"""Commands for transactions: two-phase commit, sagas, TCC and reliable messages.
 
 Source: Mohan, Lindsay, Obermarck, Transaction Management in R* (TODS 1986) §3, presumed abort; Gray
 and Lamport, Consensus on Transaction Commit (TODS 2006) §3 for the decision in the log.
 """
 
 from collections.abc import Iterable
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Final, Literal
 
 import msgspec
 from msgspec import field
@@ -15,7 +15,10 @@ from raftcoord.commands.base import Command, Meta, Need, Reply
 Vote = Literal["commit", "abort"]
 Decide = Literal["on_request", "auto"]
 TransactionState = Literal["open", "committed", "aborted", "finished"]
+Ask = Literal["in_order", "at_once"]
 
+DROPPED_RESULT: Final = b""
+"""Placeholder for a participant's result that exceeded a limit."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -76,6 +79,9 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
             transaction aborts.
         callbacks: participant → URL to which the leader sends the decision.
         key: caller-defined name, valid as long as the record is kept.
+        ask: the leader also requests the votes from the callback URLs, "in_order" (a saga) or
+            "at_once" (TCC).
+        nonce: random number for the transaction's `uid`; the state machine has no randomness.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
     malformed.
@@ -91,6 +97,11 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     guards: tuple[Guard, ...] = ()
     callbacks: dict[str, str] = field(default_factory=dict)
     key: str | None = None
+    ask: Ask | None = None
+    nonce: int = 0
+
+    def requested(self) -> Command:
+        return msgspec.structs.replace(self, nonce=0)
 
     def needs(self) -> Iterable[Need]:
         yield _WRITE
@@ -105,13 +116,17 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
 class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
     """Command to record the votes of one or more participants atomically.
 
+    Args:
+        results: participant → JSON to keep with its vote. A repeated vote keeps the first result.
+
     Errors: unknown-transaction, forgotten, unknown-participant, vote-conflict, transaction-decided,
-    malformed.
+    limit-reached, malformed.
     """
 
     priority: ClassVar[bool] = True
     id: int
     votes: dict[str, Vote]
+    results: dict[str, bytes] | None = None
 
     def needs(self) -> Iterable[Need]:
         return (_WRITE,)
@@ -163,7 +178,7 @@ class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
 
 
 class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
-    """Command to stop waiting for acknowledgements of a commit. The decision stays on record.
+    """Command to stop waiting for acknowledgements. A commit stays on record.
 
     Errors: unknown-transaction, forgotten, transaction-open, limit-reached.
     """
@@ -194,6 +209,7 @@ class CallbackNote(
     Args:
         attempts: number of attempts so far.
         pause: milliseconds until the next attempt.
+        voting: the callback requested a vote. Such a note is obsolete after the decision.
     """
 
     id: int
@@ -201,6 +217,7 @@ class CallbackNote(
     attempts: int
     pause: int
     error: str
+    voting: bool = False
 
 
 class NoteCallbacks(Command, frozen=True, tag="transaction.callbacks"):

@@ -93,15 +93,22 @@ COMPARED: Final = 2
 
 `consensus.rules.levels` has the same constant.
 """
+TRACKED: Final = 3
+"""From this level on, transactions with `ask` or callbacks keep an unacknowledged abort."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
-    {  # level 2: may still grow until a commit with it is named as released
+    {  # level 2
         "ring.put": Change(2, ("if_exists",)),
         "ring.join": Change(2, ("if_exists",)),
         "role.put": Change(2, ("if_exists",)),
         "identity.put": Change(2, ("if_exists",)),
         "batch": Change(1),
+    },
+    {  # level 3: may still grow until a commit with it is named as released
+        "transaction.begin": Change(2, ("ask", "nonce")),
+        "transaction.vote": Change(2, ("results",)),
+        "transaction.callbacks": Change(2),
     },
 )
 """The feature levels that this build knows."""

@@ -13,7 +13,8 @@
 | once.claimed | name | `Claimed` |
 | ring.changed, ring.deleted, ring.settled | ring | version |
 | transaction.begun, .decided, .finished, .forgotten | transaction id | `TransactionEvent` |
-| transaction.retry | transaction id | participant to notify of the decision now |
+| transaction.progress | transaction id | `TransactionEvent`; a step of a saga or TCC has ended |
+| transaction.retry | transaction id | participant to send the pending request to now |
 | alarm | the failed command or expiry | `AlarmRaised` |
 
 Keys are strings. Events are returned in `Applied`. Those that `SHOWN` makes visible to watchers are
@@ -236,6 +237,7 @@ SHOWN: dict[str, Shown | None] = {
     "ring.settled": Shown("rings", int, _version),
     "ring.deleted": Shown("rings", int, _version),
     "transaction.begun": Shown("transactions", TransactionEvent, _transaction),
+    "transaction.progress": Shown("transactions", TransactionEvent, _transaction),
     "transaction.decided": Shown("transactions", TransactionEvent, _transaction),
     "transaction.finished": Shown("transactions", TransactionEvent, _transaction),
     "transaction.forgotten": Shown("transactions", TransactionEvent, _transaction),

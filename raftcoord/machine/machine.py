@@ -200,7 +200,6 @@ class Machine:
             self.once,
             self.rings,
             self.transactions,
-            self.transactions.callbacks,
             self.simple,
             changes,
         )
@@ -403,9 +402,7 @@ class Machine:
             self.rings.changes,
             self.rings.handoff.parts,
             self.rings.handoff.incarnations,
-            self.transactions.table,
-            self.transactions.lost,
-            self.transactions.callbacks.table,
+            *self.transactions.tables,
             self.simple.latest,
             self.simple.values,
             self.access.roles,

@@ -1,5 +1,6 @@
 """The context that every handler receives, and the helpers for its writes and reads."""
 
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
@@ -71,6 +72,7 @@ class AppContext:
     stalls_since: Callable[[float], dict[str, float]] = lambda began: {}
     traces: Traces | None = None
     extra_problems: Callable[[], list[str]] = list
+    random_bytes: Callable[[int], bytes] = os.urandom
 
     @property
     def machine(self) -> Machine:

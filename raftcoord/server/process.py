@@ -275,6 +275,7 @@ class Process:
                 stalls_since=self.node.held_up,
                 traces=self.traces,
                 extra_problems=list if self.certificates is None else self.certificates.problems,
+                random_bytes=environment.random_bytes,
             ),
             revision=lambda: self.node.applied,
             incident=lambda: environment.random_bytes(6).hex(),

@@ -5,6 +5,7 @@ from typing import Any
 from raftcoord.commands import AnyCommand, Envelope, encode
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.locks.options import WHOLE
+from raftcoord.machine.transactions.table import selection_of
 
 
 class Driver:
@@ -63,10 +64,13 @@ def check_indexes(machine: Machine) -> None:
         if table.order is not None:
             assert list(table.order.after(None)) == sorted(table.rows)
     for listed, index in machine.transactions._all.lists.items():
-        there = {n for n, row in machine.transactions.table.rows.items() if row.state == listed}
+        there = {
+            n for n, row in machine.transactions.table.rows.items() if selection_of(row) == listed
+        }
         assert set(index.rows) == there
         assert index.order is not None
         assert list(index.order.after(None)) == sorted(there)
+    assert copy.transactions.progress.bytes == machine.transactions.progress.bytes
     assert copy.transactions._all.keys == machine.transactions._all.keys
     for number, name in machine.transactions.callbacks.table.rows:
         participants = machine.transactions.table.rows[number].participants

@@ -48,6 +48,7 @@ from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
 from raftcoord.machine.requests.idempotency import KeyRecord
 from raftcoord.machine.store.tables import LEVEL
+from raftcoord.machine.transactions import listing
 
 TERM = 1
 SHOWN = "election:"
@@ -194,7 +195,7 @@ class Story:
             "sessions": lambda: [session.id for session in self.machine.sessions.page()],
             "rings": self.machine.rings.page,
             "transactions": lambda state=None: [
-                view.id for view in self.machine.transactions.page(state)[0]
+                view.id for view in listing.page(self.machine.transactions, state)[0]
             ],
         }
         yield from self._read(lambda: pages[words[0]](*words[1:]))

@@ -10,7 +10,7 @@ import msgspec
 
 from chaos.simulation.observer import Observer
 from chaos.simulation.runtime.loop import VirtualLoop
-from raftcoord.server.callbacks.sender import NotDelivered
+from raftcoord.server.callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 
 URL = "http://receiver.example/"
 SECRET = b"known to the receivers"
@@ -37,9 +37,9 @@ class SimSender:
         """Return the virtual time, which is never compared with another clock."""
         return self._participants.loop.time()
 
-    async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
-        """Deliver a callback and return the HTTP status, or raise NotDelivered."""
-        participants, message = self._participants, msgspec.json.decode(body)
+    async def send(self, request: HttpRequest) -> HttpResponse:
+        """Deliver a callback and return the response, or raise NotDelivered."""
+        participants, message = self._participants, msgspec.json.decode(request.body)
         random = participants.random
         self._report(message, None)
         await asyncio.sleep(random.uniform(0.001, 0.05))
@@ -52,7 +52,7 @@ class SimSender:
         self._report(message, status)
         if 0.35 < draw < 0.45:
             raise NotDelivered("the answer was lost")
-        return status
+        return HttpResponse(status)
 
     def _report(self, message: dict[str, Any], status: int | None) -> None:
         self._observers.notified(self._participants.loop.time(), self._member, message, status)

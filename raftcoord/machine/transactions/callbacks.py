@@ -1,4 +1,4 @@
-"""Delivery state of the callbacks that notify participants of a decision.
+"""Delivery state of the callbacks that request votes and deliver decisions.
 
 A row exists from the start of its transaction until the participant acknowledges or the transaction
 is deleted. The leader reads pending callbacks here and records each failure, so a new leader
@@ -8,10 +8,9 @@ most one entry per second, however many receivers are down.
 Recording is best effort: an attempt that was not recorded is repeated.
 """
 
-from msgspec import Struct
+from msgspec.structs import replace
 
-from raftcoord.commands import CallbacksNoted, Envelope, NoteCallbacks, bounds
-from raftcoord.machine.handlers import handles
+from raftcoord.commands import CallbackNote, bounds
 from raftcoord.machine.store.tables import Record, Store, Table
 
 
@@ -29,15 +28,6 @@ class Callback(Record, frozen=True):
     error: str | None = None
 
 
-class CallbackView(Struct, frozen=True, gc=False):
-    """Callback as shown to callers. `next_in` is in ms; 0 if an attempt may be in progress."""
-
-    url: str
-    attempts: int
-    next_in: int
-    error: str | None
-
-
 class Callbacks:
     """The table of callbacks that are not acknowledged."""
 
@@ -45,13 +35,10 @@ class Callbacks:
         self._store = store
         self.table: Table[tuple[int, str], Callback] = Table("callbacks", tuple[int, str], Callback)
 
-    def view(self, number: int, name: str) -> CallbackView | None:
-        """Return the delivery state, or None if no callback is pending."""
-        callback = self.table.get((number, name))
-        if callback is None:
-            return None
-        next_in = max(callback.due - self._store.time, 0)
-        return CallbackView(callback.url, callback.attempts, next_in, callback.error)
+    def pending(self, number: int, names: list[str]) -> dict[str, Callback]:
+        """Return the callbacks of those participants that have one, in the given order."""
+        rows = self.table.rows
+        return {name: row for name in names if (row := rows.get((number, name))) is not None}
 
     def add(self, number: int, urls: dict[str, str]) -> None:
         """Register the callbacks of a new transaction."""
@@ -60,29 +47,25 @@ class Callbacks:
 
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the callbacks of these participants."""
-        for name in names:
-            if self.table.get((number, name)) is not None:
-                self._store.delete(self.table, (number, name))
+        for name in self.pending(number, names):
+            self._store.delete(self.table, (number, name))
+
+    def reset(self, number: int, names: list[str]) -> None:
+        """Clear the failures of these participants, whose votes are no longer requested."""
+        for name, callback in self.pending(number, names).items():
+            if callback.attempts:
+                self._store.put(self.table, (number, name), Callback(callback.url))
 
     def retry(self, number: int, names: list[str]) -> None:
         """Make the pending callbacks of these participants due now."""
-        for name in names:
-            callback = self.table.get((number, name))
-            if callback is not None:
-                now = Callback(callback.url, callback.attempts, self._store.time, callback.error)
-                self._store.put(self.table, (number, name), now)
-                self._store.emit("transaction.retry", str(number), name)
+        for name, callback in self.pending(number, names).items():
+            self._store.put(self.table, (number, name), replace(callback, due=self._store.time))
+            self._store.emit("transaction.retry", str(number), name)
 
-    @handles(NoteCallbacks)
-    def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
-        """Record failed attempts."""
-        noted = 0
-        for note in command.notes[: bounds.CALLBACK_NOTES]:
-            key = (note.id, note.participant)
-            callback = self.table.get(key)
-            if callback is not None:
-                due = self._store.time + note.pause
-                error = note.error[: bounds.CALLBACK_ERROR]
-                self._store.put(self.table, key, Callback(callback.url, note.attempts, due, error))
-                noted += 1
-        return CallbacksNoted(noted)
+    def record_failure(self, note: CallbackNote) -> bool:
+        """Record a failed attempt of a pending callback. Return whether it is the first."""
+        key = (note.id, note.participant)
+        callback = self.table[key]
+        due, error = self._store.time + note.pause, note.error[: bounds.CALLBACK_ERROR]
+        self._store.put(self.table, key, Callback(callback.url, note.attempts, due, error))
+        return callback.attempts == 0

@@ -1,10 +1,11 @@
-"""Stored records of transactions, and the views shown to callers."""
+"""Stored records of transactions."""
 
 from collections.abc import Container
 
-from msgspec import Struct
+from msgspec.structs import replace
 
 from raftcoord.commands import (
+    Ask,
     BeginTransaction,
     Decide,
     Guard,
@@ -16,7 +17,6 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownParticipant
 from raftcoord.machine.store.tables import Record
-from raftcoord.machine.transactions.callbacks import Callbacks, CallbackView
 
 
 class Participant(Record, frozen=True):
@@ -83,6 +83,27 @@ class Transaction(Record, frozen=True):
             return "finished"
         return "committed" if self.decision == "commit" else "aborted"
 
+    @property
+    def undoing(self) -> bool:
+        """Whether this is an abort that is kept until participants acknowledge it."""
+        return self.decision == "abort" and self.forget_at is None
+
+    def with_votes(self, votes: dict[str, Vote]) -> "Transaction":
+        """Return a copy with these votes."""
+        participants = [
+            Participant(item.name, votes.get(item.name, item.vote), item.acked)
+            for item in self.participants
+        ]
+        return replace(self, participants=tuple(participants))
+
+    def with_acks(self, names: Container[str]) -> "Transaction":
+        """Return a copy in which these participants have acknowledged the decision."""
+        participants = [
+            Participant(item.name, item.vote, item.acked or item.name in names)
+            for item in self.participants
+        ]
+        return replace(self, participants=tuple(participants))
+
     def closed(self, names: Container[str]) -> bool:
         """Return whether one of these participants has acknowledged an abort."""
         if self.decision != "abort":
@@ -98,6 +119,27 @@ class Transaction(Record, frozen=True):
         return [participant.name for participant in self.participants if participant.vote is None]
 
 
+class Progress(Record, frozen=True):
+    """Additional state of a tracked transaction; see `progress`.
+
+    Args:
+        begun: cluster time of its start.
+        nonce: distinguishes it from transactions of other clusters that have the same id.
+        size: bytes that count against `bounds.TRACKED_BYTES`.
+        results: pairs of participant and JSON, or `DROPPED_RESULT`.
+    """
+
+    ask: Ask | None
+    begun: int
+    nonce: int
+    size: int
+    results: tuple[tuple[str, bytes], ...] = ()
+
+    def uid(self, number: int) -> str:
+        """Return an identifier that no other cluster issues, even one with the same name."""
+        return f"{number}-{self.nonce:014x}"
+
+
 def new_transaction(command: BeginTransaction, time: int) -> Transaction:
     """Validate the command and return the record of a new transaction.
 
@@ -108,8 +150,10 @@ def new_transaction(command: BeginTransaction, time: int) -> Transaction:
     names = command.participants
     if not 1 <= len(names) <= bounds.PARTICIPANTS or len(set(names)) < len(names):
         raise refuse(Malformed, field="participants", reason="participants")
-    if not 0 < command.timeout <= bounds.TRANSACTION_TIMEOUT:
+    if command.ask is None and not 0 < command.timeout <= bounds.TRANSACTION_TIMEOUT:
         raise refuse(Malformed, field="timeout", reason="timeout")
+    if not 0 < command.timeout <= bounds.ASK_TIMEOUT:
+        raise refuse(Malformed, field="timeout", reason="ask-timeout")
     retention = bounds.RETENTION if command.retention is None else command.retention
     if not 0 < retention <= bounds.RETENTION_MAX:
         raise refuse(Malformed, field="retention", reason="retention")
@@ -129,50 +173,4 @@ def new_transaction(command: BeginTransaction, time: int) -> Transaction:
         None,
         guards=command.guards,
         key=command.key,
-    )
-
-
-class ParticipantView(Struct, frozen=True, gc=False):
-    """Participant as shown to callers. `callback` is set while its delivery is pending."""
-
-    vote: Vote | None
-    acked: bool
-    callback: CallbackView | None = None
-
-
-class TransactionView(Struct, frozen=True, gc=False):
-    """A transaction as shown to callers; `expires_in` in ms, while it is open."""
-
-    id: int
-    state: TransactionState
-    decision: Vote | None
-    reason: str | None
-    participants: dict[str, ParticipantView]
-    expires_in: int | None
-    decide: Decide
-    session: int | None
-    meta: Meta | None
-    guards: tuple[Guard, ...]
-    guard: Guard | None
-    key: str | None
-
-
-def view_of(number: int, record: Transaction, time: int, callbacks: Callbacks) -> TransactionView:
-    """Return the transaction as shown to callers at this time."""
-    return TransactionView(
-        number,
-        record.state,
-        record.decision,
-        record.reason,
-        {
-            item.name: ParticipantView(item.vote, item.acked, callbacks.view(number, item.name))
-            for item in record.participants
-        },
-        max(record.deadline - time, 0) if record.decision is None else None,
-        record.decide,
-        record.session,
-        record.meta,
-        record.guards,
-        record.failed,
-        record.key,
     )

@@ -1,16 +1,24 @@
 """Table of transactions, indexed by id, state and caller-defined key.
 
-Open and committed transactions have their own indexes, because operators look for them and they are
-few among many finished ones. The indexes are derived from the table.
+Open, committed and undoing transactions have their own indexes, because operators look for them and
+they are few among many finished ones. The indexes are derived from the table.
 """
 
 from collections.abc import Iterator
+from typing import Literal
 
 from raftcoord.commands import TransactionState
 from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.records import Lost, Transaction
 
-LISTED: tuple[TransactionState, ...] = ("open", "committed")
+Selection = Literal[TransactionState, "undoing", "lost"]
+"""Filter of a listing."""
+LISTED: tuple[Selection, ...] = ("open", "committed", "undoing")
+
+
+def selection_of(record: Transaction) -> Selection:
+    """Return the narrowest filter that matches a record."""
+    return "undoing" if record.undoing else record.state
 
 
 class TransactionTable:
@@ -19,16 +27,18 @@ class TransactionTable:
     Attributes:
         keys: caller-defined key → transaction id.
         lost: first id → range of ids with unknown outcomes.
+        interrupted: records of the lost transactions that were tracked, for the operator.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.table: Table[int, Transaction] = Table("transactions", int, Transaction, ordered=True)
-        self.lists: dict[TransactionState | None, Table[int, bool]] = {
+        self.lists: dict[Selection | None, Table[int, bool]] = {
             state: Table(state, int, bool, ordered=True) for state in LISTED
         }
         self.keys: dict[str, int] = {}
-        self.lost: Table[int, Lost] = Table("lost", int, Lost)
+        self.lost: Table[int, Lost] = Table("lost", int, Lost, ordered=True)
+        self.interrupted: Table[int, Transaction] = Table("interrupted", int, Transaction)
         self._ranges: list[int] = []
 
     def lost_with(self, number: int) -> str | None:
@@ -46,25 +56,29 @@ class TransactionTable:
         """The clusters that this one was restored from, oldest first."""
         return [self.lost.rows[first] for first in self._ranges]
 
-    def after(self, state: TransactionState | None, number: int | None) -> Iterator[int]:
+    def after(self, state: Selection | None, number: int | None) -> Iterator[int]:
         """Yield the sorted ids above `number`. They may include transactions in other states."""
-        order = self.lists[state].order if state in self.lists else self.table.order
+        order = (self.lost if state == "lost" else self.lists.get(state, self.table)).order
         assert order is not None
         return order.after(number)
 
-    def listed(self, state: TransactionState) -> Iterator[int]:
-        """Yield the ids of the open or committed transactions, oldest first."""
+    def listed(self, state: Selection) -> Iterator[int]:
+        """Yield the ids of the open, committed or undoing transactions, oldest first."""
         return self.after(state, None)
 
     def count(self) -> dict[str, int]:
         """Return the counts by state. "over" covers aborted and finished transactions."""
-        listed = {str(state): len(self.lists[state]) for state in LISTED}
+        listed = {str(state): len(self.lists[state]) for state in LISTED if state != "undoing"}
         return {**listed, "over": len(self.table) - sum(listed.values())}
+
+    def count_of(self, state: Selection) -> int:
+        """Return the number of open, committed, undoing or lost transactions."""
+        return len(self.lost) - len(self._ranges) if state == "lost" else len(self.lists[state])
 
     def put(self, number: int, record: Transaction) -> None:
         """Insert or replace a record."""
         old = self.table.get(number)
-        before, now = None if old is None else old.state, record.state
+        before, now = None if old is None else selection_of(old), selection_of(record)
         self._store.put(self.table, number, record)
         if old is None and record.key is not None:
             self._store.set(self.keys, record.key, number)
@@ -79,11 +93,19 @@ class TransactionTable:
         if record.key is not None and self.keys.get(record.key) == number:
             self._store.unset(self.keys, record.key)
 
+    def delete_lost(self, number: int, lost: Lost) -> None:
+        """Delete a single lost transaction, and release its key."""
+        self._store.delete(self.lost, number)
+        if self.interrupted.get(number) is not None:
+            self._store.delete(self.interrupted, number)
+        if lost.key is not None:
+            self._store.unset(self.keys, lost.key)
+
     def rebuild(self) -> None:
         """Rebuild the indexes from the table."""
         rows = self.table.rows.items()
         for state, index in self.lists.items():
-            index.load({number: True for number, record in rows if record.state == state})
+            index.load({number: True for number, record in rows if selection_of(record) == state})
         lost = {item.key: number for number, item in self.lost.rows.items() if item.key is not None}
         known = {record.key: number for number, record in rows if record.key is not None}
         self.keys = lost | known

@@ -8,6 +8,8 @@
 - Presumed abort: an aborted transaction is deleted `retention` after the decision, a committed one
   `retention` after the last acknowledgement. An issued id without a record is "forgotten". An id
   that was never issued is "unknown", which does not mean aborted.
+- A tracked transaction (`progress`) also keeps an abort until it is acknowledged: by all
+  participants with `ask`, otherwise by those with a callback. They have work to undo.
 - An operator may stop waiting for the acknowledgements of a commit. A permanent marker remains, so
   that the remaining participants do not presume an abort.
 - Acknowledging an abort closes the participant's branch, whether or not it has voted. All its later
@@ -27,14 +29,16 @@ from msgspec.structs import replace
 
 from raftcoord.commands import (
     AcknowledgeTransaction,
+    Ask,
     BeginTransaction,
+    CallbacksNoted,
     CommitTransaction,
     Envelope,
     ForgetTransaction,
+    NoteCallbacks,
     RetryCallbacks,
     RollbackTransaction,
     TransactionAnswer,
-    TransactionState,
     Vote,
     VoteTransaction,
     bounds,
@@ -46,24 +50,13 @@ from raftcoord.machine.handlers import handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
-from raftcoord.machine.transactions import errors
+from raftcoord.machine.transactions import errors, steps
 from raftcoord.machine.transactions.callbacks import Callbacks
 from raftcoord.machine.transactions.guards import Guards
-from raftcoord.machine.transactions.records import (
-    Lost,
-    Named,
-    Participant,
-    Transaction,
-    TransactionView,
-    new_transaction,
-    view_of,
-)
+from raftcoord.machine.transactions.progress import ProgressTable
+from raftcoord.machine.transactions.records import Lost, Named, Transaction, new_transaction
 from raftcoord.machine.transactions.table import TransactionTable
-
-MAX_SCANNED = 2_000
-"""Transactions scanned per page, which takes a few milliseconds."""
-MAX_LISTED = 2_000
-"""Participants and guards per page. Each can take a kilobyte."""
+from raftcoord.machine.transactions.views import TransactionView, lost_view_of, view_of
 
 
 class Transactions:
@@ -79,8 +72,16 @@ class Transactions:
         self.callbacks = Callbacks(store)
         self._all = TransactionTable(store)
         self.table, self.lost = self._all.table, self._all.lost
-        self.count = self._all.count
-        self.listed = self._all.listed
+        self.progress = ProgressTable(store)
+        self.tables = (
+            self.table,
+            self.lost,
+            self.callbacks.table,
+            self.progress.table,
+            self._all.interrupted,
+        )
+        self.count, self.count_of = self._all.count, self._all.count_of
+        self.listed, self.after = self._all.listed, self._all.after
         self.on_forget: Callable[[int, Named], None] = lambda number, named: None
         sessions.on_end("transaction", self.session_ended)
 
@@ -95,27 +96,22 @@ class Transactions:
             OutcomeLost: the outcome is not in the backup that this cluster was restored from.
         """
         record = self.require(number)
-        return view_of(number, record, self._store.time, self.callbacks)
+        progress = self.progress.table.get(number)
+        callbacks = self.callbacks.pending(number, record.names())
+        return view_of(number, record, progress, callbacks, self.active(number), self._store.time)
 
-    def page(
-        self, state: TransactionState | None = None, after: int | None = None, limit: int = 100
-    ) -> tuple[list[TransactionView], int | None]:
-        """Return a page of transactions sorted by id, and the next cursor (None at the end).
+    def get_lost(self, number: int) -> TransactionView:
+        """Return what the backup knew about a transaction that was open at the time."""
+        record, progress = self._all.interrupted.get(number), self.progress.table.get(number)
+        return lost_view_of(number, self.lost[number].key, record, progress, self._store.time)
 
-        A page can be short: it scans at most 2,000 transactions, and fewer if they have many
-        participants.
-        """
-        found: list[TransactionView] = []
-        shown = 0
-        for seen, number in enumerate(self._all.after(state, after)):
-            if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED:
-                return found, after
-            after = number
-            record = self.find(number)
-            if record is not None and state in (None, record.state):
-                found.append(self.get(number))
-                shown += len(record.participants) + len(record.guards)
-        return found, None
+    def active(self, number: int) -> list[str]:
+        """Return the participants to which the leader must send a request, after their backoff."""
+        record = self.table.get(number)
+        if record is None or (record.decision is None and self._over(record) is not None):
+            return []
+        callbacks = self.callbacks.pending(number, record.names())
+        return steps.active(record, self._ask(number), callbacks)
 
     def named(self, key: str) -> int | None:
         """Return the id for a caller-defined key, or None. Raises OutcomeLost."""
@@ -138,7 +134,7 @@ class Transactions:
         clock = self._store.clock
         if record.decision is None:
             reason = self._over(record)
-            return record if reason is None else self._decided(record, "abort", reason)
+            return record if reason is None else self._decided(number, record, "abort", reason)
         if record.forget_at is not None and record.forget_at <= clock:
             return None
         return record
@@ -175,7 +171,11 @@ class Transactions:
         other = None if command.key is None else self.named(command.key)
         if other is not None:
             raise errors.exists(command.key, other, self.require(other))
+        tracked = envelope.v >= 2 and (command.ask is not None or command.callbacks)
+        progress = self.progress.new(command, record) if tracked else None
         number = self.open(record)
+        if progress is not None:
+            self.progress.put(number, progress)
         self.callbacks.add(number, command.callbacks)
         if not command.votes:
             return _answer(number, record)
@@ -213,6 +213,10 @@ class Transactions:
         for name, vote in votes.items():
             if given[name] not in (None, vote):
                 raise errors.conflict(number, record, name, given[name])
+        offered = command.results or {}
+        results = {name: offered[name] for name in votes if name in offered and given[name] is None}
+        if results:
+            self.progress.add_results(number, results)
         return self._count(number, record, votes)
 
     @handles(CommitTransaction)
@@ -254,27 +258,35 @@ class Transactions:
             raise errors.already_decided(number, record)
         if acked[name]:
             return _answer(number, record)
-        stored = self.table.rows[number]
-        if stored.decision is None:  # expired, but not collected yet
-            assert record.reason is not None
-            self._decide(number, stored, "abort", record.reason)
-        return self._acked(number, self.table.rows[number], name)
+        return self._acked(number, self._collected(number), name)
 
     @handles(RetryCallbacks)
     def retry(self, command: RetryCallbacks, envelope: Envelope) -> TransactionAnswer:
         """Retry the pending callbacks now."""
         number, record = command.id, self.require(command.id)
-        if record.decision is None:
+        if record.decision is None and self._ask(number) is None:
             raise errors.undecided(number, "retry")
         self.callbacks.retry(number, record.names())
         return _answer(number, record)
 
+    @handles(NoteCallbacks)
+    def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
+        """Record failed attempts."""
+        noted = 0
+        for note in command.notes[: bounds.CALLBACK_NOTES]:
+            if not self.callbacks.pending(note.id, [note.participant]):
+                continue
+            record = self.table[note.id]
+            if note.voting and (record.decision or note.participant not in record.missing()):
+                continue
+            noted += 1
+            if self.callbacks.record_failure(note) and record.undoing:
+                self._emit_progress(note.id, record)
+        return CallbacksNoted(noted)
+
     @handles(ForgetTransaction)
     def forget(self, command: ForgetTransaction, envelope: Envelope) -> TransactionAnswer:
-        """Stop waiting for the acknowledgements of a commit, or drop a lost transaction.
-
-        Other decided transactions expire by themselves.
-        """
+        """Stop waiting for acknowledgements, or drop a lost transaction."""
         number = command.id
         lost = self.lost.get(number)
         if lost is not None and lost.last == number:
@@ -282,12 +294,19 @@ class Transactions:
         record = self.require(number)
         if record.decision is None:
             raise errors.undecided(number, "forget")
+        if record.undoing:
+            record = self._retained(self._collected(number))
+            self._all.put(number, record)
+            self.callbacks.drop(number, record.names())
+            self._start_retention(number, record)
+            self._emit("transaction.progress", number, record)
         if record.state != "committed":
             return _answer(number, record)
         if self._store.counters.get("mark", 0) >= bounds.FORGOTTEN_COMMITS:
             raise errors.too_many_marks()
         self._store.next("mark")
         self.callbacks.drop(number, record.names())
+        self.progress.drop(number)
         bare = replace(record, participants=(), session=None, meta=None, guards=())
         mark = replace(bare, reason="forgotten", mark=True)
         self._all.put(number, mark)
@@ -305,6 +324,7 @@ class Transactions:
         self._all.delete(number, record)
         self.callbacks.drop(number, record.names())
         self._deadlines.disarm(("transaction", number))
+        self.progress.drop(number)
         if record.named is not None:
             self.on_forget(number, record.named)
         self._emit("transaction.forgotten", number, record)
@@ -314,9 +334,8 @@ class Transactions:
         self._decide(number, self.table.rows[number], "abort", "session-gone")
 
     def _forget_lost(self, number: int, lost: Lost) -> TransactionAnswer:
-        self._store.delete(self.lost, number)
-        if lost.key is not None:
-            self._store.unset(self._all.keys, lost.key)
+        self._all.delete_lost(number, lost)
+        self.progress.drop(number)
         if lost.named is not None:
             self.on_forget(number, lost.named)
         return TransactionAnswer(number, "finished", None, "outcome-lost")
@@ -336,6 +355,8 @@ class Transactions:
             self._all.delete(number, record)
             self.callbacks.drop(number, record.names())
             self._deadlines.disarm(("transaction", number))
+            if self.progress.table.get(number) is not None:
+                self._store.put(self._all.interrupted, number, record)
             lost = Lost(number, cluster, record.key, record.named)
             self._store.put(self.lost, number, lost)
         after = self._store.counters.get("transaction", 0) + 1
@@ -349,34 +370,72 @@ class Transactions:
             return "session-gone"
         return "timeout" if record.deadline <= self._store.clock else None
 
-    def _decided(self, record: Transaction, decision: Vote, reason: str | None) -> Transaction:
-        finished = all(participant.acked for participant in record.participants)
-        forget = decision == "abort" or finished
-        forget_at = self._store.time + record.retention if forget else None
-        return replace(record, decision=decision, reason=reason, forget_at=forget_at)
+    def _collected(self, number: int) -> Transaction:
+        """Return the record of a decided transaction. If it has only expired, store its abort."""
+        stored = self.table[number]
+        if stored.decision is None:
+            self._decide(number, stored, "abort", self._over(stored))
+        return self.table[number]
+
+    def _ask(self, number: int) -> Ask | None:
+        progress = self.progress.table.get(number)
+        return None if progress is None else progress.ask
+
+    def _awaits_acks(self, number: int, record: Transaction) -> bool:
+        """Return whether a decided transaction must be kept for a participant."""
+        unacked = [item.name for item in record.participants if not item.acked]
+        if record.decision == "commit" or self._ask(number) is not None:
+            return bool(unacked)
+        tracked = self.progress.table.get(number) is not None
+        return tracked and bool(self.callbacks.pending(number, unacked))
+
+    def _retained(self, record: Transaction) -> Transaction:
+        return replace(record, forget_at=self._store.time + record.retention)
+
+    def _start_retention(self, number: int, record: Transaction) -> None:
+        assert record.forget_at is not None
+        self._deadlines.arm(("transaction", number), record.forget_at)
+        self.progress.release_reserve(number, record)
+
+    def _decided(
+        self, number: int, record: Transaction, decision: Vote, reason: str | None
+    ) -> Transaction:
+        record = replace(record, decision=decision, reason=reason)
+        if self._ask(number) == "in_order":
+            callbacks = self.callbacks.pending(number, record.names())
+            record = record.with_acks(steps.unaffected(record, callbacks))
+        return record if self._awaits_acks(number, record) else self._retained(record)
 
     def _decide(
         self, number: int, record: Transaction, decision: Vote, reason: str | None
     ) -> TransactionAnswer:
-        decided = self._decided(record, decision, reason)
+        decided = self._decided(number, record, decision, reason)
         self._all.put(number, decided)
         if decided.forget_at is None:
             self._deadlines.disarm(("transaction", number))
         else:
-            self._deadlines.arm(("transaction", number), decided.forget_at)
+            self._start_retention(number, decided)
         if record.session is not None:
             self._sessions.remove_holding(record.session, ("transaction", number))
         self._emit("transaction.decided", number, decided)
+        if self._ask(number) is not None:
+            self.callbacks.drop(number, [item.name for item in decided.participants if item.acked])
+            self.callbacks.reset(number, decided.names())
+            if decided.state == "finished":
+                self._emit("transaction.finished", number, decided)
         return _answer(number, decided)
 
     def _count(self, number: int, record: Transaction, votes: dict[str, Vote]) -> TransactionAnswer:
         """Record validated votes, and decide if they settle the outcome."""
-        record = self._voted(record, votes)
+        record = record.with_votes(votes)
         if "abort" in votes.values():
             return self._decide(number, record, "abort", "vote")
         if record.decide == "auto" and not record.missing():
             return self._commit(number, record)
         self._all.put(number, record)
+        if self._ask(number) is not None:
+            self.callbacks.reset(number, list(votes))
+            self._emit("transaction.progress", number, record)
         return _answer(number, record)
 
     def _commit(self, number: int, record: Transaction) -> TransactionAnswer:
@@ -392,32 +451,21 @@ class Transactions:
             raise errors.already_decided(number, record)
         return _answer(number, record)
 
-    def _voted(self, record: Transaction, votes: dict[str, Vote]) -> Transaction:
-        participants = tuple(
-            [
-                Participant(item.name, votes.get(item.name, item.vote), item.acked)
-                for item in record.participants
-            ]
-        )
-        return replace(record, participants=participants)
-
     def _acked(self, number: int, record: Transaction, name: str) -> TransactionAnswer:
-        participants = tuple(
-            [
-                Participant(item.name, item.vote, item.acked or item.name == name)
-                for item in record.participants
-            ]
-        )
-        record = replace(record, participants=participants)
-        if record.state == "finished" and record.forget_at is None:
-            record = replace(record, forget_at=self._store.time + record.retention)
-            assert record.forget_at is not None
-            self._deadlines.arm(("transaction", number), record.forget_at)
+        record = record.with_acks([name])
+        if record.forget_at is None and not self._awaits_acks(number, record):
+            record = self._retained(record)
+            self._start_retention(number, record)
         self._all.put(number, record)
         self.callbacks.drop(number, [name])
+        self._emit_progress(number, record)
+        return _answer(number, record)
+
+    def _emit_progress(self, number: int, record: Transaction) -> None:
         if record.state == "finished":
             self._emit("transaction.finished", number, record)
-        return _answer(number, record)
+        elif self._ask(number) is not None:
+            self._emit("transaction.progress", number, record)
 
     def _emit(self, kind: str, number: int, record: Transaction) -> None:
         event = TransactionEvent(record.state, record.decision, record.reason)
@@ -426,6 +474,7 @@ class Transactions:
     def rebuild(self) -> None:
         """Rebuild the indexes and the sessions' holdings."""
         self._all.rebuild()
+        self.progress.rebuild()
         for number, record in self.table.rows.items():
             if record.session is not None and record.decision is None:
                 self._sessions.holdings[record.session]["transaction", number] = True

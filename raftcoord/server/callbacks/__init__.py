@@ -1,6 +1,8 @@
-"""HTTP callbacks with which the leader notifies participants of a transaction's decision.
+"""HTTP callbacks with which the leader requests votes and delivers decisions.
 
-- `notifier`: schedules, signs and retries the callbacks.
+- `notifier`: schedules and retries the callbacks.
+- `messages`: builds and signs a request, and interprets its response.
+- `limits`: the limits on concurrent requests.
 - `sender`: the HTTP client, and the IP addresses it may connect to.
 - `urls`: URL validation and the operator's allow list.
 """

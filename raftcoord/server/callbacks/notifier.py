@@ -1,54 +1,51 @@
-"""Delivery of transaction decisions to participants, retried until they acknowledge.
+"""Scheduler of the requests to participants: for their votes, and with the decision.
 
-Pending callbacks are in the state machine's callback table. A new leader schedules all of them, and
-each later decision adds its own. Concurrent requests are limited overall and per receiver, so a
-hanging receiver does not delay the others.
+The state machine determines whose turn it is (`Transactions.active`). A new leader schedules all
+those callbacks, and each later event of a transaction schedules its next ones. A leader has at most
+one request in progress per participant of a transaction.
 
-A 2xx response is the participant's acknowledgement and is written to the log. Any other result is
-retried with exponential backoff. Failures are written to the log too, so that the next leader
-continues the backoff. All failures within a second share one entry, and a callback that fails for a
-whole day costs about 300 notes.
+A vote or acknowledgement in the response is written to the log. Any other outcome is retried with
+exponential backoff. Failures are written to the log too, so that the next leader continues the
+backoff. All failures within a second share one entry, and a callback that fails for a whole day
+costs about 330 notes.
 
 Delivery stops as soon as the node loses leadership. A deposed leader that has not noticed yet may
-still send callbacks. This is safe: the decision is committed, so at worst it arrives twice.
+still send requests. They reflect committed state, so at worst they arrive twice or late. A slow
+network has the same effect, which is why participants need a barrier (docs/callbacks.md).
 """
 
 import asyncio
-import hashlib
-import hmac
 import logging
-from collections import deque
+from collections import Counter
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import islice
-from typing import Any, Protocol
-
-import msgspec
+from typing import Protocol
 
 from raftcoord.commands import (
+    DROPPED_RESULT,
     AcknowledgeTransaction,
     AnyCommand,
     CallbackNote,
     NoteCallbacks,
-    Vote,
+    VoteTransaction,
     bounds,
 )
 from raftcoord.commands.access import OPERATOR, Caller
-from raftcoord.errors import RaftcoordError
+from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
+from raftcoord.server.callbacks.limits import RequestSlots
+from raftcoord.server.callbacks.messages import Attempt, Dialect, NativeDialect, Verdict
 from raftcoord.server.callbacks.sender import NotDelivered, Sender
-from raftcoord.server.callbacks.urls import AllowList, InvalidUrl, receiver
+from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
 
 _log = logging.getLogger("raftcoord.callbacks")
 
 CLUSTER_CALLER = Caller(OPERATOR)
 """Caller of the commands that the cluster issues itself, which need no role."""
-MAX_CONCURRENT = 128
-"""Maximum number of concurrent requests."""
-MAX_PER_RECEIVER = 16
-"""Maximum number of concurrent requests to one receiver."""
 MIN_BACKOFF = 1.0
 MAX_BACKOFF = 300.0
 """Bounds of the retry backoff in seconds."""
@@ -57,41 +54,9 @@ NOTE_DELAY = 1.0
 PLAN_CHUNK = 200
 """Callbacks that a new leader schedules per event-loop iteration."""
 
-TIMESTAMP = "Raftcoord-Timestamp"
-SIGNATURE = "Raftcoord-Signature"
+_ADVANCES = frozenset(("transaction.begun", "transaction.progress", "transaction.decided"))
 
 Key = tuple[int, str]
-
-
-class Message(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Body of a callback.
-
-    Attributes:
-        vote: the participant's own vote. None means that it has nothing to undo.
-    """
-
-    cluster: str
-    transaction: int
-    participant: str
-    decision: Vote
-    vote: Vote | None
-    reason: str | None = None
-    meta: dict[str, Any] | None = None
-
-
-def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
-    """Return the headers that authenticate a callback.
-
-    The signature is the HMAC-SHA256 of the timestamp, a dot and the raw body. It prevents changes
-    to the cluster, transaction, participant or decision, and the replay of an old message much
-    later. docs/callbacks.md shows how to verify it.
-
-    Args:
-        timestamp: Unix time in seconds.
-    """
-    signed = b"%d." % timestamp + body
-    digest = hmac.new(secret, signed, hashlib.sha256).hexdigest()
-    return {TIMESTAMP: str(timestamp), SIGNATURE: f"v1={digest}"}
 
 
 class Leader(Protocol):
@@ -116,31 +81,37 @@ class Log(Protocol):
         """Execute a command and pass its outcome to `on_done`."""
 
 
+@dataclass(slots=True)
 class _Plan:
     """Schedule of one pending callback.
 
     Attributes:
+        voting: the callback requests a vote. The decision gets a new plan.
         attempts: number of failed attempts.
+        error: error of the last attempt.
         when: event-loop time of the next attempt.
-        number: identifies the valid entry in the `_due` heap; 0 while an attempt is in progress.
+        number: identifies the valid entry in the `_due` heap; 0 while an attempt is queued or in
+            progress.
     """
 
-    __slots__ = ("attempts", "number", "when")
-
-    def __init__(self, attempts: int) -> None:
-        self.attempts = attempts
-        self.when = 0.0
-        self.number = 0
+    voting: bool
+    attempts: int
+    error: str = ""
+    when: float = 0.0
+    number: int = 0
 
 
 class DecisionNotifier:
     """Callback scheduler of one node, active only while the node is the leader.
 
     Args:
-        log: receives the acknowledgements and failure notes.
+        log: receives the votes, acknowledgements and failure notes.
         random: returns numbers in [0, 1), used as jitter for retries.
         cluster: cluster name, included in every message.
         secret: key for signing the messages.
+
+    Attributes:
+        attempts: requests sent, by phase (vote, commit, abort) and outcome (ok, refused, failed).
     """
 
     def __init__(
@@ -161,8 +132,8 @@ class DecisionNotifier:
         self._sender = sender
         self._allowed = allowed
         self._random = random
-        self._cluster = cluster
-        self._secret = secret
+        self._dialect: Dialect = NativeDialect(machine, cluster, secret, sender.time)
+        self.attempts: Counter[tuple[str, str]] = Counter()
         self._opened = False
         self._active = False
         self._clear()
@@ -171,9 +142,9 @@ class DecisionNotifier:
         self._plans: dict[Key, _Plan] = {}
         self._due: list[tuple[float, int, Key]] = []
         self._count = 0
-        self._ready: dict[str, deque[Key]] = {}
+        self._slots = RequestSlots(self._start)
         self._in_flight: dict[asyncio.Task[None], str] = {}
-        self._problems: dict[Key, str] = {}
+        self._unnoted: dict[Key, None] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
 
     # Notifications from the node.
@@ -198,12 +169,12 @@ class DecisionNotifier:
         if not self._active or not self._machine.transactions.callbacks.table.rows:
             return
         for event in events:
-            if event.kind == "transaction.decided":
-                number = int(event.key)
-                for name in self._machine.transactions.table.rows[number].names():
-                    self._plan((number, name))
+            if event.kind in _ADVANCES:
+                self._plan_active(int(event.key))
             elif event.kind == "transaction.retry":
-                self._plan((int(event.key), event.data))
+                number = int(event.key)
+                if event.data in self._machine.transactions.active(number):
+                    self._plan((number, event.data), again=True)
 
     async def close(self) -> None:
         """Stop delivery and close the sender."""
@@ -224,22 +195,30 @@ class DecisionNotifier:
 
     def _plan_all(self, keys: Iterator[Key]) -> None:
         """Schedule the callbacks left by the previous leader, one chunk per loop iteration."""
-        some = list(islice(keys, PLAN_CHUNK))
-        for key in some:
-            self._plan(key)
-        if some:
+        numbers = dict.fromkeys(number for number, _ in islice(keys, PLAN_CHUNK))
+        for number in numbers:
+            self._plan_active(number)
+        if numbers:
             self._timers["plan"] = self._loop.call_soon(self._plan_all, keys)
 
-    def _plan(self, key: Key) -> None:
-        """Schedule a participant's callback for the end of its backoff, if one is pending."""
-        callback = self._machine.transactions.callbacks.table.get(key)
-        record = self._machine.transactions.table.get(key[0])
-        if callback is None or record is None or record.decision is None:
-            return
-        plan = self._plans.get(key)
-        if plan is None:
-            plan = self._plans[key] = _Plan(callback.attempts)
-        elif plan.number == 0:
+    def _plan_active(self, number: int) -> None:
+        for name in self._machine.transactions.active(number):
+            self._plan((number, name))
+
+    def _plan(self, key: Key, *, again: bool = False) -> None:
+        """Schedule an active callback for the end of its recorded backoff.
+
+        Args:
+            again: do so even if it is already scheduled.
+        """
+        transactions = self._machine.transactions
+        callback, plan = transactions.callbacks.table[key], self._plans.get(key)
+        voting = transactions.table[key[0]].decision is None
+        if plan is not None and plan.number == 0:
+            return  # `_deliver` schedules the next request
+        if plan is None or plan.voting != voting:
+            plan = self._plans[key] = _Plan(voting, callback.attempts)
+        elif not again:
             return
         self._plan_in(max(callback.due - self._node.cluster_time, 0) / 1000, key, plan)
 
@@ -270,90 +249,88 @@ class DecisionNotifier:
                 del self._plans[key]
                 continue
             plan.number = 0
-            self._ready.setdefault(receiver(callback.url), deque()).append(key)
+            self._slots.acquire(key, callback.url)
         self._arm()
-        self._start_ready()
 
-    def _start_ready(self) -> None:
-        """Start due callbacks, round robin over the receivers, up to the concurrency limits."""
-        busy = list(self._in_flight.values())
-        for origin in list(self._ready):
-            for _ in range(MAX_PER_RECEIVER - busy.count(origin)):
-                if len(self._in_flight) >= MAX_CONCURRENT or origin not in self._ready:
-                    break
-                waiting = self._ready.pop(origin)
-                task = self._loop.create_task(self._deliver(waiting.popleft()))
-                self._in_flight[task] = origin
-                task.add_done_callback(self._on_task_done)
-                if waiting:
-                    self._ready[origin] = waiting  # move to the back
+    def _start(self, key: Key, url: str) -> None:
+        task = self._loop.create_task(self._deliver(key))
+        self._in_flight[task] = url
+        task.add_done_callback(self._on_task_done)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        if self._in_flight.pop(task, None) is not None and not task.cancelled():
-            self._start_ready()
+        url = self._in_flight.pop(task, None)
+        if url is not None and not task.cancelled():
+            self._slots.release(url)
 
     # Delivery.
 
-    async def _deliver(self, key: Key) -> None:
-        try:
-            problem = await self._try(key)
-        except NotDelivered as error:
-            problem = str(error)
-        except RaftcoordError as error:
-            problem = f"delivered, but the acknowledgement may not be recorded: {error.detail}"
-        except Exception as bug:  # noqa: BLE001  # other callbacks must continue
-            _log.exception("a callback failed: transaction %d, %s", *key)
-            problem = f"internal error: {type(bug).__name__}"
-        if problem is None:
-            self._plans.pop(key, None)
-        else:
-            self._failed(key, problem)
-
-    async def _try(self, key: Key) -> str | None:
-        """Make one attempt. Return the reason for a retry, or None if none is needed.
-
-        Raises:
-            NotDelivered: the receiver did not respond.
-            RaftcoordError: the acknowledgement may not have been committed.
-        """
-        callback = self._machine.transactions.callbacks.table.get(key)
-        record = self._machine.transactions.table.get(key[0])
-        if callback is None or record is None or record.decision is None:
+    def _attempt(self, key: Key) -> Attempt | None:
+        """Return the planned attempt, or None if the transaction has moved on."""
+        transactions, (number, name) = self._machine.transactions, key
+        if name not in transactions.active(number):
             return None
+        record = transactions.table[number]
+        if (record.decision is None) != self._plans[key].voting:
+            return None
+        return Attempt(number, name, record, transactions.callbacks.table[key].url)
+
+    async def _deliver(self, key: Key) -> None:
+        attempt = self._attempt(key)
+        if attempt is not None:
+            outcome, problem = "failed", "delivered, but the response was not recorded"
+            try:
+                verdict = await self._request(attempt)
+                outcome = "refused" if verdict.vote == "abort" else "ok"
+                await self._record(attempt, verdict)
+            except NotDelivered as error:
+                problem = str(error)
+            except RaftcoordError as error:
+                problem = f"delivered, but the response may not be recorded: {error.detail}"
+            except Exception as bug:  # noqa: BLE001  # other callbacks must continue
+                _log.exception("a callback failed: transaction %d, %s", *key)
+                problem = f"internal error: {type(bug).__name__}"
+            self.attempts[attempt.record.decision or "vote", outcome] += 1
+            if self._attempt(key) is not None:
+                self._failed(key, problem)
+                return
+        del self._plans[key]
+        self._plan_active(key[0])
+
+    async def _request(self, attempt: Attempt) -> Verdict:
+        """Send the request and interpret its response. Raises NotDelivered."""
+        request = self._dialect.request(attempt)
         try:
-            if not self._allowed.allows(callback.url):
-                return "callbacks.allow does not allow the URL any more"
+            if not self._allowed.allows(request.url):
+                raise NotDelivered("callbacks.allow does not allow the URL any more")
         except InvalidUrl as error:
-            return f"the URL {error}"
-        number, name = key
-        vote = next(item.vote for item in record.participants if item.name == name)
-        cluster = self._machine.transactions.begun_in(number) or self._cluster
-        message = Message(cluster, number, name, record.decision, vote, record.reason, record.meta)
-        body = msgspec.json.encode(message)
-        headers = {
-            "Content-Type": "application/json",
-            "User-Agent": "raftcoord",
-            **sign(self._secret, int(self._sender.time()), body),
-        }
-        status = await self._sender.post(callback.url, headers, body)
-        if not 200 <= status < 300:
-            return f"the response status was {status}"
-        command = AcknowledgeTransaction(number, name, record.decision)
-        await self._log.submit(command, caller=CLUSTER_CALLER)
-        left = self._machine.transactions.callbacks.table.get(key)
-        return None if left is None else "delivered, but the acknowledgement was not recorded"
+            raise NotDelivered(f"the URL {error}") from None
+        return self._dialect.verdict(attempt, await self._sender.send(request))
+
+    async def _record(self, attempt: Attempt, verdict: Verdict) -> None:
+        """Write a vote or acknowledgement to the log. Raises RaftcoordError if that is unsure."""
+        number, name, record, _ = attempt
+        command: AnyCommand
+        if verdict.vote is None:
+            command = AcknowledgeTransaction(number, name, record.decision)
+        else:
+            results = None if verdict.result is None else {name: verdict.result}
+            command = VoteTransaction(number, {name: verdict.vote}, results)
+        reply = (await self._log.submit(command, caller=CLUSTER_CALLER)).reply
+        if isinstance(reply, LimitReached) and verdict.result:
+            # The participant has done its part, so its vote counts even without the result.
+            await self._record(attempt, Verdict(verdict.vote, DROPPED_RESULT))
 
     def _failed(self, key: Key, problem: str) -> None:
         plan = self._plans[key]
         plan.attempts += 1
-        pause = min(MIN_BACKOFF * 2.0 ** min(plan.attempts - 1, 16), MAX_BACKOFF)
-        pause *= 0.75 + 0.5 * self._random()
-        self._plan_in(pause, key, plan)
-        self._queue_note(key, problem)
+        # The message may quote bytes of a malformed response, which the log could not encode.
+        plan.error = problem[: bounds.CALLBACK_ERROR].encode(errors="replace").decode()
+        self._plan_in(backoff(plan.attempts, self._random()), key, plan)
+        self._queue_note(key)
 
-    def _queue_note(self, key: Key, problem: str) -> None:
+    def _queue_note(self, key: Key) -> None:
         """Queue a failure for the next `NoteCallbacks` command."""
-        self._problems[key] = problem
+        self._unnoted[key] = None
         if "notes" not in self._timers:
             self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
 
@@ -361,21 +338,28 @@ class DecisionNotifier:
         """Write the queued failures to the log; queue them again if that fails."""
         del self._timers["notes"]
         now, notes = self._loop.time(), []
-        for key in list(islice(self._problems, bounds.CALLBACK_NOTES)):
-            problem, plan = self._problems.pop(key), self._plans.get(key)
-            if plan is not None:
+        for key in list(islice(self._unnoted, bounds.CALLBACK_NOTES)):
+            del self._unnoted[key]
+            plan = self._plans.get(key)
+            if plan is not None and plan.error:
                 pause = max(round((plan.when - now) * 1000), 0)
-                notes.append(CallbackNote(*key, plan.attempts, pause, problem))
-        if self._problems:
+                notes.append(CallbackNote(*key, plan.attempts, pause, plan.error, plan.voting))
+        if self._unnoted:
             self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
 
         def on_done(outcome: CommandOutcome) -> None:
             if not isinstance(outcome, CommandResult) and self._active:
                 for note in notes:
-                    key = (note.id, note.participant)
-                    self._queue_note(key, self._problems.get(key, note.error))
+                    self._queue_note((note.id, note.participant))
 
         try:
             self._log.send(NoteCallbacks(tuple(notes)), on_done)
         except RaftcoordError as error:
             on_done(error)
+
+
+def backoff(attempts: int, jitter: float) -> float:
+    """Return the seconds to wait after this many failures. `jitter` is in [0, 1)."""
+    middle = min(MIN_BACKOFF * 2.0 ** min(attempts - 1, 16), MAX_BACKOFF)
+    low, high = 0.75 * middle, min(1.25 * middle, MAX_BACKOFF)
+    return low + (high - low) * jitter

@@ -1,17 +1,31 @@
 """HTTP client for callbacks, restricted to allowed IP addresses."""
 
+import asyncio
 import errno
 import socket
 import time
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, DummyCookieJar, TCPConnector
+from aiohttp import (
+    ClientConnectionError,
+    ClientConnectorError,
+    ClientError,
+    ClientResponse,
+    ClientSession,
+    ClientTimeout,
+    DummyCookieJar,
+    TCPConnector,
+)
 from yarl import URL
 
 TIMEOUT = 10.0
 """Seconds allowed for one whole attempt."""
+MAX_BODY = 16_384
+"""Bytes of a response that are read."""
+KEEPALIVE = 1.5
+"""Seconds for which an idle connection is reused. Gunicorn closes its side after 2."""
 _NAT64 = ip_network("64:ff9b::/96")
 """Prefix of IPv4 addresses behind a NAT64 translator (RFC 6052)."""
 
@@ -49,7 +63,24 @@ def _unwrap_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Addres
 
 
 class NotDelivered(Exception):
-    """The receiver did not respond; the message gives the reason."""
+    """The request must be retried; the message gives the reason."""
+
+
+class HttpRequest(NamedTuple):
+    """Request to a participant. `timeout` is in seconds."""
+
+    method: str
+    url: str
+    headers: dict[str, str]
+    body: bytes
+    timeout: float = TIMEOUT
+
+
+class HttpResponse(NamedTuple):
+    """Response of a participant. `body` is cut off at `MAX_BODY` bytes."""
+
+    status: int
+    body: bytes = b""
 
 
 class Sender(Protocol):
@@ -58,8 +89,8 @@ class Sender(Protocol):
     def time(self) -> float:
         """Return the Unix time in seconds."""
 
-    async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
-        """Send a POST and return the status without reading the body. Raises NotDelivered."""
+    async def send(self, request: HttpRequest) -> HttpResponse:
+        """Send a request and return its response. Raises NotDelivered."""
 
     async def close(self) -> None:
         """Close all connections."""
@@ -75,16 +106,19 @@ class HttpSender:
     def time(self) -> float:
         return time.time()
 
-    async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
-        if self._session is None:
-            self._session = self._open()
+    async def send(self, request: HttpRequest) -> HttpResponse:
         try:
-            async with self._session.post(
-                URL(url), headers=headers, data=body, allow_redirects=False
-            ) as response:
-                return response.status
+            async with asyncio.timeout(request.timeout):
+                try:
+                    return await self._send_once(request)
+                except ClientConnectorError:
+                    raise
+                except ClientConnectionError:
+                    # The receiver may have closed a reused connection. aiohttp does not resend a
+                    # POST by itself, but participants must accept duplicates.
+                    return await self._send_once(request)
         except TimeoutError:
-            raise NotDelivered(f"no answer within {TIMEOUT:g} s") from None
+            raise NotDelivered(f"no answer within {request.timeout:g} s") from None
         except (ClientError, OSError, ValueError) as error:
             raise NotDelivered(str(error) or type(error).__name__) from error
 
@@ -93,13 +127,23 @@ class HttpSender:
             await self._session.close()
             self._session = None
 
+    async def _send_once(self, request: HttpRequest) -> HttpResponse:
+        if self._session is None:
+            self._session = self._open()
+        method, url, headers, body, _ = request
+        async with self._session.request(
+            method, URL(url), headers=headers, data=body or None, allow_redirects=False
+        ) as response:
+            return HttpResponse(response.status, await _read_body(response))
+
     def _open(self) -> ClientSession:
-        # The notifier limits concurrency. Connections are never reused: the receiver may have
-        # closed them, and the address must be checked each time.
-        connector = TCPConnector(limit=0, force_close=True, socket_factory=self._socket)
+        # The notifier limits concurrency. Responses are not decompressed, which bounds their cost.
+        connector = TCPConnector(limit=0, keepalive_timeout=KEEPALIVE, socket_factory=self._socket)
         return ClientSession(
             connector=connector,
-            timeout=ClientTimeout(total=TIMEOUT),
+            headers={"Accept-Encoding": "identity"},
+            timeout=ClientTimeout(),
+            auto_decompress=False,
             cookie_jar=DummyCookieJar(),
             trust_env=False,
         )
@@ -113,3 +157,10 @@ class HttpSender:
         sock = socket.socket(family, kind, protocol)
         sock.setblocking(False)
         return sock
+
+
+async def _read_body(response: ClientResponse) -> bytes:
+    body = b""
+    while len(body) < MAX_BODY and (chunk := await response.content.read(MAX_BODY - len(body))):
+        body += chunk
+    return body

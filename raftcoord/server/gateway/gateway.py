@@ -6,11 +6,11 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol, TypeVar
 
-from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive, TransactionState
+from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import NotReady, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.machine.transactions.table import LISTED
+from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
 from raftcoord.server.gateway.in_flight import (
     OnGroupDone,
@@ -378,6 +378,8 @@ class Gateway:
             elif kind == "transaction.decided":
                 self.ages.record(event.key)
                 self.decisions.decided(event.key)
+            elif kind in ("transaction.finished", "transaction.forgotten"):
+                self.decisions.decided(event.key)
             elif kind == "alarm":
                 _log.error("alarm: entry %d, %s: %s", event.data.index, event.key, event.data.trace)
 
@@ -443,7 +445,7 @@ class TransactionAges:
         if len(self._since) > self._limit:
             self._forget()
 
-    def longest(self, state: TransactionState) -> float:
+    def longest(self, state: Selection) -> float:
         """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
         numbers = islice(self._machine.transactions.listed(state), AGES_SCANNED)
         since = min((self._since.get(number, self._began) for number in numbers), default=None)
@@ -455,6 +457,6 @@ class TransactionAges:
         since, self._since = self._since, {}
         for number, when in since.items():
             record = table.get(number)
-            if record is not None and record.state in LISTED:
+            if record is not None and selection_of(record) in LISTED:
                 self._since[number] = when
         self._limit = 2 * len(self._since) + AGES_SLACK

@@ -1,14 +1,17 @@
-"""/v1/transactions: two-phase commit."""
+"""/v1/transactions: two-phase commit, sagas, TCC and reliable messages."""
 
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast, get_args
 
-from msgspec import Struct, to_builtins
+from msgspec import Struct, json, structs, to_builtins
 
 from raftcoord.commands import (
+    DROPPED_RESULT,
+    TRACKED,
     AcknowledgeTransaction,
     AnyCommand,
+    Ask,
     BeginTransaction,
     CommitTransaction,
     Decide,
@@ -18,7 +21,6 @@ from raftcoord.commands import (
     RetryCallbacks,
     RollbackTransaction,
     TransactionAnswer,
-    TransactionState,
     Vote,
     VoteTransaction,
     bounds,
@@ -31,7 +33,9 @@ from raftcoord.errors import (
     TransactionDecided,
     UnknownTransaction,
 )
-from raftcoord.machine.transactions.records import ParticipantView, TransactionView
+from raftcoord.machine.transactions import listing
+from raftcoord.machine.transactions.table import Selection
+from raftcoord.machine.transactions.views import ParticipantView, TransactionView
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
@@ -54,7 +58,7 @@ from raftcoord.server.routes.sessions import EMPTY_BODY
 from raftcoord.server.schemas import transactions as schemas
 
 _PARTICIPANT = fields.NAME_ALLOWED
-_STATES = get_args(TransactionState)
+_RESULT = f"a JSON value of at most {bounds.RESULT_BYTES} bytes, with a single vote"
 _GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
 
 
@@ -63,7 +67,7 @@ class _Begin(Struct, forbid_unknown_fields=True, gc=False):
 
     participants: list[str]
     timeout: float
-    decide: Decide = "on_request"
+    decide: Decide | None = None
     session: fields.Id | None = None
     meta: dict[str, Any] | None = None
     votes: dict[str, Vote] = {}
@@ -71,14 +75,16 @@ class _Begin(Struct, forbid_unknown_fields=True, gc=False):
     guards: list[Guard] = []
     callbacks: dict[str, str] = {}
     key: str | None = None
+    ask: Ask | None = None
 
 
 _BEGIN = Body(
     _Begin,
     {
         "participants": f"a list of 1 to {bounds.PARTICIPANTS} different names",
-        "timeout": "seconds, 0.001 to 86400",
-        "decide": "on_request, auto",
+        "timeout": "seconds, 0.001 to 86400; with ask, to 2592000",
+        "ask": "in_order (a saga), at_once (TCC)",
+        "decide": "on_request, auto; the default is auto with ask, otherwise on_request",
         "session": "the id of a session",
         "meta": "a JSON object of at most 4096 bytes",
         "votes": "an object: participant → commit or abort",
@@ -106,10 +112,11 @@ def _begin_command(body: _Begin, allowed: AllowList) -> BeginTransaction:
         )
     for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
         fields.number(field, len(given), 0, bounds.PARTICIPANTS)
+    longest = bounds.ASK_TIMEOUT if body.ask else bounds.TRANSACTION_TIMEOUT
     return BeginTransaction(
         tuple([fields.name("participants", name) for name in body.participants]),
-        fields.milliseconds("timeout", body.timeout, 1, bounds.TRANSACTION_TIMEOUT),
-        body.decide,
+        fields.milliseconds("timeout", body.timeout, 1, longest),
+        body.decide or ("auto" if body.ask else "on_request"),
         body.session,
         fields.meta(body.meta),
         {fields.name("votes", name): given for name, given in body.votes.items()},
@@ -117,6 +124,7 @@ def _begin_command(body: _Begin, allowed: AllowList) -> BeginTransaction:
         _guards(body.guards),
         _callbacks(allowed, body.callbacks),
         None if body.key is None else fields.name("key", body.key),
+        body.ask,
     )
 
 
@@ -159,6 +167,7 @@ class _Votes(Struct, forbid_unknown_fields=True, gc=False):
     participant: str | None = None
     vote: Vote | None = None
     votes: dict[str, Vote] | None = None
+    result: Any = None
 
 
 class _Ack(Struct, forbid_unknown_fields=True, gc=False):
@@ -171,6 +180,7 @@ _VOTES = Body(
     {
         "participant": _PARTICIPANT,
         "vote": "commit, abort",
+        "result": _RESULT,
         "votes": "an object: participant → commit or abort",
     },
 )
@@ -181,6 +191,8 @@ async def begin(context: AppContext, request: Request) -> Response:
     """Begin a transaction."""
     request.query()
     command = _begin_command(await request.body(_BEGIN), context.callbacks)
+    if command.ask or (command.callbacks and context.machine.level >= TRACKED):
+        command = structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
     return to_response(await submit(context, request, command), _decided)
 
 
@@ -188,8 +200,22 @@ async def vote(context: AppContext, request: Request) -> Response:
     """Record the votes of one or more participants."""
     request.query()
     number = _transaction_id(request)
-    command = VoteTransaction(number, _votes(await request.body(_VOTES)))
+    body = await request.body(_VOTES)
+    votes = _votes(body)
+    command = VoteTransaction(number, votes, _results(body.result, votes))
     return _respond(context, request, await submit(context, request, command))
+
+
+def _results(result: Any, votes: dict[str, Vote]) -> dict[str, bytes] | None:
+    if result is None:
+        return None
+    if len(votes) > 1:
+        raise Malformed("a result belongs to a single vote", field="result", allowed=_RESULT)
+    encoded = json.encode(fields.any_value("result", result))
+    if len(encoded) > bounds.RESULT_BYTES:
+        text = f"result has {len(encoded)} bytes as JSON, at most {bounds.RESULT_BYTES} are allowed"
+        raise Malformed(text, field="result", limit=bounds.RESULT_BYTES, allowed=_RESULT)
+    return dict.fromkeys(votes, encoded)
 
 
 def _votes(body: _Votes) -> dict[str, Vote]:
@@ -231,7 +257,7 @@ async def retry(context: AppContext, request: Request) -> Response:
 
 
 async def forget(context: AppContext, request: Request) -> Response:
-    """Stop waiting for the acknowledgements of a commit. The decision stays on record."""
+    """Stop waiting for acknowledgements. A commit stays on record."""
     return _respond(context, request, await _submit_by_id(context, request, ForgetTransaction))
 
 
@@ -256,16 +282,18 @@ async def acknowledge(context: AppContext, request: Request) -> Response:
 
 
 async def get_transaction(context: AppContext, request: Request) -> Response:
-    """Get a transaction, optionally waiting for its decision."""
-    params = request.query("wait", *READ_PARAMS)
+    """Get a transaction, optionally waiting until it is decided or finished."""
+    params = request.query("wait", "until", *READ_PARAMS)
     number = _transaction_id(request)
     timeout = _wait(params)
+    until = _choice(params, "until", ("decided", "finished"))
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
     while True:
         result = await _read(context, request, params, number)
-        undecided = result.value["decision"] is None
-        if not undecided or (remaining := deadline - loop.time()) <= 0:
+        state = result.value["state"]
+        reached = state == "finished" if until == "finished" else state != "open"
+        if reached or (remaining := deadline - loop.time()) <= 0:
             return Response(result.value, result.revision, headers=result.headers)
         await context.gateway.decisions.wait(number, remaining)
         request.waited += remaining - (deadline - loop.time())
@@ -286,22 +314,16 @@ async def _read(
 
 async def list_transactions(context: AppContext, request: Request) -> Response:
     """List transactions."""
-    params = request.query("state", "key", "limit", "after", *READ_PARAMS)
+    params = request.query("state", "key", "prefix", "limit", "after", *READ_PARAMS)
     size = page_size(params)
     after = parse_int(params, "after", None, 0, MAX_REVISION)
-    state = params.get("state")
-    if state is not None and state not in _STATES:
-        raise Malformed(
-            f"state is {state[:40]!r}; allowed: {', '.join(_STATES)}",
-            field="state",
-            allowed=", ".join(_STATES),
-        )
+    state = cast(Selection | None, _choice(params, "state", get_args(Selection)))
 
     def query() -> schemas.Transactions:
         if "key" in params:
             return {"transactions": _of_key(context, request.caller, params["key"]), "next": None}
-        rows, cursor = context.machine.transactions.page(
-            cast(TransactionState | None, state), after, size
+        rows, cursor = listing.page(
+            context.machine.transactions, state, after, size, params.get("prefix", "")
         )
         return {
             "transactions": [_view(context, request.caller, row) for row in rows],
@@ -310,6 +332,15 @@ async def list_transactions(context: AppContext, request: Request) -> Response:
 
     result = await read(context, params, query)
     return Response(result.value, result.revision, headers=result.headers)
+
+
+def _choice(params: dict[str, str], field: str, choices: tuple[str, ...]) -> str | None:
+    value, allowed = params.get(field), ", ".join(choices)
+    if value is not None and value not in choices:
+        raise Malformed(
+            f"{field} is {value[:40]!r}; allowed: {allowed}", field=field, allowed=allowed
+        )
+    return value
 
 
 def _of_key(context: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
@@ -373,7 +404,12 @@ def _participant(context: AppContext, participant: ParticipantView) -> schemas.P
             "attempts": callback.attempts,
             "next_in": seconds(max(callback.next_in - context.gateway.clock_lag(), 0)),
             "error": callback.error,
+            "active": callback.active,
         }
+    if participant.result == DROPPED_RESULT:
+        view["result_dropped"] = True
+    elif participant.result is not None:
+        view["result"] = json.decode(participant.result)
     return view
 
 
@@ -389,10 +425,9 @@ def _view(context: AppContext, caller: Caller, transaction: TransactionView) -> 
             for name, participant in transaction.participants.items()
         },
     }
-    if transaction.reason is not None:
-        view["reason"] = transaction.reason
-    if transaction.key is not None:
-        view["key"] = transaction.key
+    for field in ("reason", "key", "session", "meta", "ask", "uid", "step"):
+        if (value := getattr(transaction, field)) is not None:
+            view[field] = value
     guards = [one for one in to_builtins(transaction.guards) if _may_read(context, caller, one)]
     if guards:
         view["guards"] = guards
@@ -400,10 +435,10 @@ def _view(context: AppContext, caller: Caller, transaction: TransactionView) -> 
         view["guard"] = failed
     if transaction.expires_in is not None:
         view["expires_in"] = seconds_left(context, transaction.expires_in)
-    if transaction.session is not None:
-        view["session"] = transaction.session
-    if transaction.meta is not None:
-        view["meta"] = transaction.meta
+    if transaction.age is not None:
+        view["age"] = seconds(transaction.age + context.gateway.clock_lag())
+    if transaction.undoing:
+        view["undoing"] = True
     return view
 
 
@@ -414,14 +449,14 @@ ROUTES = (
         "/v1/transactions",
         list_transactions,
         schemas.Transactions,
-        query=("state", "key", "limit", "after", *READ_PARAMS),
+        query=("state", "key", "prefix", "limit", "after", *READ_PARAMS),
     ),
     Route(
         "GET",
         "/v1/transactions/{id}",
         get_transaction,
         schemas.Transaction,
-        query=("wait", *READ_PARAMS),
+        query=("wait", "until", *READ_PARAMS),
     ),
     Route("POST", "/v1/transactions/{id}/votes", vote, schemas.Decided, _VOTES),
     Route("POST", "/v1/transactions/{id}/commit", commit, schemas.Decided, EMPTY_BODY),

@@ -2,7 +2,8 @@
 
 from typing import Any, NotRequired, TypedDict
 
-from raftcoord.commands import Decide, Guard, TransactionState, Vote
+from raftcoord.commands import Ask, Decide, Guard, TransactionState, Vote
+from raftcoord.machine.transactions.views import ShownState
 
 
 class Decided(TypedDict):
@@ -16,12 +17,13 @@ class Decided(TypedDict):
 
 
 class Callback(TypedDict):
-    """A pending notification of a participant."""
+    """Pending requests to a participant. `active` is false while it is not its turn."""
 
     url: str
     attempts: int
     next_in: float
     error: str | None
+    active: bool
 
 
 class Participant(TypedDict):
@@ -30,13 +32,15 @@ class Participant(TypedDict):
     vote: Vote | None
     acked: bool
     callback: NotRequired[Callback]
+    result: NotRequired[Any]
+    result_dropped: NotRequired[bool]
 
 
 class Transaction(TypedDict):
     """A transaction."""
 
     id: int
-    state: TransactionState
+    state: ShownState
     decision: Vote | None
     decide: Decide
     participants: dict[str, Participant]
@@ -47,6 +51,11 @@ class Transaction(TypedDict):
     expires_in: NotRequired[float]
     session: NotRequired[int]
     meta: NotRequired[dict[str, Any]]
+    ask: NotRequired[Ask]
+    uid: NotRequired[str]
+    age: NotRequired[float]
+    step: NotRequired[str]
+    undoing: NotRequired[bool]
 
 
 class Transactions(TypedDict):

@@ -24,7 +24,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine import execution
-from raftcoord.machine.transactions import transactions
+from raftcoord.machine.transactions import listing
 from tests.machine.helpers import Driver
 
 NAMES = ("p", "q")
@@ -269,19 +269,19 @@ def test_expired_lease_fails_its_guard_before_collection(
 
 def test_unfinished_transactions_are_indexed() -> None:
     driver = Driver()
-    for number in range(1, 3 * transactions.MAX_SCANNED):
+    for number in range(1, 3 * listing.MAX_SCANNED):
         vote: Any = "abort" if number % 1_500 else "commit"
         driver.do(BeginTransaction(("p",), 9_000, "auto", votes={"p": vote}))
     driver.do(BeginTransaction(("p",), 9_000))
     table = driver.machine.transactions
     committed = [1_500, 3_000, 4_500]
-    assert [view.id for view in table.page("committed")[0]] == committed
-    assert [view.id for view in table.page("committed", after=1_500)[0]] == committed[1:]
-    assert [view.id for view in table.page("open")[0]] == [3 * transactions.MAX_SCANNED]
+    assert [view.id for view in listing.page(table, "committed")[0]] == committed
+    assert [view.id for view in listing.page(table, "committed", after=1_500)[0]] == committed[1:]
+    assert [view.id for view in listing.page(table, "open")[0]] == [3 * listing.MAX_SCANNED]
     driver.do(AcknowledgeTransaction(3_000, "p"))
-    assert [view.id for view in table.page("committed")[0]] == [1_500, 4_500]
-    found, after = table.page("finished")
-    assert (found, after) == ([], transactions.MAX_SCANNED), "other states are scanned in pages"
+    assert [view.id for view in listing.page(table, "committed")[0]] == [1_500, 4_500]
+    found, after = listing.page(table, "finished")
+    assert (found, after) == ([], listing.MAX_SCANNED), "other states are scanned in pages"
 
 
 def test_forgotten_commits_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -305,7 +305,7 @@ def test_a_page_ends_after_many_participants() -> None:
     table, after = driver.machine.transactions, None
     pages: list[list[int]] = []
     while not pages or after is not None:
-        found, after = table.page(after=after, limit=1_000)
+        found, after = listing.page(table, after=after, limit=1_000)
         pages.append([view.id for view in found])
     assert max(map(len, pages)) == 32
     assert [number for page in pages for number in page] == list(range(1, 101))

@@ -11,13 +11,15 @@ import msgspec
 from raftcoord.commands import AnyCommand, BeginTransaction
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.callbacks.notifier import DecisionNotifier
-from raftcoord.server.callbacks.sender import NotDelivered
+from raftcoord.server.callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.testing.node import LocalNode
 
 SECRET = b"known to the receivers"
 NOON = 1_800_000_000
+
+Handler = Callable[[dict[str, Any]], Awaitable[HttpResponse]]
 
 
 class _SkippingSelector(selectors.DefaultSelector):  # type: ignore[misc,valid-type]
@@ -65,14 +67,14 @@ class FakeSender:
     """Fake `Sender` with scripted responses.
 
     Attributes:
-        responses: maps a URL to a status, a delivery error message, or None to hang.
+        responses: maps a URL to a status, a delivery error message, a handler, or None to hang.
         received: (start time, URL, message) of each request.
         max_concurrent: highest number of concurrent requests.
         cancelled: number of requests that the notifier cancelled.
     """
 
     def __init__(self) -> None:
-        self.responses: dict[str, int | str | None] = {}
+        self.responses: dict[str, int | str | Handler | None] = {}
         self.received: list[tuple[float, str, dict[str, Any]]] = []
         self.sent: list[tuple[dict[str, str], bytes]] = []
         self.open: list[str] = []
@@ -82,7 +84,8 @@ class FakeSender:
     def time(self) -> float:
         return NOON + asyncio.get_running_loop().time()
 
-    async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
+    async def send(self, request: HttpRequest) -> HttpResponse:
+        _, url, headers, body, _ = request
         now = asyncio.get_running_loop().time()
         self.received.append((now, url, msgspec.json.decode(body)))
         self.sent.append((headers, body))
@@ -90,11 +93,13 @@ class FakeSender:
         self.max_concurrent = max(self.max_concurrent, len(self.open))
         try:
             answer = self.responses.get(url, 200)
+            if callable(answer):
+                return await answer(msgspec.json.decode(body))
             if answer is None:
                 await asyncio.sleep(86_400)
             if isinstance(answer, str):
                 raise NotDelivered(answer)
-            return answer or 0
+            return HttpResponse(answer or 0)
         except asyncio.CancelledError:
             self.cancelled += 1
             raise

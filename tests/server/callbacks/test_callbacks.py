@@ -19,8 +19,8 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.access import BeginAccess
 from raftcoord.machine.fork import Successor
-from raftcoord.server.callbacks import notifier
-from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender, NotDelivered
+from raftcoord.server.callbacks import limits, notifier
+from raftcoord.server.callbacks.sender import AddressPolicy, HttpRequest, HttpSender, NotDelivered
 from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from tests.server.callbacks.leader import NOON, SECRET, Leader, in_skipped_time
 from tests.server.harness import in_loop, served
@@ -115,8 +115,8 @@ async def test_a_hanging_receiver_does_not_delay_others() -> None:
     number = await leader.decided(a="http://s/a")
     await asyncio.sleep(0.1)
     assert leader.machine.transactions.get(number).state == "finished"
-    assert len(leader.sender.open) == notifier.MAX_PER_RECEIVER
-    assert leader.sender.max_concurrent == notifier.MAX_PER_RECEIVER + 1
+    assert len(leader.sender.open) == limits.MAX_PER_ENDPOINT
+    assert leader.sender.max_concurrent == limits.MAX_PER_ENDPOINT + 1
 
 
 @in_skipped_time
@@ -318,10 +318,10 @@ async def silent() -> AsyncIterator[int]:
                 writer.close()
 
 
-async def post(sender: HttpSender, url: str) -> int | str:
+async def post(sender: HttpSender, url: str, seconds: float = 10) -> int | str:
     """Return the response status or the delivery error."""
     try:
-        return await sender.post(url, {}, b"{}")
+        return (await sender.send(HttpRequest("POST", url, {}, b"{}", seconds))).status
     except NotDelivered as error:
         return str(error)
 
@@ -349,13 +349,12 @@ async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made
 
 
 @in_loop
-async def test_a_silent_receiver_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.callbacks.sender.TIMEOUT", 0.05)
+async def test_a_silent_receiver_times_out() -> None:
     sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
     async with receiving(b"") as (port, _):
         assert isinstance(await post(sender, f"http://127.0.0.1:{port}/"), str)
     async with silent() as port:
-        assert await post(sender, f"http://127.0.0.1:{port}/") == "no answer within 0.05 s"
+        assert await post(sender, f"http://127.0.0.1:{port}/", 0.05) == "no answer within 0.05 s"
     await sender.close()
 
 
@@ -391,7 +390,13 @@ async def test_the_api_accepts_only_allowed_urls() -> None:
         begun = await server.post("/v1/transactions", body)
         path = f"/v1/transactions/{begun.json()['id']}"
         shown = (await server.get(path)).json()["participants"]["a"]["callback"]
-        assert shown == {"url": "http://r/a", "attempts": 0, "next_in": 0, "error": None}
+        assert shown == {
+            "url": "http://r/a",
+            "attempts": 0,
+            "next_in": 0,
+            "error": None,
+            "active": False,
+        }
         undecided = await server.post(f"{path}/retry")
         assert (undecided.status, undecided.json()["type"]) == (409, "transaction-open")
         await server.post(f"{path}/rollback")

@@ -1,0 +1,54 @@
+"""Paginated listing of transactions."""
+
+from raftcoord.machine.transactions.table import Selection, selection_of
+from raftcoord.machine.transactions.transactions import Transactions
+from raftcoord.machine.transactions.views import TransactionView
+
+MAX_SCANNED = 2_000
+"""Transactions scanned per page, which takes a few milliseconds."""
+MAX_LISTED = 2_000
+"""Participants and guards per page. Each can take a kilobyte."""
+
+
+def page(
+    transactions: Transactions,
+    state: Selection | None = None,
+    after: int | None = None,
+    limit: int = 100,
+    prefix: str = "",
+) -> tuple[list[TransactionView], int | None]:
+    """Return a page of transactions sorted by id, and the next cursor (None at the end).
+
+    A page can be short: it scans at most 2,000 transactions, and fewer if they have many
+    participants.
+
+    Args:
+        state: only transactions in this state; None for all that are not lost.
+        after: cursor from the previous page.
+        limit: maximum number of transactions.
+        prefix: only transactions whose key starts with this text.
+    """
+    found: list[TransactionView] = []
+    shown = 0
+    for seen, number in enumerate(transactions.after(state, after)):
+        if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED:
+            return found, after
+        after = number
+        view = _match(transactions, number, state, prefix)
+        if view is not None:
+            found.append(view)
+            shown += len(view.participants) + len(view.guards)
+    return found, None
+
+
+def _match(
+    transactions: Transactions, number: int, state: Selection | None, prefix: str
+) -> TransactionView | None:
+    if state == "lost":
+        lost = transactions.lost[number]
+        matches = lost.last == number and (lost.key or "").startswith(prefix)
+        return transactions.get_lost(number) if matches else None
+    record = transactions.find(number)
+    if record is None or not (record.key or "").startswith(prefix):
+        return None
+    return transactions.get(number) if state in (None, record.state, selection_of(record)) else None

@@ -1,0 +1,95 @@
+"""Additional state of tracked transactions: those with `ask` or callbacks, from feature level 3 on.
+
+An unreachable participant keeps such a transaction stored indefinitely, so their total size is
+limited. Space for the results is reserved at the start: the limit never rejects a vote.
+"""
+
+from typing import Final
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from raftcoord.commands import BeginTransaction, bounds
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import LimitReached, Malformed
+from raftcoord.machine.store.tables import Store, Table
+from raftcoord.machine.transactions.records import Progress, Transaction
+
+TRANSACTION_OVERHEAD: Final = 768
+CALLBACK_OVERHEAD: Final = 256
+"""Bytes charged for Python objects and index entries, in addition to the encoded data."""
+
+
+class ProgressTable:
+    """Progress of the tracked transactions, and their total size."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.table: Table[int, Progress] = Table("progress", int, Progress)
+        self._total = {"bytes": 0}
+
+    def new(self, command: BeginTransaction, record: Transaction) -> Progress:
+        """Return the row for a new transaction, without storing it. Raises LimitReached."""
+        size = _size(record) + sum(CALLBACK_OVERHEAD + len(u) for u in command.callbacks.values())
+        if command.ask is not None:
+            size += min(len(record.participants) * bounds.RESULT_BYTES, bounds.RESULTS_BYTES)
+        self.require_space(size)
+        return Progress(command.ask, self._store.time, command.nonce, size)
+
+    def require_space(self, size: int) -> None:
+        """Raise LimitReached unless `size` more bytes fit."""
+        limit = bounds.TRACKED_BYTES
+        if self.bytes + size > limit:
+            raise refuse(LimitReached, field="transactions", limit=limit, reason="tracked-bytes")
+
+    def add_results(self, number: int, results: dict[str, bytes]) -> None:
+        """Store the results of new votes. Raises Malformed or LimitReached before any change."""
+        progress = self.table.get(number)
+        if progress is None or progress.ask is None:
+            raise refuse(Malformed, field="result", reason="result-without-ask")
+        if any(len(result) > bounds.RESULT_BYTES for result in results.values()):
+            raise refuse(Malformed, field="result", limit=bounds.RESULT_BYTES, reason="result")
+        progress = replace(progress, results=(*progress.results, *results.items()))
+        if _results_size(progress) > bounds.RESULTS_BYTES:
+            raise refuse(LimitReached, field="result", limit=bounds.RESULTS_BYTES, reason="results")
+        self.put(number, progress)
+
+    def release_reserve(self, number: int, record: Transaction) -> None:
+        """Charge a transaction that needs no more requests only for the data that it retains.
+
+        Without `ask` it then costs nothing, like any other two-phase commit.
+        """
+        progress = self.table.get(number)
+        if progress is not None:
+            size = 0 if progress.ask is None else _size(record) + _results_size(progress)
+            self.put(number, replace(progress, size=min(size, progress.size)))
+
+    def put(self, number: int, progress: Progress) -> None:
+        """Insert or replace a row."""
+        old = self.table.get(number)
+        self._store.put(self.table, number, progress)
+        self._store.set(self._total, "bytes", self.bytes + progress.size - (old.size if old else 0))
+
+    def drop(self, number: int) -> None:
+        """Delete a transaction's row, if it has one."""
+        old = self.table.get(number)
+        if old is not None:
+            self._store.delete(self.table, number)
+            self._store.set(self._total, "bytes", self.bytes - old.size)
+
+    def rebuild(self) -> None:
+        """Recompute the total from the table."""
+        self._total = {"bytes": sum(progress.size for progress in self.table.rows.values())}
+
+    @property
+    def bytes(self) -> int:
+        """Bytes that count against `bounds.TRACKED_BYTES`."""
+        return self._total["bytes"]
+
+
+def _size(record: Transaction) -> int:
+    return TRANSACTION_OVERHEAD + len(encode(record))
+
+
+def _results_size(progress: Progress) -> int:
+    return sum(len(result) for _, result in progress.results)

@@ -1,0 +1,115 @@
+"""Transactions as shown to callers."""
+
+from collections.abc import Mapping
+from typing import Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from raftcoord.commands import Ask, Decide, Guard, Meta, TransactionState, Vote
+from raftcoord.machine.transactions import steps
+from raftcoord.machine.transactions.callbacks import Callback
+from raftcoord.machine.transactions.records import Progress, Transaction
+
+ShownState = Literal[TransactionState, "lost"]
+
+
+class CallbackView(Struct, frozen=True, gc=False):
+    """Pending callback.
+
+    Args:
+        next_in: milliseconds until the next attempt; 0 if one may be in progress.
+        active: whether it is the participant's turn to receive a request.
+    """
+
+    url: str
+    attempts: int
+    next_in: int
+    error: str | None
+    active: bool
+
+
+class ParticipantView(Struct, frozen=True, gc=False):
+    """Participant of a transaction. `result` is JSON or `DROPPED_RESULT`."""
+
+    vote: Vote | None
+    acked: bool
+    callback: CallbackView | None = None
+    result: bytes | None = None
+
+
+class TransactionView(Struct, frozen=True, gc=False):
+    """A transaction. `expires_in` and `age` are in ms."""
+
+    id: int
+    state: ShownState
+    decision: Vote | None
+    reason: str | None
+    participants: dict[str, ParticipantView]
+    expires_in: int | None
+    decide: Decide
+    session: int | None
+    meta: Meta | None
+    guards: tuple[Guard, ...]
+    guard: Guard | None
+    key: str | None
+    ask: Ask | None = None
+    uid: str | None = None
+    age: int | None = None
+    step: str | None = None
+    undoing: bool = False
+
+
+def view_of(
+    number: int,
+    record: Transaction,
+    progress: Progress | None,
+    callbacks: Mapping[str, Callback],
+    active: list[str],
+    time: int,
+) -> TransactionView:
+    """Return the view of a transaction at this cluster time."""
+    results = {} if progress is None else dict(progress.results)
+    pending = {
+        name: CallbackView(one.url, one.attempts, max(one.due - time, 0), one.error, name in active)
+        for name, one in callbacks.items()
+    }
+    view = TransactionView(
+        number,
+        record.state,
+        record.decision,
+        record.reason,
+        {
+            one.name: ParticipantView(
+                one.vote, one.acked, pending.get(one.name), results.get(one.name)
+            )
+            for one in record.participants
+        },
+        max(record.deadline - time, 0) if record.decision is None else None,
+        record.decide,
+        record.session,
+        record.meta,
+        record.guards,
+        record.failed,
+        record.key,
+    )
+    if progress is None:
+        return view
+    has_step = progress.ask == "in_order" and record.forget_at is None
+    return replace(
+        view,
+        ask=progress.ask,
+        uid=progress.uid(number),
+        age=max(time - progress.begun, 0),
+        step=steps.current_step(record) if has_step else None,
+        undoing=record.undoing,
+    )
+
+
+def lost_view_of(
+    number: int, key: str | None, record: Transaction | None, progress: Progress | None, time: int
+) -> TransactionView:
+    """Return the view of a transaction that was open at the backup, with its record if kept."""
+    record = record or Transaction((), "on_request", None, None, 0, 0, None, key=key)
+    view = view_of(number, record, progress, {}, [], time)
+    return replace(view, state="lost", reason="outcome-lost", expires_in=None, session=None)
