@@ -23,17 +23,23 @@ from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.elections import AsyncElection, AsyncTerm
 from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
 from raftcoord.client.aio.rings import AsyncMember, AsyncRing
-from raftcoord.client.aio.transactions import AsyncTransaction
+from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.errors import InvalidMessage, LockLost, LockTimeout, Misused, Unavailable
-from raftcoord.client.options import LeadOptions, LockOptions, MemberOptions, RingOptions
+from raftcoord.client.options import (
+    LeadOptions,
+    LockOptions,
+    MemberOptions,
+    RingOptions,
+    TrackedOptions,
+)
 from raftcoord.client.rings.membership import Range
 from raftcoord.client.sagas.messages import Message, receive
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.locks import Grant, Lock
 from raftcoord.client.sync.rings import Member, Ring
-from raftcoord.client.sync.transactions import Transaction
+from raftcoord.client.sync.transactions import TrackedTransaction, Transaction
 from raftcoord.client.sync.watches import Watch
 from raftcoord.client.watches import Change
 from raftcoord.errors import (
@@ -46,6 +52,7 @@ from raftcoord.errors import (
     OutcomeUnknown,
     RaftcoordError,
     TransactionDecided,
+    TransactionExists,
     WaitCancelled,
 )
 
@@ -58,6 +65,7 @@ __all__ = [
     "AsyncMember",
     "AsyncRing",
     "AsyncTerm",
+    "AsyncTrackedTransaction",
     "AsyncTransaction",
     "AsyncWatch",
     "Change",
@@ -85,8 +93,11 @@ __all__ = [
     "Ring",
     "RingOptions",
     "Term",
+    "TrackedOptions",
+    "TrackedTransaction",
     "Transaction",
     "TransactionDecided",
+    "TransactionExists",
     "Unavailable",
     "WaitCancelled",
     "Watch",

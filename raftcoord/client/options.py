@@ -109,6 +109,21 @@ class TransactionFields(TypedDict, total=False):
     key: str
 
 
+class TrackedOptions(TypedDict, total=False):
+    """Options of `Client.saga`, `tcc` and `send`; see docs/sagas.md.
+
+    Attributes:
+        meta: JSON object of at most 4 KiB that every participant receives.
+        key: your name for the transaction. While it is stored, a call with the same key,
+            participants and `meta` returns it, and any other call raises TransactionExists.
+        retention: seconds for which a finished transaction is stored. Defaults to one hour.
+    """
+
+    meta: dict[str, Any] | None
+    key: str | None
+    retention: Duration | None
+
+
 class RingOptions(TypedDict, total=False):
     """Options of `Ring.configure`; see docs/rings.md.
 

@@ -1,24 +1,36 @@
-"""Two-phase commit, shared by the blocking and asyncio clients."""
+"""Two-phase commit, sagas, TCC and messages, shared by the blocking and asyncio clients."""
 
 from __future__ import annotations
 
 import math
+import secrets
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Literal
+
+import msgspec
 
 from raftcoord import arguments
 from raftcoord.client.leases import Lease, ignore_loss
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.options import Duration, check_fields, parse_ttl
+from raftcoord.client.options import (
+    Duration,
+    TrackedOptions,
+    check_fields,
+    check_options,
+    parse_ttl,
+)
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import (
+    Forgotten,
     Malformed,
     RaftcoordError,
     SessionGone,
     TransactionDecided,
+    TransactionExists,
     VotesMissing,
 )
 
@@ -26,6 +38,11 @@ Guard = BaseGrant | Mapping[str, Any]
 """A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
 MAX_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""
+MAX_RESULT: Final = 1024
+"""Bytes of JSON that the cluster stores as a participant's result."""
+SAGA_TIMEOUT: Final = 3600.0
+Until = Literal["decided", "finished"]
+Vote = Literal["commit", "abort"]
 
 
 class TransactionHandle:
@@ -149,19 +166,171 @@ class TransactionHandle:
             self._lease.detach(self)
 
 
+class BaseTracked(Handle):
+    """A transaction that belongs to no session, as of this object's latest request."""
+
+    def __init__(self, connection: ClusterConnection, view: dict[str, Any]) -> None:
+        self._connection = connection
+        self._view = view
+
+    def _label(self) -> str:
+        return f"{self.id}, {self._view.get('state', 'not read yet')}"
+
+    @property
+    def id(self) -> int:
+        """The id that the cluster assigned to the transaction."""
+        number: int = self._view["id"]
+        return number
+
+    @property
+    def decision(self) -> str | None:
+        """`"commit"`, `"abort"`, or None while this object knows of no decision."""
+        return self._view.get("decision")
+
+    @property
+    def reason(self) -> str | None:
+        """The cause of an abort, such as `"vote"`, `"timeout"` or `"rollback"`."""
+        return self._view.get("reason")
+
+    @property
+    def finished(self) -> bool:
+        """Whether every participant has applied the decision."""
+        return self._view.get("state") == "finished"
+
+    @property
+    def refused_by(self) -> str | None:
+        """The participant that voted to abort, or None."""
+        participants = self._view.get("participants", {})
+        return next((name for name, one in participants.items() if one["vote"] == "abort"), None)
+
+    @property
+    def results(self) -> dict[str, Any]:
+        """The results by participant, including that of a refusal."""
+        participants = self._view.get("participants", {})
+        return {name: one["result"] for name, one in participants.items() if "result" in one}
+
+    async def _wait(self, seconds: Duration | None, until: Until = "decided") -> str | None:
+        if until not in ("decided", "finished"):
+            text = f"until is {until!r}; allowed: decided, finished"
+            raise Malformed(text, field="until", allowed="decided, finished")
+        self._view = await fetch_transaction(self._connection, self.id, seconds, until)
+        return self.decision if has_reached(self._view, until) else None
+
+    async def _post(self, verb: str, body: dict[str, Any] | None = None) -> None:
+        target = f"/v1/transactions/{self.id}/{verb}"
+        self._view |= (await self._connection.request("POST", target, body)).value
+
+    async def _change(self, verb: str, body: dict[str, Any] | None = None) -> None:
+        """Send a command, then read the votes and results, which its response lacks."""
+        await self._post(verb, body)
+        await self._wait(0)
+
+    async def _vote(self, participant: str, vote: Vote, result: Any) -> None:
+        body = {"participant": arguments.name("participant", participant), "vote": vote}
+        if result is not None:
+            check_fields({"result": result})
+            encoded = msgspec.json.encode(result)
+            if len(encoded) > MAX_RESULT:
+                allowed = f"at most {MAX_RESULT} bytes"
+                text = f"result has {len(encoded)} bytes as JSON; allowed: {allowed}"
+                raise Malformed(text, field="result", allowed=allowed)
+            body["result"] = msgspec.json.decode(encoded)
+        await self._change("votes", body)
+
+    async def _acknowledge(self, participant: str) -> None:
+        await self._post("acks", {"participant": arguments.name("participant", participant)})
+
+
+async def begin_tracked(
+    connection: ClusterConnection,
+    urls: Mapping[str, str | None],
+    options: TrackedOptions,
+    ask: Literal["in_order", "at_once"] | None = None,
+    timeout: Duration = SAGA_TIMEOUT,
+    *,
+    any_participants: bool = False,
+) -> dict[str, Any]:
+    """Begin a transaction without a session, or find the same request by its key.
+
+    Args:
+        ask: None for a message, which commits at once.
+        any_participants: accept an existing transaction with other participants.
+    """
+    if ask is None and "timeout" in options:
+        raise TypeError("a message has no timeout=: it is retried until it is acknowledged")
+    check_options(options, TrackedOptions)
+    body: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+    body |= _participants(urls) | {"timeout": arguments.seconds("timeout", timeout)}
+    body |= {"ask": ask} if ask else {"decide": "auto", "votes": dict.fromkeys(urls, "commit")}
+    if "retention" in body:
+        body["retention"] = arguments.seconds("retention", body["retention"])
+    check_fields(body)
+    while True:
+        try:
+            key = secrets.token_hex(16)
+            return dict((await connection.request("POST", "/v1/transactions", body, key=key)).value)
+        except TransactionExists as error:
+            with suppress(Forgotten):  # its retention has just ended, so the key is free
+                view = await fetch_transaction(connection, error.fields["id"])
+                difference = _difference(body, view, any_participants=any_participants)
+                if difference is None:
+                    return view
+                text = f"key {body['key']!r} names transaction {view['id']}, which has {difference}"
+                raise TransactionExists(f"{text}; use another key", **error.fields) from None
+
+
+def _participants(urls: object) -> dict[str, Any]:
+    if not isinstance(urls, Mapping):
+        text = f"urls must be a dict from participant to URL, not {type(urls).__name__}"
+        raise arguments.WrongType(text, field="urls", allowed="a dict")
+    names = [arguments.name("participant", name) for name in urls]
+    called = [name for name in names if urls[name] is not None]
+    callbacks = {name: arguments.name(f"the URL of {name}", urls[name]) for name in called}
+    return {"participants": names, "callbacks": callbacks}
+
+
+def _difference(
+    body: dict[str, Any], view: dict[str, Any], *, any_participants: bool
+) -> str | None:
+    """Describe how a stored transaction differs from a request, or return None.
+
+    URLs cannot be compared: the cluster deletes each one with its acknowledgement.
+    """
+    if not view["participants"]:  # `forget` has left only the decision
+        return None
+    if view.get("ask") != body.get("ask") or ("votes" in body and view["decision"] != "commit"):
+        return "another kind"
+    arrange = list if body.get("ask") == "in_order" else set
+    if not any_participants and arrange(view["participants"]) != arrange(body["participants"]):
+        return f"the participants {', '.join(view['participants'])}"
+    meta = msgspec.json.decode(msgspec.json.encode(body.get("meta", {})))
+    return None if view.get("meta", {}) == meta else "different meta"
+
+
+def has_reached(view: Mapping[str, Any], until: Until) -> bool:
+    """Return whether a transaction is decided, or awaits no further acknowledgement."""
+    if until == "decided":
+        return view["decision"] is not None
+    return view["state"] == "finished" or (view["state"] == "aborted" and not view.get("undoing"))
+
+
 async def fetch_transaction(
-    connection: ClusterConnection, number: int, wait: Duration | None = 0.0
+    connection: ClusterConnection,
+    number: int,
+    wait: Duration | None = 0.0,
+    until: Until = "decided",
 ) -> dict[str, Any]:
     """Return the state of a transaction; see `Client.transaction_state`."""
-    until = math.inf
+    deadline = math.inf
     if wait is not None:
-        until = now() + arguments.seconds("wait", wait, high=math.inf)
+        deadline = now() + arguments.seconds("wait", wait, high=math.inf)
+    condition = "" if until == "decided" else f"&until={until}"
     while True:
-        left = min(max(until - now(), 0.0), MAX_POLL)
-        query = f"?wait={left:.3f}" if left else ""
+        left = min(max(deadline - now(), 0.0), MAX_POLL)
+        query = f"?wait={left:.3f}{condition}" if left else ""
         response = await connection.request("GET", f"/v1/transactions/{number}{query}", wait=left)
         value: dict[str, Any] = response.value
-        if value["decision"] is not None or now() >= until:
+        if has_reached(value, until) or now() >= deadline:
             return value
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
@@ -13,7 +13,7 @@ from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.aio.elections import AsyncElection
 from raftcoord.client.aio.locks import AsyncLock
 from raftcoord.client.aio.rings import AsyncRing
-from raftcoord.client.aio.transactions import AsyncTransaction
+from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.core import Core
 from raftcoord.client.errors import LockTimeout
@@ -24,6 +24,7 @@ from raftcoord.client.options import (
     TTL,
     Duration,
     LockOptions,
+    TrackedOptions,
     TransactionFields,
     WaitOptions,
     parse_lock_options,
@@ -31,7 +32,13 @@ from raftcoord.client.options import (
 )
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.transactions import Guard, TransactionHandle, fetch_transaction
+from raftcoord.client.transactions import (
+    SAGA_TIMEOUT,
+    Guard,
+    TransactionHandle,
+    begin_tracked,
+    fetch_transaction,
+)
 from raftcoord.client.watches import WatchStream
 
 P = ParamSpec("P")
@@ -225,6 +232,57 @@ class AsyncClient(Handle):
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
         return await fetch_transaction(self._binding.connection, number, wait)
+
+    async def saga(
+        self,
+        urls: Mapping[str, str | None],
+        *,
+        timeout: Duration = SAGA_TIMEOUT,
+        **options: Unpack[TrackedOptions],
+    ) -> AsyncTrackedTransaction:
+        """Begin a saga: the leader requests the steps in order, and undoes them if one refuses.
+
+        Example:
+            saga = await client.saga({"stock": stock_url, "payment": payment_url}, key="order/42")
+            print(await saga.wait(5), saga.reason)
+
+        Args:
+            urls: URL by participant. With None, the participant votes and acknowledges itself.
+            timeout: seconds after which an undecided transaction is aborted; at most 30 days.
+            **options: `meta`, `key` and `retention`; see `raftcoord.client.TrackedOptions`.
+
+        Raises:
+            Forbidden: `callbacks.allow` does not allow a URL.
+            TransactionExists: the key names a different request.
+        """
+        begin = begin_tracked(self._binding.connection, urls, options, "in_order", timeout)
+        return AsyncTrackedTransaction(self._binding.connection, await begin)
+
+    async def tcc(
+        self,
+        urls: Mapping[str, str | None],
+        *,
+        timeout: Duration = 30.0,
+        **options: Unpack[TrackedOptions],
+    ) -> AsyncTrackedTransaction:
+        """Make all participants reserve at once, then confirm or cancel. Arguments as in `saga`."""
+        begin = begin_tracked(self._binding.connection, urls, options, "at_once", timeout)
+        return AsyncTrackedTransaction(self._binding.connection, await begin)
+
+    async def send(
+        self, urls: Mapping[str, str | None], **options: Unpack[TrackedOptions]
+    ) -> AsyncTrackedTransaction:
+        """Store a message that the leader delivers at least once. Arguments as in `saga`."""
+        begin = begin_tracked(self._binding.connection, urls, options)
+        return AsyncTrackedTransaction(self._binding.connection, await begin)
+
+    def attach(self, number: int) -> AsyncTrackedTransaction:
+        """Return the transaction with this id, without sending a request.
+
+        Example:
+            await client.attach(message.transaction).vote(message.participant, result=receipt)
+        """
+        return AsyncTrackedTransaction(self._binding.connection, {"id": number})
 
     def ring(self, name: str) -> AsyncRing:
         """Return the consistent-hash ring with this name; see `AsyncRing`."""

@@ -9,8 +9,9 @@ from typing import Any, Self
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.locker import Locker
+from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.transactions import TransactionHandle
+from raftcoord.client.transactions import BaseTracked, TransactionHandle, Until, Vote
 
 
 class AsyncTransaction(Handle):
@@ -90,3 +91,50 @@ class AsyncTransaction(Handle):
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
         await asyncio.shield(self._active.finish(error))
+
+
+class AsyncTrackedTransaction(BaseTracked):
+    """A saga, a TCC transaction or a message. It continues if this process dies.
+
+    The properties are as of the latest method call; `wait(0)` refreshes them.
+    """
+
+    async def wait(
+        self, seconds: Duration | None = None, *, until: Until = "decided"
+    ) -> str | None:
+        """Return the decision, `"commit"` or `"abort"`, or None if the time runs out.
+
+        Args:
+            seconds: time to wait; None waits forever.
+            until: `"finished"` also waits for every undo, confirmation or delivery.
+
+        Raises:
+            Forgotten: the retention has ended. This says nothing about the decision.
+        """
+        return await self._wait(seconds, until)
+
+    async def vote(self, participant: str, *, vote: Vote = "commit", result: Any = None) -> None:
+        """Vote for a participant that has no URL or has responded with 202.
+
+        Args:
+            participant: name of the participant.
+            vote: `"commit"` or `"abort"`.
+            result: JSON value of at most 1 KiB.
+
+        Raises:
+            TransactionDecided: the vote is too late. After an abort, undo the work.
+            VoteConflict: the participant has already voted differently.
+        """
+        await self._vote(participant, vote, result)
+
+    async def acknowledge(self, participant: str) -> None:
+        """Report that a participant has applied the decision. Raises TransactionOpen."""
+        await self._acknowledge(participant)
+
+    async def rollback(self) -> None:
+        """Abort and undo the transaction. Raises TransactionDecided if it is committed."""
+        await self._change("rollback")
+
+    async def retry(self) -> None:
+        """Make the leader repeat its failed requests now."""
+        await self._change("retry")

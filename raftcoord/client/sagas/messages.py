@@ -74,7 +74,7 @@ def receive(
         InvalidMessage: the request is unsigned, wrongly signed, too old, or not a message.
         Malformed: an argument is invalid.
     """
-    keys = _signing_keys(secret)
+    keys = signing_keys(secret)
     tolerance = arguments.seconds("tolerance", tolerance, high=math.inf)
     if not isinstance(cast(object, body), bytes | bytearray | memoryview | str):
         text = f"body must be the raw bytes of the request, not {type(body).__name__}"
@@ -100,7 +100,8 @@ def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:
     return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
 
 
-def _signing_keys(secret: Any) -> list[bytes]:
+def signing_keys(secret: Any) -> list[bytes]:
+    """Return one or more secrets as a node reads them from its file. Raises Malformed."""
     several = isinstance(secret, Iterable) and not isinstance(secret, str | bytes)
     given = secret if several else [secret]
     keys = [_bytes(one).strip() if isinstance(one, str | bytes) else b"" for one in given]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
@@ -17,6 +17,7 @@ from raftcoord.client.options import (
     TTL,
     Duration,
     LockOptions,
+    TrackedOptions,
     TransactionFields,
     WaitOptions,
     parse_lock_options,
@@ -27,9 +28,15 @@ from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.elections import Election
 from raftcoord.client.sync.locks import Lock
 from raftcoord.client.sync.rings import Ring
-from raftcoord.client.sync.transactions import Transaction
+from raftcoord.client.sync.transactions import TrackedTransaction, Transaction
 from raftcoord.client.sync.watches import Watch
-from raftcoord.client.transactions import Guard, TransactionHandle, fetch_transaction
+from raftcoord.client.transactions import (
+    SAGA_TIMEOUT,
+    Guard,
+    TransactionHandle,
+    begin_tracked,
+    fetch_transaction,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -218,6 +225,57 @@ class Client(Forkable, Handle):
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
         return self._core.background.run(fetch_transaction(self._core.connection, number, wait))
+
+    def saga(
+        self,
+        urls: Mapping[str, str | None],
+        *,
+        timeout: Duration = SAGA_TIMEOUT,
+        **options: Unpack[TrackedOptions],
+    ) -> TrackedTransaction:
+        """Begin a saga: the leader requests the steps in order, and undoes them if one refuses.
+
+        Example:
+            saga = client.saga({"stock": stock_url, "payment": payment_url}, key="order/42")
+            print(saga.wait(5), saga.reason)
+
+        Args:
+            urls: URL by participant. With None, the participant votes and acknowledges itself.
+            timeout: seconds after which an undecided transaction is aborted; at most 30 days.
+            **options: `meta`, `key` and `retention`; see `raftcoord.client.TrackedOptions`.
+
+        Raises:
+            Forbidden: `callbacks.allow` does not allow a URL.
+            TransactionExists: the key names a different request.
+        """
+        begin = begin_tracked(self._core.connection, urls, options, "in_order", timeout)
+        return TrackedTransaction(self._core, self._core.background.run(begin))
+
+    def tcc(
+        self,
+        urls: Mapping[str, str | None],
+        *,
+        timeout: Duration = 30.0,
+        **options: Unpack[TrackedOptions],
+    ) -> TrackedTransaction:
+        """Make all participants reserve at once, then confirm or cancel. Arguments as in `saga`."""
+        begin = begin_tracked(self._core.connection, urls, options, "at_once", timeout)
+        return TrackedTransaction(self._core, self._core.background.run(begin))
+
+    def send(
+        self, urls: Mapping[str, str | None], **options: Unpack[TrackedOptions]
+    ) -> TrackedTransaction:
+        """Store a message that the leader delivers at least once. Arguments as in `saga`."""
+        begin = begin_tracked(self._core.connection, urls, options)
+        return TrackedTransaction(self._core, self._core.background.run(begin))
+
+    def attach(self, number: int) -> TrackedTransaction:
+        """Return the transaction with this id, without sending a request.
+
+        Example:
+            client.attach(message.transaction).vote(message.participant, result=receipt)
+        """
+        return TrackedTransaction(self._core, {"id": number})
 
     def ring(self, name: str) -> Ring:
         """Return the consistent-hash ring with this name; see `Ring`."""

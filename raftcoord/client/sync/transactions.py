@@ -7,8 +7,9 @@ from typing import Any, Self
 
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
+from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.transactions import TransactionHandle
+from raftcoord.client.transactions import BaseTracked, TransactionHandle, Until, Vote
 
 
 class Transaction(Handle):
@@ -88,3 +89,52 @@ class Transaction(Handle):
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
         self._core.background.run_shielded(self._active.finish(error))
+
+
+class TrackedTransaction(BaseTracked):
+    """A saga, a TCC transaction or a message. It continues if this process dies.
+
+    The properties are as of the latest method call; `wait(0)` refreshes them.
+    """
+
+    def __init__(self, core: Core, view: dict[str, Any]) -> None:
+        super().__init__(core.connection, view)
+        self._core = core
+
+    def wait(self, seconds: Duration | None = None, *, until: Until = "decided") -> str | None:
+        """Return the decision, `"commit"` or `"abort"`, or None if the time runs out.
+
+        Args:
+            seconds: time to wait; None waits forever.
+            until: `"finished"` also waits for every undo, confirmation or delivery.
+
+        Raises:
+            Forgotten: the retention has ended. This says nothing about the decision.
+        """
+        return self._core.background.run(self._wait(seconds, until))
+
+    def vote(self, participant: str, *, vote: Vote = "commit", result: Any = None) -> None:
+        """Vote for a participant that has no URL or has responded with 202.
+
+        Args:
+            participant: name of the participant.
+            vote: `"commit"` or `"abort"`.
+            result: JSON value of at most 1 KiB.
+
+        Raises:
+            TransactionDecided: the vote is too late. After an abort, undo the work.
+            VoteConflict: the participant has already voted differently.
+        """
+        self._core.background.run(self._vote(participant, vote, result))
+
+    def acknowledge(self, participant: str) -> None:
+        """Report that a participant has applied the decision. Raises TransactionOpen."""
+        self._core.background.run(self._acknowledge(participant))
+
+    def rollback(self) -> None:
+        """Abort and undo the transaction. Raises TransactionDecided if it is committed."""
+        self._core.background.run(self._change("rollback"))
+
+    def retry(self) -> None:
+        """Make the leader repeat its failed requests now."""
+        self._core.background.run(self._change("retry"))
