@@ -83,6 +83,9 @@ def _parser() -> argparse.ArgumentParser:
     up.add_argument(
         "--secure", action="store_true", help="encrypt everything, with certificates made here"
     )
+    up.add_argument(
+        "--callbacks", action="store_true", help="allow saga participants on this machine's ports"
+    )
     up.add_argument("--report", type=int, help=argparse.SUPPRESS)
 
     status = on_folder("status", _status, "show each node's process, role and lag")
@@ -162,6 +165,7 @@ def _up(options: argparse.Namespace) -> int:
         not options.no_restart,
         options.restore,
         options.secure,
+        options.callbacks,
         options.report,
     )
     return detach(wanted) if options.detach else up(wanted)

@@ -38,6 +38,7 @@ class UpOptions:
         port: the first node's port; None for the stored port, or 8080.
         backup: a file to restore into a new cluster.
         secure: whether to switch the nodes to TLS permanently.
+        callbacks: whether to allow loopback callbacks from now on.
         report: descriptor to which a detached supervisor reports until it is ready.
     """
 
@@ -47,6 +48,7 @@ class UpOptions:
     restart: bool
     backup: Path | None = None
     secure: bool = False
+    callbacks: bool = False
     report: int | None = None
 
 
@@ -106,7 +108,7 @@ def up(options: UpOptions) -> int:
             state.secure = state.secure or options.secure
             if state.secure:
                 certify(options.places, [node.id for node in nodes])
-            folder.prepare(state)
+            folder.prepare(state, callbacks=options.callbacks)
             if state.restoring:
                 _restore(folder, output)
             asyncio.run(_supervise(folder, options.restart, output))
@@ -210,6 +212,8 @@ def welcome(supervisor: Supervisor) -> str:
         authority = shlex.quote(str(supervisor.folder.places.authority))
         curl = f"curl -s --cacert {authority}"
         lines.append(f"\nClients trust them with\n  export RAFTCOORD_CA={authority}")
+    if (secret := supervisor.folder.places.callback_secret).exists():
+        lines.append(f"\nCallbacks to this machine are allowed, and signed with {secret}")
     lines += [
         f"\nSee it live in a browser: {console}/",
         "\nTake a lock, look at it through another node, show a node's status:",
@@ -282,6 +286,8 @@ def _arguments(options: UpOptions) -> list[str]:
         arguments.append("--no-restart")
     if options.secure:
         arguments.append("--secure")
+    if options.callbacks:
+        arguments.append("--callbacks")
     if options.backup is not None:
         arguments += ["--restore", str(options.backup.absolute())]
     return arguments

@@ -43,6 +43,12 @@ key_file = "tls/{node.id}.key"
 ca_file = "tls/ca.pem"
 clients_ca_file = "tls/ca.pem"
 """
+CALLBACKS = """
+[callbacks]
+allow = ["http://localhost:*", "http://127.0.0.1:*", "http://[::1]:*"]
+private = ["127.0.0.1/32", "::1/128"]
+secret_file = "callback-secret"
+"""
 MEMBER = """
 [cluster.members.{node.id}]
 peer = "{node.peer}"
@@ -174,22 +180,33 @@ class DataFolder:
         self.save()
         self.places.backup.unlink(missing_ok=True)
 
-    def prepare(self, state: State) -> None:
+    def prepare(self, state: State, *, callbacks: bool = False) -> None:
         """Write the nodes' secret, configurations and folders. Each step is durable before the
         next.
+
+        Args:
+            callbacks: enable loopback callbacks from now on.
         """
         self.state = state
         self.save()
         if not state.restoring:
             self.places.backup.unlink(missing_ok=True)
-        if not self.places.secret.exists():
-            write_whole(self.places.secret, secrets.token_hex(32) + "\n")
+        _create_secret(self.places.secret)
         added = self.places.settings
         more = added.read_text(encoding="utf-8") if added.exists() else ""
+        callbacks = callbacks or self.places.callback_secret.exists()
+        if callbacks:
+            if re.search(r"^\[callbacks]", more, re.MULTILINE):
+                raise ClusterError(
+                    f"{added} has its own [callbacks]; remove that section, or start without"
+                    f" --callbacks and without the file {self.places.callback_secret}"
+                )
+            _create_secret(self.places.callback_secret)
         for node in self.nodes():
             members = "".join(MEMBER.format(node=other) for other in self.nodes())
             tls = TLS.format(node=node) if node.secure else ""
             config = CONFIG.format(node=node, cluster=state.cluster) + members + tls
+            config += CALLBACKS if callbacks else ""
             write_whole(node.config, _merge_settings(config, more, added))
         fresh = [node for node in self.nodes() if state.stages[node.id] == "new"]
         for node in fresh:
@@ -271,6 +288,7 @@ class DataFolder:
                 shutil.rmtree(folder)
         for file in (
             self.places.secret,
+            self.places.callback_secret,
             self.places.backup,
             self.places.backup.with_suffix(".new"),
             self.places.log,
@@ -283,6 +301,11 @@ class DataFolder:
             file.unlink(missing_ok=True)
         if not any(self.places.folder.iterdir()):
             self.places.folder.rmdir()
+
+
+def _create_secret(file: Path) -> None:
+    if not file.exists():
+        write_whole(file, secrets.token_hex(32) + "\n")
 
 
 def free_name(folder: Path) -> Path:

@@ -106,6 +106,11 @@ class ClusterLayout:
         return self.folder / "secret"
 
     @property
+    def callback_secret(self) -> Path:
+        """Return the key that signs callbacks. Loopback callbacks are enabled while it exists."""
+        return self.folder / "callback-secret"
+
+    @property
     def backup(self) -> Path:
         """Return the backup file that is being restored."""
         return self.folder / "backup.snap"

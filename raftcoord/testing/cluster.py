@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import threading
 from collections.abc import Callable
 from datetime import timedelta
@@ -12,6 +13,7 @@ from weakref import WeakSet
 from raftcoord import arguments
 from raftcoord.client import AsyncClient, Client
 from raftcoord.client.core import Core
+from raftcoord.client.sagas.messages import signing_keys
 from raftcoord.commands import CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
 from raftcoord.testing.server import InMemoryServer
@@ -59,6 +61,8 @@ class MemoryCluster:
             await self._loop.run_in_executor(None, self._closed.wait)
         finally:
             listener.close()
+            if self._server.notifier is not None:
+                await self._server.notifier.close()
             await http_server.shutdown(0.1)
             self._server.gateway.abort()
 
@@ -87,6 +91,18 @@ class MemoryCluster:
         client = AsyncClient(self.address, **options)
         self._clients.add(client._binding.core)
         return client
+
+    def enable_callbacks(self, secret: str | bytes | None = None) -> bytes:
+        """Allow http:// participants on any port of this machine, and return the signing secret.
+
+        Failed requests are retried in real time; timeouts need `advance`.
+
+        Args:
+            secret: the secret that your participants pass to `receive`. Random by default.
+        """
+        (key,) = signing_keys(secrets.token_hex(32) if secret is None else secret)
+        self.do(lambda server: server.enable_callbacks(key))
+        return key
 
     def _renew_leases(self) -> None:
         """Renew all leases now, so that clients notice losses without waiting in real time."""
@@ -140,11 +156,11 @@ class MemoryCluster:
 
     def stop_leading(self) -> None:
         """Simulate a cluster without a leader until `lead_again`. Nothing commits meanwhile."""
-        self.do(lambda server: setattr(server.node, "has_leader", False))
+        self.do(lambda server: server.set_leading(leads=False))
 
     def lead_again(self) -> None:
         """Restore the leader after `stop_leading`."""
-        self.do(lambda server: setattr(server.node, "has_leader", True))
+        self.do(lambda server: server.set_leading(leads=True))
 
     def close(self) -> None:
         """Stop the server."""

@@ -67,6 +67,10 @@ class LocalNode:
         asyncio.get_running_loop().call_soon(callback)
 
     @property
+    def leads(self) -> bool:
+        return self.has_leader
+
+    @property
     def cluster_time(self) -> int:
         return max(self.time, self.machine.clock)
 

@@ -1,10 +1,14 @@
 """The real state machine, gateway and HTTP server, wired to a `LocalNode`."""
 
 import itertools
+import random
 from operator import attrgetter
 
-from raftcoord.machine.machine import Machine
+from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.app import build
+from raftcoord.server.callbacks.notifier import DecisionNotifier
+from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender
+from raftcoord.server.callbacks.urls import LOOPBACK_NETWORKS, LOOPBACK_URLS, AllowList
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.http.server import HttpServer
@@ -20,14 +24,16 @@ class InMemoryServer:
     Attributes:
         port: listening port, set by the code that binds the socket.
         http_server: the HTTP server, after `open`.
+        notifier: the sender of callbacks, after `enable_callbacks`.
     """
 
     def __init__(self, **gateway: int) -> None:
         self.machine = Machine()
         self.node = LocalNode(self.machine)
         self.gateway = Gateway(self.machine, **gateway)
-        self.node.on_applied = self.gateway.on_applied
-        self.context = AppContext(self.gateway, self.node.status)
+        self.node.on_applied = self._applied
+        self.context = AppContext(self.gateway, self.node.status, AllowList(()))
+        self.notifier: DecisionNotifier | None = None
         self.port = 0
         self.http_server: HttpServer
 
@@ -46,6 +52,34 @@ class InMemoryServer:
         )
         self.http_server = HttpServer(app, limit=connections, fast_path=fast_path)
         return self.http_server
+
+    def enable_callbacks(self, secret: bytes) -> None:
+        """Send callbacks to any port of this machine. Call it after `open`."""
+        if self.notifier is not None:
+            raise RuntimeError("callbacks are already enabled; keep the secret of the first call")
+        self.context.callbacks.extend(LOOPBACK_URLS)
+        self.notifier = DecisionNotifier(
+            self.machine,
+            self.node,
+            self.gateway,
+            HttpSender(AddressPolicy(LOOPBACK_NETWORKS)),
+            self.context.callbacks,
+            random.random,
+            cluster=self.node.cluster,
+            secret=secret,
+        )
+        self.notifier.open()
+
+    def set_leading(self, *, leads: bool) -> None:
+        """Gain or lose leadership."""
+        self.node.has_leader = leads
+        if self.notifier is not None:
+            self.notifier.leader_changed()
+
+    def _applied(self, revision: int, applied: Applied) -> None:
+        self.gateway.on_applied(revision, applied)
+        if self.notifier is not None:
+            self.notifier.applied(applied.events)
 
     # Aliases, for functions that are passed to `MemoryCluster.do`.
     front = property(attrgetter("context"))

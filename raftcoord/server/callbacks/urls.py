@@ -4,11 +4,16 @@ URLs and prefixes are parsed with the HTTP client's own parser, so the check and
 disagree about the destination.
 """
 
+import re
 from collections.abc import Iterable
 
 from yarl import URL
 
 PORTS = {"http": 80, "https": 443}
+LOOPBACK_URLS = ("http://localhost:*", "http://127.0.0.1:*", "http://[::1]:*")
+LOOPBACK_NETWORKS = ("127.0.0.1/32", "::1/128")
+"""Values of `callbacks.allow` and `callbacks.private` for participants on the same machine."""
+_ANY_PORT = re.compile(r"^(\w+://(?:[\w.-]+|\[[\w:.]+\])):\*(?=/|$)")
 
 
 class InvalidUrl(ValueError):
@@ -16,6 +21,11 @@ class InvalidUrl(ValueError):
 
 
 def parse(text: str) -> URL:
+    """Parse a configured URL, whose port may be `*`. Raises InvalidUrl."""
+    return _parse_exact(_ANY_PORT.sub(r"\1", text))
+
+
+def _parse_exact(text: str) -> URL:
     """Parse a URL. Raises InvalidUrl if it is malformed or ambiguous."""
     if not text.isascii() or not text.isprintable() or " " in text or "\\" in text:
         raise InvalidUrl("has characters that must be percent-encoded")
@@ -40,19 +50,28 @@ class AllowList:
     """The URLs allowed by `callbacks.allow`.
 
     Args:
-        prefixes: URLs, each of which allows itself and all paths below it, with any query.
+        prefixes: URLs, each of which allows itself and all paths below it, with any query. The
+            port `*` allows all ports.
     """
 
     def __init__(self, prefixes: Iterable[str]) -> None:
-        self._all = [parse(text) for text in prefixes]
+        self._all: list[tuple[URL, bool]] = []
+        self.extend(prefixes)
+
+    def extend(self, prefixes: Iterable[str]) -> None:
+        """Allow further prefixes."""
+        self._all += [(parse(text), bool(_ANY_PORT.match(text))) for text in prefixes]
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
     def allows(self, text: str) -> bool:
         """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
-        url = parse(text)
-        return any(_has_prefix(url, prefix) for prefix in self._all)
+        url = _parse_exact(text)
+        return any(
+            _has_prefix(url, prefix.with_port(url.port) if any_port else prefix)
+            for prefix, any_port in self._all
+        )
 
 
 def receiver(text: str) -> str:
