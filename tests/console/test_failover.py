@@ -52,6 +52,7 @@ def test_pages_follow_when_the_leader_is_killed(
     # Another node's page shows the new leader and the unreachable node.
     expect(beside.locator(".node.leader")).not_to_contain_text(leader)
     expect(beside.locator(".node.gone")).to_contain_text(leader)
+    expect(beside.locator(".node.gone").get_by_role("button")).to_have_text(["Remove"])
     expect(beside.get_by_role("heading", name="Something is wrong")).to_be_visible()
     # The old leader's page reports the outage, then fails over to a reachable node.
     expect(at_leader.get_by_text(f"{leader} has not responded for")).to_be_visible()

@@ -6,12 +6,14 @@ import json
 import re
 from collections.abc import Callable
 from http.client import HTTPConnection
+from itertools import product
 from typing import Any
 from urllib.parse import quote
 
 from playwright.sync_api import Page, Route, expect
 
-from raftcoord.commands import AcquireLocks, Envelope, encode
+from raftcoord.commands import AcquireLock, AcquireLocks, Envelope, encode
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
 from tests.console.browser import TIMEOUT, Window
@@ -219,7 +221,7 @@ def test_many_locks_are_paginated(window: Open, raftcoord_cluster: MemoryCluster
     expect(page.get_by_label("Prefix")).to_be_focused()
 
 
-def test_a_ring_is_drawn_and_a_member_drained(
+def test_a_ring_is_drawn_and_a_member_drained_and_activated(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
     api = Caller(raftcoord_cluster)
@@ -235,6 +237,29 @@ def test_a_ring_is_drawn_and_a_member_drained(
     expect(card).to_contain_text("c is draining;")
     members = {member["id"]: member for member in api("GET", "rings", "cache")["members"]}
     assert members["c"] == {"id": "c", "weight": 1.0, "state": "draining", "zone": "z-c"}
+    page.get_by_role("button", name="Activate: c").click()
+    page.get_by_role("dialog").get_by_role("button", name="Activate").click()
+    expect(card.locator(".share")).to_have_count(3)
+    assert {**members["c"], "state": "active"} in api("GET", "rings", "cache")["members"]
+
+
+def test_waiters_are_named_and_counts_have_a_singular(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    def fill(server: InMemoryServer) -> None:
+        for at, (name, owner) in enumerate(product(("x", f"{ELECTION_PREFIX}x"), "aedcb"), 1):
+            command = AcquireLock(name, f"w-{owner}", ttl=600_000, wait=60_000)
+            server.node.append(encode(Envelope("test", 1, at, 0, "", command)))
+
+    raftcoord_cluster.do(fill)
+    Caller(raftcoord_cluster)("POST", "sessions", body={"ttl": 600})
+    opened = window()
+    counts = visit(opened, raftcoord_cluster).locator(".counts a")
+    expect(counts.nth(1)).to_have_text("1session")
+    expect(counts.nth(2)).to_have_text("0rings")
+    for section in ("Locks", "Elections"):
+        table = visit(opened, raftcoord_cluster, section.lower()).get_by_role("table", name=section)
+        expect(table.get_by_role("cell", name="w-e w-d w-c and 1 more")).to_be_visible()
 
 
 def test_a_transaction_is_rolled_back(window: Open, raftcoord_cluster: MemoryCluster) -> None:
@@ -251,9 +276,11 @@ def test_the_api_can_be_tried(window: Open, raftcoord_cluster: MemoryCluster) ->
     page = window().page
     page.goto(f"http://{raftcoord_cluster.address}/docs")
     page.get_by_label("Find").fill("locks/{name}/acq")
-    page.locator("summary").first.click()
+    page.locator("summary", has_text="Acquire a lock").click()
     page.get_by_label("name").fill("orders/42")
     page.get_by_role("button", name="Send").click()
     expect(page.locator("pre", has_text='"token"')).to_be_visible()
     (holder,) = Caller(raftcoord_cluster)("GET", "locks", "orders/42")["holders"]
     assert holder["owner"] == "me"
+    page.get_by_role("navigation").get_by_role("link", name="Locks").click()
+    expect(page.get_by_role("row", name="orders/42")).to_be_visible()

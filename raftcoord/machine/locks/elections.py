@@ -21,6 +21,7 @@ from raftcoord.machine.events import Elected, LockReleased, Vacant, ValueProclai
 from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import Locks
+from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -76,6 +77,7 @@ class ElectionView(Struct, frozen=True, gc=False):
         value_token: token of the term in which the value was proclaimed.
         value_ago: age of the value in ms.
         queue: number of waiting candidates.
+        waiters: the first of them.
     """
 
     name: str
@@ -85,6 +87,7 @@ class ElectionView(Struct, frozen=True, gc=False):
     value_token: int | None
     value_ago: int | None
     queue: int
+    waiters: tuple[Holder, ...]
 
 
 class Elections:
@@ -104,7 +107,7 @@ class Elections:
         lock = self._locks.get(ELECTION_PREFIX + name)
         record = self.table.get(name)
         if record is None:
-            return ElectionView(name, None, None, None, None, None, lock.queue)
+            return ElectionView(name, None, None, None, None, None, lock.queue, lock.waiters)
         now, term, proclaimed = self._store.time, record.term, record.value
         # An expired lease counts as ended even before it is collected.
         holder = next((item for item in lock.holders if item.token == term.token), None)
@@ -126,6 +129,7 @@ class Elections:
             None if proclaimed is None else proclaimed.token,
             None if proclaimed is None else now - proclaimed.at,
             lock.queue,
+            lock.waiters,
         )
 
     def page(

@@ -44,6 +44,9 @@ from raftcoord.machine.store.tables import Store
 MAX_HOLDERS = 1_000
 """Holders returned by one read of a lock."""
 
+MAX_WAITERS = 3
+"""Waiters named by a read of a lock."""
+
 MAX_FORCED = 1_000
 """Grants ended by one forced release."""
 
@@ -57,6 +60,7 @@ class LockView(Struct, frozen=True, gc=False):
         taken: permits in use, or the number of shared holders; None for an exclusive lock.
         limit: total permits of a semaphore; otherwise None.
         opens_in: milliseconds until a closed lock without holders reopens; otherwise None.
+        waiters: the first waiters.
     """
 
     name: str
@@ -65,6 +69,7 @@ class LockView(Struct, frozen=True, gc=False):
     taken: int | None
     limit: int | None
     opens_in: int | None
+    waiters: tuple[Holder, ...] = ()
 
 
 class Locks:
@@ -97,7 +102,8 @@ class Locks:
         holders, opens_in = self.scheduler.holders(name, lock, most)
         exclusive = limit is None and (lock.token or not lock.taken)
         taken = None if exclusive else lock.taken
-        return LockView(name, tuple(holders), lock.waiting, taken, limit, opens_in)
+        waiters = self.queues.first(lock, MAX_WAITERS)
+        return LockView(name, tuple(holders), lock.waiting, taken, limit, opens_in, waiters)
 
     def check(self, name: str, token: int) -> HolderView | None:
         """Return the holder of this token, or None if the grant has ended or never existed."""

@@ -117,6 +117,16 @@ class Queues:
             return None
         return sequence, self.waiters.rows[sequence]
 
+    def first(self, lock: Lock, most: int) -> tuple[Holder, ...]:
+        """Return the first waiters of a lock, in queue order."""
+        found: list[Holder] = []
+        sequence = lock.head
+        while sequence and len(found) < most:
+            waiter = self.waiters.rows[sequence]
+            found.append(waiter.holder)
+            sequence = waiter.next
+        return tuple(found)
+
     def is_live(self, waiter: Waiter) -> bool:
         """Return whether the waiter is still waiting and may get the lock."""
         session, clock = waiter.holder.session, self._store.clock

@@ -93,7 +93,7 @@ export class Cluster {
         { class: "acts" },
         role === "leader"
           ? this.handOver(cluster)
-          : [voter && this.lead(cluster, id), this.remove(cluster, id)],
+          : [voter && role !== "gone" && this.lead(cluster, id), this.remove(cluster, id)],
       ),
     );
   }
@@ -212,7 +212,7 @@ function counts() {
         "a",
         { href: `#/${what}` },
         h("strong", null, number(value ?? 0)),
-        h("span", null, t(`count.${what}`)),
+        h("span", null, t(value === 1 ? `count.${what}.one` : `count.${what}`)),
       ),
     );
   return h(

@@ -3,30 +3,20 @@
 import { draw, h } from "./dom.js";
 import { top } from "./frame.js";
 import { curl, send } from "./node.js";
+import { state } from "./state.js";
 import { latency, t } from "./texts.js";
 
 const FIRST = ["locks", "sessions", "elections", "once", "rings", "transactions", "cluster"];
 const ENDLESS = ["/v1/watch", "/v1/stream", "/v1/snapshot"];
 
 let api = null;
-let node = "";
 let wanted = "";
 /** Form input and last response, by route. */
 const tries = new Map();
 
 function render() {
   document.title = `${t("api")} · raftcoord`;
-  draw(
-    document.getElementById("top"),
-    top(
-      "",
-      [
-        h("a", { href: "/" }, t("cluster")),
-        h("a", { href: "/docs", "aria-current": "page" }, t("api")),
-      ],
-      render,
-    ),
-  );
+  draw(document.getElementById("top"), top("api", render));
   draw(document.getElementById("main"), api ? page() : h("p", { class: "empty" }, t("loading")));
 }
 
@@ -57,7 +47,7 @@ function page() {
         h("input", { type: "search", oninput: find, spellcheck: "false" }),
       ),
     ),
-    h("p", { class: "quiet" }, t("try-text", { node })),
+    h("p", { class: "quiet" }, t("try-text", state.status)),
     h(
       "div",
       { class: "routes" },
@@ -217,7 +207,7 @@ async function attempt(route, tried) {
     tried.notice = t("answered-in", { status: `${response.status} ${response.statusText}`, time });
     tried.answer = pretty(text);
   } catch {
-    tried.notice = t("node-silent", { node });
+    tried.notice = t("node-silent", state.status);
   }
   return render();
 }
@@ -231,7 +221,7 @@ function pretty(text) {
 }
 
 render();
-[api, { node }] = await Promise.all(
+[api, state.status] = await Promise.all(
   ["/openapi.json", "/v1/status"].map(async (path) => (await send("GET", path)).json()),
 );
 render();

@@ -3,10 +3,10 @@
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
 import { List, example, emptyState, table, whyNot } from "./lists.js";
-import { holder } from "./locks.js";
+import { holder, waiting } from "./locks.js";
 import { ask, path } from "./node.js";
 import { left, passed } from "./state.js";
-import { duration, number, t } from "./texts.js";
+import { duration, t } from "./texts.js";
 
 export class Elections {
   constructor(changed) {
@@ -24,7 +24,7 @@ export class Elections {
       [t("election"), "main"],
       [t("leader")],
       [t("token"), "number"],
-      [t("waiting"), "number"],
+      [t("waiting")],
       [t("value")],
       [t("time-left")],
       [t("actions"), "acts"],
@@ -44,7 +44,7 @@ export class Elections {
     ];
   }
 
-  cells({ name, leader, last, value, queue }) {
+  cells({ name, leader, last, value, queue, waiters }) {
     const { read } = this.list;
     const term = leader ?? last;
     return [
@@ -56,7 +56,7 @@ export class Elections {
           ]
         : h("span", { class: "quiet" }, t("nobody-leads")),
       term ? String(term.token) : "–",
-      queue ? number(queue) : h("span", { class: "quiet" }, "–"),
+      waiting({ queue, waiters }),
       value === null ? h("span", { class: "quiet" }, "–") : h("code", null, JSON.stringify(value)),
       leader ? duration(left(leader.expires_in, read)) : "",
       leader && this.depose(name, leader.owner),

@@ -2,12 +2,15 @@
 
 import { h } from "./dom.js";
 import { credential, signIn } from "./node.js";
-import { changeLanguage, say, t } from "./texts.js";
+import { state } from "./state.js";
+import { changeLanguage, number, say, t } from "./texts.js";
 
 const MAKE = "raftcoord access credential NAME";
+const SECTIONS = ["", "locks", "elections", "rings", "transactions", "sessions", "api"];
 
-/** Render the skip link, title and switches. `changed` redraws the page. */
-export function top(name, links, changed) {
+/** Render the header above the section `shown`. `changed` redraws the page. */
+export function top(shown, changed) {
+  const name = state.status?.cluster;
   return [
     h("a", { class: "skip", href: "#main", onclick: skip }, t("skip")),
     h(
@@ -17,9 +20,22 @@ export function top(name, links, changed) {
       h("b", null, "raftcoord"),
       name && h("span", { class: "name" }, name),
     ),
-    h("nav", { "aria-label": t("sections") }, links),
+    h("nav", { "aria-label": t("sections") }, links(shown)),
     h("div", { class: "switches" }, switches(changed)),
   ];
+}
+
+function links(shown) {
+  const counts = { rings: state.numbers?.rings, sessions: state.numbers?.sessions };
+  const href = (name) => (name === "api" ? "/docs" : `/#/${name}`);
+  return SECTIONS.map((name) =>
+    h(
+      "a",
+      { href: href(name), "aria-current": name === shown ? "page" : null },
+      t(name || "cluster"),
+      counts[name] > 0 && h("small", null, number(counts[name])),
+    ),
+  );
 }
 
 function skip(event) {

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { List, emptyState, table, takeLock, whyNot } from "./lists.js";
 import { ask, path } from "./node.js";
 import { left } from "./state.js";
-import { duration, number, t } from "./texts.js";
+import { duration, t } from "./texts.js";
 
 const HOLDERS = 3;
 
@@ -35,7 +35,7 @@ export class Locks {
       [t("lock"), "main"],
       [t("holder")],
       [t("token"), "number"],
-      [t("waiting"), "number"],
+      [t("waiting")],
       [t("time-left")],
       [t("actions"), "acts"],
     ];
@@ -58,7 +58,7 @@ export class Locks {
         ? [column(shown.map(holder)), more > 0 && h("small", null, t("and-more", { n: more }))]
         : h("span", { class: "quiet" }, t("nobody")),
       column(shown.map(({ token }) => h("div", null, String(token)))),
-      lock.queue ? number(lock.queue) : h("span", { class: "quiet" }, "–"),
+      waiting(lock),
       shown.length
         ? column(shown.map((one) => this.remaining(one)))
         : lock.opens_in && t("opens-in", { time: duration(left(lock.opens_in, this.list.read)) }),
@@ -107,6 +107,13 @@ export function holder({ owner, session, meta }) {
     session !== undefined && h("small", null, t("in-session", { id: String(session) })),
     meta && h("small", { class: "meta" }, JSON.stringify(meta)),
   );
+}
+
+/** Render the first waiters of a lock or election, in queue order. */
+export function waiting({ queue, waiters = [] }) {
+  if (!queue) return h("span", { class: "quiet" }, "–");
+  const more = queue - waiters.length;
+  return [waiters.map(holder), more > 0 && h("small", null, t("and-more", { n: more }))];
 }
 
 function kind({ limit, taken, holders }) {

@@ -14,7 +14,7 @@ import { count } from "./rates.js";
 import { Rings } from "./rings.js";
 import { Sessions } from "./sessions.js";
 import { may, state } from "./state.js";
-import { clock, duration, number, say, t } from "./texts.js";
+import { clock, duration, say, t } from "./texts.js";
 import { Transactions } from "./transactions.js";
 
 const EVERY = 2_000;
@@ -48,23 +48,11 @@ function render() {
   const { status } = state;
   const name = shown ? t(shown) : t("cluster");
   document.title = `${name} · ${status?.cluster ?? "raftcoord"}`;
-  draw(document.getElementById("top"), top(status?.cluster, links(), render), banner());
+  draw(document.getElementById("top"), top(shown, render), banner());
   draw(
     document.getElementById("main"),
     state.locked ? signInForm(credential() && t("credential-unknown")) : views[shown].show(),
   );
-}
-
-function links() {
-  const counts = { rings: state.numbers?.rings, sessions: state.numbers?.sessions };
-  const link = (name) =>
-    h(
-      "a",
-      { href: `#/${name}`, "aria-current": name === shown ? "page" : null },
-      t(name || "cluster"),
-      counts[name] > 0 && h("small", null, number(counts[name])),
-    );
-  return [...Object.keys(views).map(link), h("a", { href: "/docs" }, t("api"))];
 }
 
 function banner() {

@@ -128,26 +128,23 @@ export class Rings {
       member.state === "draining"
         ? h("small", { class: "badge" }, t("draining"))
         : h("span", { class: "number" }, percent(share)),
-      member.state === "draining" ? h("span", null) : this.drain(ring, member),
+      this.toggleDrain(ring, member),
     );
   }
 
-  drain(ring, { id, ...member }) {
-    return action(t("drain"), id, whyNot("write", "rings", ring.name), () => ({
-      title: t("drain-title", { member: id, ring: ring.name }),
-      text: t("drain-text"),
-      verb: t("drain"),
+  toggleDrain(ring, { id, ...member }) {
+    const [what, state] =
+      member.state === "draining" ? ["activate", "active"] : ["drain", "draining"];
+    return action(t(what), id, whyNot("write", "rings", ring.name), () => ({
+      title: t(`${what}-title`, { member: id, ring: ring.name }),
+      text: t(`${what}-text`),
+      verb: t(what),
       done: this.changed,
       run: async () => {
         // A conditional write, so that a concurrent change by the member is not overwritten.
         const guard = { "If-Match": `"${ring.version}"` };
-        await ask(
-          "PUT",
-          path("rings", ring.name, "members", id),
-          { ...member, state: "draining" },
-          guard,
-        );
-        return t("drained", { member: id });
+        await ask("PUT", path("rings", ring.name, "members", id), { ...member, state }, guard);
+        return t(`${what}-done`, { member: id });
       },
     }));
   }

@@ -39,6 +39,7 @@ from raftcoord.server.context import (
     submit,
     to_response,
 )
+from raftcoord.server.routes.locks import owner_of
 from raftcoord.server.schemas import locks as schemas
 
 _TTL = "seconds, 0.001 to 86400"
@@ -159,7 +160,7 @@ async def proclaim(context: AppContext, request: Request) -> Response:
 
 
 async def get_election(context: AppContext, request: Request) -> Response:
-    """Get the leader, value and queue length of an election."""
+    """Get the leader, value and waiting candidates of an election."""
     params = request.query(*READ_PARAMS)
     name = fields.name("name", request.names[0])
     result = await read(
@@ -225,7 +226,7 @@ def _proclaimed(reply: Proclaimed) -> schemas.Led:
 
 def _view(context: AppContext, election: ElectionView) -> schemas.Election:
     value_age = election.value_ago
-    return {
+    view: schemas.Election = {
         "name": election.name,
         "leader": None if election.leader is None else _term(context, election.leader),
         "last": None if election.last is None else _term(context, election.last),
@@ -234,6 +235,9 @@ def _view(context: AppContext, election: ElectionView) -> schemas.Election:
         "value_ago": None if value_age is None else seconds_ago(context, value_age),
         "queue": election.queue,
     }
+    if election.waiters:
+        view["waiters"] = [owner_of(waiter) for waiter in election.waiters]
+    return view
 
 
 def _term(context: AppContext, term: TermView) -> schemas.Term:

@@ -23,6 +23,7 @@ from raftcoord.commands import (
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
+from raftcoord.machine.locks.queue import Holder
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
@@ -297,7 +298,7 @@ async def check(context: AppContext, request: Request) -> Response:
 
 
 async def get_lock(context: AppContext, request: Request) -> Response:
-    """Get the holders and queue length of a lock."""
+    """Get the holders and waiters of a lock."""
     params = request.query(*READ_PARAMS)
     name = fields.name("name", request.names[0])
     result = await read(context, params, lambda: view(context, context.machine.locks.get(name)))
@@ -317,14 +318,18 @@ def _ttl(value: float | None) -> int | None:
     return None if value is None else fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
 
 
+def owner_of(holder: Granted | Holder) -> schemas.Owner:
+    """Return the name and session of a holder or waiter."""
+    if holder.session is None:
+        return {"owner": holder.owner}
+    return {"owner": holder.owner, "session": holder.session}
+
+
 def _granted(reply: Granted) -> schemas.Granted:
-    holder: schemas.Owner = {"owner": reply.owner}
-    if reply.session is not None:
-        holder["session"] = reply.session
     payload: schemas.Granted = {
         "name": reply.name,
         "token": reply.token,
-        "holder": holder,
+        "holder": owner_of(reply),
         "expires_in": seconds(reply.expires_in),
     }
     if reply.count is not None:
@@ -355,6 +360,8 @@ def view(context: AppContext, lock: LockView) -> schemas.Lock:
     """Build the response body for a read of a lock."""
     holders = [_holder(context, holder) for holder in lock.holders]
     view: schemas.Lock = {"name": lock.name, "holders": holders, "queue": lock.queue}
+    if lock.waiters:
+        view["waiters"] = [owner_of(waiter) for waiter in lock.waiters]
     if lock.taken is not None:
         view["taken"] = lock.taken
     if lock.limit is not None:

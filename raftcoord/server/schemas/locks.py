@@ -60,7 +60,7 @@ class SessionClosed(TypedDict):
 
 
 class Owner(TypedDict):
-    """The name of a holder, and its session if it has one."""
+    """The name of a holder or waiter, and its session if it has one."""
 
     owner: str
     session: NotRequired[int]
@@ -123,12 +123,14 @@ class Holder(TypedDict):
 class Lock(TypedDict):
     """The state of a lock; a free lock has no holders.
 
-    `queue` is the number of waiters. `opens_in` is the time until a delayed lock can be acquired.
+    `queue` is the number of waiters, and `waiters` names the first three. `opens_in` is the time
+    until a delayed lock can be acquired.
     """
 
     name: str
     holders: list[Holder]
     queue: int
+    waiters: NotRequired[list[Owner]]
     taken: NotRequired[int]
     limit: NotRequired[int]
     opens_in: NotRequired[float]
@@ -216,6 +218,7 @@ class Election(TypedDict):
     value_token: int | None
     value_ago: float | None
     queue: int
+    waiters: NotRequired[list[Owner]]
 
 
 class Elections(TypedDict):
