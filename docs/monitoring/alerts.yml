@@ -71,6 +71,36 @@ groups:
           summary: "A participant has not acknowledged a commit for 30 minutes."
           what_to_do: "List them with `raftcoord tx ls --state committed`. For PostgreSQL, run `raftcoord tx recover`."
 
+      - alert: RaftcoordUndoStuck
+        expr: max by (job) (raftcoord_transaction_age_seconds{state="undoing"}) > 1800
+        labels: {severity: ticket}
+        annotations:
+          summary: "A participant has not undone its part of an aborted transaction for 30 minutes."
+          what_to_do: "`raftcoord tx ls --state undoing` shows the participant and its error. Repair it; `raftcoord tx retry` skips the backoff."
+
+      - alert: RaftcoordCallbacksFailing
+        expr: sum by (job) (rate(raftcoord_callback_attempts_total{outcome="failed"}[10m])) > 0.5 * sum by (job) (rate(raftcoord_callback_attempts_total[10m]))
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Most requests to participants have failed for 15 minutes."
+          what_to_do: "`raftcoord tx ls --state open` (or committed, undoing) shows the errors. Open sagas abort at their timeout."
+
+      - alert: RaftcoordTransactionsNearLimit
+        expr: max by (job) (raftcoord_transaction_bytes / raftcoord_transaction_limit_bytes) > 0.8
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Transactions use over 80 % of their size limit, at which new sagas and messages get status 429."
+          what_to_do: "raftcoord_transactions shows the state that grows. For `over`, shorten the clients' `retention`; otherwise repair the participants."
+
+      - alert: RaftcoordTransactionsLost
+        expr: max by (job) (raftcoord_transactions{state="lost"}) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.job }} was restored with open transactions, which it will not finish."
+          what_to_do: "List them with `raftcoord tx ls --state lost`. Finish or undo each by hand, then run `raftcoord tx forget`."
+
       - alert: RaftcoordOverloaded
         expr: sum by (instance) (rate(raftcoord_refused_total{why!="caller"}[5m])) > 1
         for: 5m

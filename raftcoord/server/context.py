@@ -1,7 +1,7 @@
 """The context that every handler receives, and the helpers for its writes and reads."""
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
@@ -47,6 +47,7 @@ class AppContext:
 
     Attributes:
         callbacks: URLs that may be notified of transaction decisions.
+        callback_attempts: requests sent to participants, by phase and outcome.
         snapshot: opens a snapshot that includes a given revision; None for an in-memory node.
         members: changes the cluster membership; None for an in-memory node.
         requests: request counts and latencies.
@@ -73,6 +74,7 @@ class AppContext:
     traces: Traces | None = None
     extra_problems: Callable[[], list[str]] = list
     random_bytes: Callable[[int], bytes] = os.urandom
+    callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)
 
     @property
     def machine(self) -> Machine:

@@ -273,6 +273,7 @@ class Process:
                 self.audit,
                 slow=config.log.slow,
                 stalls_since=self.node.held_up,
+                callback_attempts=self.notifier.attempts,
                 traces=self.traces,
                 extra_problems=list if self.certificates is None else self.certificates.problems,
                 random_bytes=environment.random_bytes,

@@ -1,16 +1,19 @@
 """Prometheus metrics.
 
-This module keeps no state. Each scrape reads values that the node's components maintain anyway, and
-scans no table.
+This module keeps no state. Each scrape reads values that the node's components maintain anyway. Only
+the failing callbacks are counted by a scan, which yields to the event loop.
 """
 
-from collections.abc import Iterable, Iterator
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping
+from operator import attrgetter, countOf
 from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
+from raftcoord.commands import bounds
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
@@ -26,6 +29,14 @@ Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
 _LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
 _PROCESS: Final = ProcessCollector(registry=None)
+_ATTEMPTS: Final = {
+    "vote": ("ok", "refused", "failed"),
+    "commit": ("ok", "failed"),
+    "abort": ("ok", "failed"),
+}
+"""Outcomes by phase. All are exported from the start, so that `rate` sees the first failure."""
+SCAN_STEP: Final = 20_000
+"""Callbacks examined per iteration of the event loop."""
 
 
 class MetricSources(HealthSources, Protocol):
@@ -39,21 +50,35 @@ class MetricSources(HealthSources, Protocol):
     def quotas(self) -> Quotas | None: ...
     @property
     def audit(self) -> Audit | None: ...
+    @property
+    def callback_attempts(self) -> Mapping[tuple[str, str], int]: ...
 
 
-def render(context: MetricSources) -> bytes:
+async def render(context: MetricSources) -> bytes:
     """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_NodeCollector(context))
+    registry.register(_NodeCollector(context, await _count_failing(context)))
     registry.register(_PROCESS)
     return generate_latest(registry)
+
+
+async def _count_failing(context: MetricSources) -> int:
+    """Return the number of pending callbacks whose last attempt failed."""
+    rows = list(context.machine.transactions.callbacks.table.rows.values())
+    failing = len(rows)
+    while rows:
+        failing -= countOf(map(attrgetter("attempts"), rows[-SCAN_STEP:]), 0)
+        del rows[-SCAN_STEP:]
+        await asyncio.sleep(0)
+    return failing
 
 
 class _NodeCollector(Collector):
     """Collector of the `raftcoord_` metrics."""
 
-    def __init__(self, context: MetricSources) -> None:
+    def __init__(self, context: MetricSources, failing: int) -> None:
         self._context = context
+        self._failing = failing
 
     def collect(self) -> Iterable[Metric]:
         for metric in self._metrics():
@@ -70,6 +95,8 @@ class _NodeCollector(Collector):
         yield from _members(status)
         yield from _waiting(self._context, status)
         yield from _state(self._context)
+        yield from _transactions(self._context)
+        yield from _callbacks(self._context, self._failing)
         yield from _audit(self._context)
         problems = problems_of(self._context)
         yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
@@ -180,17 +207,40 @@ def _state(context: MetricSources) -> Iterator[Metric]:
     yield _gauge("sessions", "Open sessions", len(machine.sessions.table))
     yield _gauge("locks", "Locks and elections with holders or waiters", len(machine.locks.table))
     yield _gauge("rings", "Rings", len(machine.rings.table))
-    transactions = _labelled("transactions", "Transactions by state", "state")
-    for state, count in machine.transactions.count().items():
-        transactions.add_metric((state,), count)
-    yield transactions
+    yield _gauge("alarms", "Retained alarms for entries that hit a bug", len(machine.alarms))
+
+
+def _transactions(context: MetricSources) -> Iterator[Metric]:
+    transactions = context.machine.transactions
+    counts = transactions.count()
+    counts.update(undoing=transactions.count_of("undoing"), lost=transactions.count_of("lost"))
+    counts["over"] -= counts["undoing"]
+    states = _labelled("transactions", "Transactions by state", "state")
+    for state, count in counts.items():
+        states.add_metric((state,), count)
+    yield states
     ages = _labelled(
         "transaction_age_seconds", "Longest time a transaction has been in a state", "state"
     )
     for state in LISTED:
         ages.add_metric((state,), context.gateway.ages.longest(state))
     yield ages
-    yield _gauge("alarms", "Retained alarms for entries that hit a bug", len(machine.alarms))
+    size = transactions.progress.bytes
+    yield _gauge("transaction_bytes", "Size of the transactions with ask or callbacks", size)
+    yield _gauge("transaction_limit_bytes", "Size that rejects new ones", bounds.TRACKED_BYTES)
+
+
+def _callbacks(context: MetricSources, failing: int) -> Iterator[Metric]:
+    yield _gauge("callbacks_failing", "Pending callbacks whose last attempt failed", failing)
+    attempts = CounterMetricFamily(
+        "raftcoord_callback_attempts",
+        "Requests that this node sent to participants",
+        labels=("phase", "outcome"),
+    )
+    for phase, outcomes in _ATTEMPTS.items():
+        for labels in ((phase, outcome) for outcome in outcomes):
+            attempts.add_metric(labels, context.callback_attempts.get(labels, 0))
+    yield attempts
 
 
 def _audit(context: MetricSources) -> Iterator[Metric]:

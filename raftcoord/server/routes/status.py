@@ -92,7 +92,8 @@ def _peer(peer: PeerStatus) -> schemas.Peer:
 async def get_metrics(context: AppContext, request: Request) -> Response:
     """Get this node's metrics in the Prometheus text format."""
     request.query()
-    return Response(render(context), headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
+    text = await render(context)
+    return Response(text, headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
 
 
 ROUTES = (
