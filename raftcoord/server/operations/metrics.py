@@ -1,7 +1,7 @@
 """Prometheus metrics.
 
-This module keeps no state. Each scrape reads values that the node's components maintain anyway. Only
-the failing callbacks are counted by a scan, which yields to the event loop.
+This module keeps no state. Each scrape reads values that the node's components maintain anyway.
+Only the failing callbacks are counted by a scan, which yields to the event loop.
 """
 
 import asyncio

@@ -191,7 +191,7 @@ async def test_an_overload_rejection_is_cheap_and_counted() -> None:
     rejected = min([await spent(20) for _ in range(20)])
     assert wire.written.startswith(b"HTTP/1.1 503 ")
     assert b"Retry-After: " in wire.written
-    metrics = render(server.http_server.app.context)
+    metrics = await render(server.http_server.app.context)
     assert re.search(rb'raftcoord_request_seconds_count{.*acquire",status="503"} 400\b', metrics)
     assert rejected < served / 3
 
