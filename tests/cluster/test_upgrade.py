@@ -14,6 +14,7 @@ import pytest
 
 from cluster.commands.up import PROGRAM
 from cluster.http import NoResponse, Reply
+from raftcoord.commands import LEVELS
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import answered
@@ -21,6 +22,8 @@ from tests.released import released_build
 
 BUILD = [sys.executable, str(Path(__file__).with_name("build_node.py"))]
 NUMBERS = (1, 2, 3)
+NEWEST = LEVELS.highest
+SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 60}
 
 
 @pytest.fixture
@@ -116,9 +119,14 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster) -> None
         exchange(cluster, number, new=True)
         load.goes_on()
         if number < 3:
-            assert levels(cluster, number) == (1, 2)
-            cluster.shows_in_status("1 (knows 2)", number)
-    wait_for(lambda: {levels(cluster, n) for n in NUMBERS} == {(2, 2)}, "the level to rise")
+            assert levels(cluster, number) == (1, NEWEST)
+            cluster.shows_in_status(f"1 (knows {NEWEST})", number)
+            rejected = ask(cluster, number, "POST", "/v1/transactions", SAGA)
+            assert rejected.body["type"] == "upgrade-unfinished"
+    wait_for(
+        lambda: {levels(cluster, n) for n in NUMBERS} == {(NEWEST, NEWEST)}, "the level to rise"
+    )
+    assert ask(cluster, 1, "POST", "/v1/transactions", SAGA).status == 200
     load.goes_on()
     assert stopped(cluster) == []
 
