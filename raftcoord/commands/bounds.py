@@ -57,6 +57,9 @@ RESULTS_BYTES: Final = 16_384
 """Results of all participants of a transaction, as JSON."""
 TRACKED_BYTES: Final = 512 << 20
 """Memory for all transactions with `ask` or callbacks."""
+DTM_BRANCHES: Final = PARTICIPANTS - 1
+DTM_BYTES: Final = 128 << 10
+"""Payloads, URLs and headers of one dtm transaction."""
 RETENTION: Final = 3_600_000
 """Default retention of a transaction."""
 RETENTION_MAX: Final = 2_592_000_000

@@ -229,6 +229,14 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     ),
     "malformed:ask-timeout": "timeout must be 1 ms to 30 days",
     "malformed:callback-url": "a callback URL may have at most {limit} characters",
+    "malformed:dtm-branch": "this branch_id is taken, with other URLs or data; use a new one",
+    "malformed:dtm-branches": "a dtm transaction may have at most {limit} branches",
+    "malformed:dtm-bytes": (
+        "the payloads, URLs and headers of a dtm transaction may have {limit} bytes together"
+    ),
+    "malformed:dtm-gid": (
+        "the gid belongs to transaction {id}, which has another trans_type or was forgotten"
+    ),
     "malformed:expire": "expire must be positive and at most 86400 seconds",
     "malformed:guard": (
         "a guard must have (lock, token), (ring, version), (ring, key, member) or (session)"
@@ -258,6 +266,7 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     "transaction-open:retry": "transaction {id} is not decided; there is no decision to send yet",
     "unknown-participant": "transaction {id} has no participant {participant}",
     "unknown-participant:begin": "{participant} is not among the participants",
+    "unknown-transaction:dtm-gid": "the gid was never prepared, or its record has expired",
     "unknown-transaction": (
         "transaction {id} was never begun in this cluster; do not treat it as aborted"
     ),

@@ -109,6 +109,9 @@ LEVELS: Final = Levels(
         "transaction.begin": Change(2, ("ask", "nonce")),
         "transaction.vote": Change(2, ("results",)),
         "transaction.callbacks": Change(2),
+        "transaction.dtm-begin": Change(1),
+        "transaction.dtm-register": Change(1),
+        "transaction.dtm-abort": Change(1),
     },
 )
 """The feature levels that this build knows."""

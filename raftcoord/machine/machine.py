@@ -69,6 +69,7 @@ from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.feed import Feed
 from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, clear_in_steps
+from raftcoord.machine.transactions.dtm import DtmTransactions
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
 
@@ -166,6 +167,7 @@ class Machine:
         self.rings = Rings(self._store, self.sessions)
         guards = Guards(self.locks, self.rings, self.sessions)
         self.transactions = Transactions(self._store, self._deadlines, self.sessions, guards)
+        self.dtm = DtmTransactions(store, self.transactions)
         self.simple = Simple(self._store, self.locks, self.transactions)
         replays = Replays(self.locks, self.sessions)
         self.keys = IdempotencyKeys(
@@ -200,6 +202,7 @@ class Machine:
             self.once,
             self.rings,
             self.transactions,
+            self.dtm,
             self.simple,
             changes,
         )

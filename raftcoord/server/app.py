@@ -22,6 +22,7 @@ from raftcoord.server.routes import (
     transactions,
     watch,
 )
+from raftcoord.server.routes.dtm import handlers as dtm
 
 _WITHOUT_SIMPLE = (
     *status.ROUTES,
@@ -49,6 +50,7 @@ def build(
     incident: Callable[[], str],
     hosts: Iterable[str] = (),
     simple_protocol: bool = True,
+    dtm_protocol: bool = False,
 ) -> HttpApp:
     """Build the HTTP application of a node.
 
@@ -57,7 +59,10 @@ def build(
         incident: returns a new id for an unexpected error.
         hosts: host names of this node besides localhost.
         simple_protocol: whether to serve /lock and /transaction.
+        dtm_protocol: whether to serve /api/dtmsvr, which /openapi.json does not describe.
     """
     routes = ALL if simple_protocol else openapi.with_openapi(*_WITHOUT_SIMPLE)
+    if dtm_protocol:
+        routes += dtm.ROUTES
     context.requests.routes = {route.handler: route for route in routes}
     return HttpApp(Router(routes), Origins(hosts), context, revision, incident)

@@ -17,7 +17,7 @@ from raftcoord.server.api.problems import problem
 from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.callbacks.urls import AllowList
-from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.operations.audit import Audit
@@ -90,29 +90,34 @@ class ReadResult(NamedTuple):
     headers: bytes
 
 
-async def submit(context: AppContext, request: Request, command: AnyCommand) -> CommandResult:
+async def submit(
+    context: AppContext, request: Request, command: AnyCommand, timeout: float = SUBMIT_TIMEOUT
+) -> CommandResult:
     """Authorize a command and submit it under the request's idempotency key.
 
     Handlers submit every write through this function. An acquire returns when its wait has ended.
+
+    Args:
+        timeout: seconds to wait for a leader and the outcome; does not apply to an acquire.
 
     Raises:
         The errors of `authorize` and `Gateway.submit`.
     """
     key = idempotency_key(request)
     await authorize(context, request, command)
-    result = await _send(context, request, command, key)
+    result = await _send(context, request, command, key, timeout)
     if isinstance(result.reply, Unauthenticated) and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.
         context.auth.identify(context.machine.access, request)
         await authorize(context, request, command)
-        result = await _send(context, request, command, key)
+        result = await _send(context, request, command, key, timeout)
     request.submitted = True
     authorize_rejection(context, request, command, request.caller, result)
     return result
 
 
 async def _send(
-    context: AppContext, request: Request, command: AnyCommand, key: str | None
+    context: AppContext, request: Request, command: AnyCommand, key: str | None, timeout: float
 ) -> CommandResult:
     gateway, caller = context.gateway, request.caller
     if isinstance(command, Acquire):
@@ -120,7 +125,12 @@ async def _send(
             command, key=key, caller=caller, mark=request.mark, on_start=request.set_wait
         )
     return await gateway.submit(
-        command, key=key, caller=caller, mark=request.mark, on_start=request.set_submission
+        command,
+        key=key,
+        caller=caller,
+        timeout=timeout,
+        mark=request.mark,
+        on_start=request.set_submission,
     )
 
 

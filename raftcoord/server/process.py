@@ -282,6 +282,7 @@ class Process:
             incident=lambda: environment.random_bytes(6).hex(),
             hosts=_host_names(config),
             simple_protocol=config.http.simple,
+            dtm_protocol=config.http.dtm,
         )
 
     def _installed(self) -> None:

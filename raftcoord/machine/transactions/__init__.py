@@ -5,6 +5,7 @@
 - `steps`: the order of requests in sagas and TCC.
 - `progress`: their results, and the limit on memory.
 - `records`, `table`: stored records and their indexes.
+- `dtm`, `dtm_plan`: the commands and ordering rules for dtm's clients.
 - `guards`: conditions for a commit.
 - `callbacks`: delivery state of requests to participants.
 """

@@ -40,10 +40,10 @@ class Callbacks:
         rows = self.table.rows
         return {name: row for name in names if (row := rows.get((number, name))) is not None}
 
-    def add(self, number: int, urls: dict[str, str]) -> None:
-        """Register the callbacks of a new transaction."""
+    def add(self, number: int, urls: dict[str, str], due: int = 0) -> None:
+        """Register callbacks, with the earliest cluster time for their first attempt."""
         for name, url in urls.items():
-            self._store.put(self.table, (number, name), Callback(url))
+            self._store.put(self.table, (number, name), Callback(url, due=due))
 
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the callbacks of these participants."""

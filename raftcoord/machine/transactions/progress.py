@@ -13,6 +13,7 @@ from raftcoord.commands import BeginTransaction, bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
 from raftcoord.machine.store.tables import Store, Table
+from raftcoord.machine.transactions.dtm_plan import DtmPlan
 from raftcoord.machine.transactions.records import Progress, Transaction
 
 TRANSACTION_OVERHEAD: Final = 768
@@ -21,11 +22,12 @@ CALLBACK_OVERHEAD: Final = 256
 
 
 class ProgressTable:
-    """Progress of the tracked transactions, and their total size."""
+    """Progress of the tracked transactions, the plans of dtm's, and their total size."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.table: Table[int, Progress] = Table("progress", int, Progress)
+        self.plans: Table[int, DtmPlan] = Table("dtm", int, DtmPlan)
         self._total = {"bytes": 0}
 
     def new(self, command: BeginTransaction, record: Transaction) -> Progress:
@@ -62,6 +64,7 @@ class ProgressTable:
         progress = self.table.get(number)
         if progress is not None:
             size = 0 if progress.ask is None else _size(record) + _results_size(progress)
+            size += plan_size(self.plans.get(number))
             self.put(number, replace(progress, size=min(size, progress.size)))
 
     def put(self, number: int, progress: Progress) -> None:
@@ -70,12 +73,21 @@ class ProgressTable:
         self._store.put(self.table, number, progress)
         self._store.set(self._total, "bytes", self.bytes + progress.size - (old.size if old else 0))
 
+    def put_plan(self, number: int, plan: DtmPlan) -> None:
+        """Insert or replace the plan of a transaction that has a row, and charge for it."""
+        progress = self.table[number]
+        growth = plan_size(plan) - plan_size(self.plans.get(number))
+        self._store.put(self.plans, number, plan)
+        self.put(number, replace(progress, size=progress.size + growth))
+
     def drop(self, number: int) -> None:
-        """Delete a transaction's row, if it has one."""
+        """Delete a transaction's row and plan, if it has them."""
         old = self.table.get(number)
         if old is not None:
             self._store.delete(self.table, number)
             self._store.set(self._total, "bytes", self.bytes - old.size)
+        if self.plans.get(number) is not None:
+            self._store.delete(self.plans, number)
 
     def rebuild(self) -> None:
         """Recompute the total from the table."""
@@ -85,6 +97,14 @@ class ProgressTable:
     def bytes(self) -> int:
         """Bytes that count against `bounds.TRACKED_BYTES`."""
         return self._total["bytes"]
+
+
+def plan_size(plan: DtmPlan | None) -> int:
+    """Return the bytes charged for a plan."""
+    if plan is None:
+        return 0
+    objects = 1 + 2 * len(plan.branches) + len(plan.options.headers)
+    return len(encode(plan)) + CALLBACK_OVERHEAD * objects
 
 
 def _size(record: Transaction) -> int:

@@ -1,6 +1,7 @@
 """Stored records of transactions."""
 
 from collections.abc import Container
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -17,6 +18,9 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownParticipant
 from raftcoord.machine.store.tables import Record
+
+NO_DEADLINE: Final = 1 << 52
+"""Deadline of a transaction without a timeout."""
 
 
 class Participant(Record, frozen=True):

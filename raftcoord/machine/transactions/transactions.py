@@ -78,10 +78,11 @@ class Transactions:
             self.lost,
             self.callbacks.table,
             self.progress.table,
+            self.progress.plans,
             self._all.interrupted,
         )
         self.count, self.count_of = self._all.count, self._all.count_of
-        self.listed, self.after = self._all.listed, self._all.after
+        self.listed, self.after, self.put = self._all.listed, self._all.after, self._all.put
         self.on_forget: Callable[[int, Named], None] = lambda number, named: None
         sessions.on_end("transaction", self.session_ended)
 
@@ -111,6 +112,8 @@ class Transactions:
         if record is None or (record.decision is None and self._over(record) is not None):
             return []
         callbacks = self.callbacks.pending(number, record.names())
+        if (plan := self.progress.plans.get(number)) is not None:
+            return plan.active(record, callbacks)
         return steps.active(record, self._ask(number), callbacks)
 
     def named(self, key: str) -> int | None:
@@ -401,7 +404,9 @@ class Transactions:
         self, number: int, record: Transaction, decision: Vote, reason: str | None
     ) -> Transaction:
         record = replace(record, decision=decision, reason=reason)
-        if self._ask(number) == "in_order":
+        if (plan := self.progress.plans.get(number)) is not None:
+            record = record.with_acks(set(record.names()).difference(plan.receivers(record)))
+        elif self._ask(number) == "in_order":
             callbacks = self.callbacks.pending(number, record.names())
             record = record.with_acks(steps.unaffected(record, callbacks))
         return record if self._awaits_acks(number, record) else self._retained(record)
@@ -421,6 +426,9 @@ class Transactions:
         if self._ask(number) is not None:
             self.callbacks.drop(number, [item.name for item in decided.participants if item.acked])
             self.callbacks.reset(number, decided.names())
+            if (plan := self.progress.plans.get(number)) is not None:
+                due = self.progress.table[number].begun + plan.options.delay
+                self.callbacks.add(number, plan.receivers(decided), due)
             if decided.state == "finished":
                 self._emit("transaction.finished", number, decided)
         return _answer(number, decided)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from raftcoord.commands import Ask, Decide, Guard, Meta, TransactionState, Vote
 from raftcoord.machine.transactions import steps
 from raftcoord.machine.transactions.callbacks import Callback
-from raftcoord.machine.transactions.records import Progress, Transaction
+from raftcoord.machine.transactions.records import NO_DEADLINE, Progress, Transaction
 
 ShownState = Literal[TransactionState, "lost"]
 
@@ -74,6 +74,7 @@ def view_of(
         name: CallbackView(one.url, one.attempts, max(one.due - time, 0), one.error, name in active)
         for name, one in callbacks.items()
     }
+    expires = record.decision is None and record.deadline != NO_DEADLINE
     view = TransactionView(
         number,
         record.state,
@@ -85,7 +86,7 @@ def view_of(
             )
             for one in record.participants
         },
-        max(record.deadline - time, 0) if record.decision is None else None,
+        max(record.deadline - time, 0) if expires else None,
         record.decide,
         record.session,
         record.meta,

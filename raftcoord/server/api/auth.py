@@ -20,7 +20,7 @@ from raftcoord.machine.access.access import Access
 from raftcoord.server.api.client_certificates import identity_in, peer_certificate
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
+from raftcoord.server.api.router import DTM_PREFIX, Route
 from raftcoord.server.api.streaming import Message, Messages
 from raftcoord.server.gateway.gateway import Gateway
 
@@ -74,7 +74,7 @@ class Auth:
 
     Args:
         secret: shared secret of the cluster members; None disables the operator credential.
-        simple: identity used for simple-protocol requests without a credential; empty for none.
+        simple: identity of simple-protocol and dtm requests without a credential; empty for none.
     """
 
     def __init__(self, secret: bytes | None = None, simple: str = "") -> None:
@@ -198,7 +198,7 @@ class Auth:
         caller = self._from_certificate(access, certificate)
         if caller is not None:
             return caller
-        if self._simple and request.path in SIMPLE_PATHS:
+        if self._simple and (request.path in SIMPLE_PATHS or request.path.startswith(DTM_PREFIX)):
             request.anonymous = True
             return Caller(self._simple)
         text = f"this cluster requires a credential: {HEADER}: Bearer …"
@@ -213,6 +213,8 @@ def _required_permission(route: Route, request: Request) -> Need | None:
     Returns None if any identity may send the request, or if its command determines the permission.
     """
     kind = route.path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
+    if route.path.startswith(DTM_PREFIX):
+        kind = "transactions"
     if kind in ("cluster", "metrics"):
         return Need("read" if route.method == "GET" else "admin", "cluster")
     if kind in ("stream", "lock", "transaction") or route.path == "/v1/access":

@@ -15,6 +15,7 @@ from raftcoord.server.api.response import Response
 
 Handler = Callable[[Any, Request], Awaitable[Response]]
 
+DTM_PREFIX = "/api/dtmsvr/"
 _CACHED_LENGTH = 256
 """Length of the longest segment whose decoding is cached. Decoding takes a tenth of the time of a
 short request.
@@ -141,4 +142,10 @@ _unquote_cached = lru_cache(maxsize=4_096)(_unquote)
 
 def _not_found(path: str) -> NotFound:
     shown = path if len(path) <= 200 else f"{path[:200]}…"
-    return NotFound(f"no route matches {shown!r}; send a / within a name as %2F", path=shown)
+    advice = "send a / within a name as %2F"
+    if path.startswith(DTM_PREFIX):
+        advice = (
+            "of dtm's routes, newGid, prepare, registerBranch, submit, abort and query are served"
+            " if http.dtm_protocol is true"
+        )
+    return NotFound(f"no route matches {shown!r}; {advice}", path=shown)

@@ -14,6 +14,7 @@ from raftcoord.server.callbacks.sender import MAX_BODY, HttpRequest, HttpRespons
 
 TIMESTAMP = "Raftcoord-Timestamp"
 SIGNATURE = "Raftcoord-Signature"
+MIN_BACKOFF = 1.0
 _VOTES: dict[int, Vote] = {200: "commit", 204: "commit", 409: "abort"}
 
 
@@ -33,8 +34,15 @@ class Verdict(NamedTuple):
     result: bytes | None = None
 
 
+class InProgress(NotDelivered):
+    """The participant is still working, so the next attempt follows after the minimum backoff."""
+
+
 class Dialect(Protocol):
     """Wire format of callbacks."""
+
+    min_backoff: float
+    """Seconds to wait after the first failure."""
 
     def request(self, attempt: Attempt) -> HttpRequest:
         """Return the request to send."""
@@ -67,6 +75,8 @@ class NativeDialect:
         secret: key for signing the messages.
         time: returns the Unix time in seconds.
     """
+
+    min_backoff = MIN_BACKOFF
 
     def __init__(
         self, machine: Machine, cluster: str, secret: bytes, time: Callable[[], float]

@@ -36,8 +36,16 @@ from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
+from raftcoord.server.callbacks.dtm import DtmDialect
 from raftcoord.server.callbacks.limits import RequestSlots
-from raftcoord.server.callbacks.messages import Attempt, Dialect, NativeDialect, Verdict
+from raftcoord.server.callbacks.messages import (
+    MIN_BACKOFF,
+    Attempt,
+    Dialect,
+    InProgress,
+    NativeDialect,
+    Verdict,
+)
 from raftcoord.server.callbacks.sender import NotDelivered, Sender
 from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
@@ -46,9 +54,8 @@ _log = logging.getLogger("raftcoord.callbacks")
 
 CLUSTER_CALLER = Caller(OPERATOR)
 """Caller of the commands that the cluster issues itself, which need no role."""
-MIN_BACKOFF = 1.0
 MAX_BACKOFF = 300.0
-"""Bounds of the retry backoff in seconds."""
+"""Seconds at which the retry backoff stops growing."""
 NOTE_DELAY = 1.0
 """Seconds for which failures are collected into one log entry."""
 PLAN_CHUNK = 200
@@ -132,7 +139,7 @@ class DecisionNotifier:
         self._sender = sender
         self._allowed = allowed
         self._random = random
-        self._dialect: Dialect = NativeDialect(machine, cluster, secret, sender.time)
+        self._native = NativeDialect(machine, cluster, secret, sender.time)
         self.attempts: Counter[tuple[str, str]] = Counter()
         self._opened = False
         self._active = False
@@ -274,16 +281,21 @@ class DecisionNotifier:
             return None
         return Attempt(number, name, record, transactions.callbacks.table[key].url)
 
+    def _dialect(self, number: int) -> Dialect:
+        plan = self._machine.transactions.progress.plans.get(number)
+        return self._native if plan is None else DtmDialect(plan)
+
     async def _deliver(self, key: Key) -> None:
         attempt = self._attempt(key)
         if attempt is not None:
             outcome, problem = "failed", "delivered, but the response was not recorded"
+            in_progress = False
             try:
                 verdict = await self._request(attempt)
                 outcome = "refused" if verdict.vote == "abort" else "ok"
                 await self._record(attempt, verdict)
             except NotDelivered as error:
-                problem = str(error)
+                problem, in_progress = str(error), isinstance(error, InProgress)
             except RaftcoordError as error:
                 problem = f"delivered, but the response may not be recorded: {error.detail}"
             except Exception as bug:  # noqa: BLE001  # other callbacks must continue
@@ -291,20 +303,20 @@ class DecisionNotifier:
                 problem = f"internal error: {type(bug).__name__}"
             self.attempts[attempt.record.decision or "vote", outcome] += 1
             if self._attempt(key) is not None:
-                self._failed(key, problem)
+                self._failed(key, problem, in_progress)
                 return
         del self._plans[key]
         self._plan_active(key[0])
 
     async def _request(self, attempt: Attempt) -> Verdict:
         """Send the request and interpret its response. Raises NotDelivered."""
-        request = self._dialect.request(attempt)
         try:
-            if not self._allowed.allows(request.url):
+            if not self._allowed.allows(attempt.url):
                 raise NotDelivered("callbacks.allow does not allow the URL any more")
         except InvalidUrl as error:
             raise NotDelivered(f"the URL {error}") from None
-        return self._dialect.verdict(attempt, await self._sender.send(request))
+        dialect = self._dialect(attempt.number)
+        return dialect.verdict(attempt, await self._sender.send(dialect.request(attempt)))
 
     async def _record(self, attempt: Attempt, verdict: Verdict) -> None:
         """Write a vote or acknowledgement to the log. Raises RaftcoordError if that is unsure."""
@@ -320,12 +332,14 @@ class DecisionNotifier:
             # The participant has done its part, so its vote counts even without the result.
             await self._record(attempt, Verdict(verdict.vote, DROPPED_RESULT))
 
-    def _failed(self, key: Key, problem: str) -> None:
+    def _failed(self, key: Key, problem: str, in_progress: bool) -> None:
         plan = self._plans[key]
         plan.attempts += 1
         # The message may quote bytes of a malformed response, which the log could not encode.
         plan.error = problem[: bounds.CALLBACK_ERROR].encode(errors="replace").decode()
-        self._plan_in(backoff(plan.attempts, self._random()), key, plan)
+        first = self._dialect(key[0]).min_backoff
+        pause = first if in_progress else backoff(plan.attempts, self._random(), first)
+        self._plan_in(pause, key, plan)
         self._queue_note(key)
 
     def _queue_note(self, key: Key) -> None:
@@ -358,8 +372,9 @@ class DecisionNotifier:
             on_done(error)
 
 
-def backoff(attempts: int, jitter: float) -> float:
+def backoff(attempts: int, jitter: float, first: float = MIN_BACKOFF) -> float:
     """Return the seconds to wait after this many failures. `jitter` is in [0, 1)."""
-    middle = min(MIN_BACKOFF * 2.0 ** min(attempts - 1, 16), MAX_BACKOFF)
-    low, high = 0.75 * middle, min(1.25 * middle, MAX_BACKOFF)
+    longest = max(first, MAX_BACKOFF)
+    middle = min(first * 2.0 ** min(attempts - 1, 16), longest)
+    low, high = 0.75 * middle, min(1.25 * middle, longest)
     return low + (high - low) * jitter

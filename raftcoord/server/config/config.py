@@ -40,7 +40,8 @@ class HttpConfig:
     Attributes:
         hosts: host names that clients may use in addition to IP addresses.
         simple: whether the simple protocol is served.
-        simple_identity: identity of simple-protocol requests without a credential.
+        simple_identity: identity of simple-protocol and dtm requests without a credential.
+        dtm: whether dtm's routes are served.
     """
 
     host: str = "127.0.0.1"
@@ -48,6 +49,7 @@ class HttpConfig:
     hosts: tuple[str, ...] = ()
     simple: bool = True
     simple_identity: str = "nobody"
+    dtm: bool = False
 
 
 @dataclass(frozen=True)
@@ -297,6 +299,7 @@ def _build(
             get("http.hosts"),
             get("http.simple_protocol"),
             get("http.simple_identity"),
+            get("http.dtm_protocol"),
         ),
         peers=PeersConfig(
             get("peers.host"),

@@ -147,20 +147,25 @@ def _guards(given: list[Guard]) -> tuple[Guard, ...]:
 def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:
     for name, url in given.items():
         fields.name("callbacks", name)
-        fields.number("callbacks", len(url), 1, bounds.CALLBACK_URL)
-        try:
-            fits = allowed.allows(url)
-        except InvalidUrl as error:
-            raise Malformed(
-                f"the URL of {name} {error}", field="callbacks", allowed="http and https URLs"
-            ) from None
-        if not fits:
-            raise Forbidden(
-                f"the operator does not allow the URL of {name}; see callbacks.allow",
-                field="callbacks",
-                reason="callbacks.allow",
-            )
+        check_url(allowed, "callbacks", name, url)
     return given
+
+
+def check_url(allowed: AllowList, field: str, name: str, url: str) -> None:
+    """Validate the callback URL of `name`. Raises Malformed, Forbidden."""
+    fields.number(field, len(url), 1, bounds.CALLBACK_URL)
+    try:
+        fits = allowed.allows(url)
+    except InvalidUrl as error:
+        raise Malformed(
+            f"the URL of {name} {error}", field=field, allowed="http and https URLs"
+        ) from None
+    if not fits:
+        raise Forbidden(
+            f"the operator does not allow the URL of {name}; see callbacks.allow",
+            field=field,
+            reason="callbacks.allow",
+        )
 
 
 class _Votes(Struct, forbid_unknown_fields=True, gc=False):

@@ -1,0 +1,94 @@
+"""Commands for the clients of dtm (docs/dtm.md). Each replies with a `TransactionAnswer`."""
+
+from collections.abc import Iterable
+from typing import ClassVar, Literal
+
+from msgspec import Struct, field, structs
+
+from raftcoord.commands.base import Command, Need
+
+DtmType = Literal["saga", "tcc", "msg"]
+
+
+class DtmBranch(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """Branch of a dtm transaction. An empty URL succeeds without a request.
+
+    Args:
+        do: URL of the action or confirmation.
+        undo: URL of the compensation or cancellation.
+        after: in a concurrent saga, the branches that must succeed first, including indirect ones.
+    """
+
+    id: str
+    do: str
+    undo: str = ""
+    payload: bytes = b""
+    after: tuple[str, ...] = ()
+
+
+class DtmOptions(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """Options for the requests to branches. Durations are in ms; 0 selects dtm's default.
+
+    Args:
+        delay: time from the start of a message until its first delivery.
+        headers: may contain credentials, so no read returns them.
+    """
+
+    concurrent: bool = False
+    delay: int = 0
+    retry_interval: int = 0
+    request_timeout: int = 0
+    headers: dict[str, str] = field(default_factory=dict)
+
+
+class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
+    """Command to prepare or submit a transaction. The first one for a gid defines its branches.
+
+    Args:
+        timeout: milliseconds until a saga or TCC aborts, or until `query_prepared` is requested;
+            0 selects dtm's default.
+        query_prepared: URL that reports whether a prepared message must be delivered.
+        nonce: as in `BeginTransaction`.
+
+    Errors: transaction-decided, unknown-transaction, outcome-lost, limit-reached, malformed.
+    """
+
+    gid: str
+    kind: DtmType
+    submit: bool
+    branches: tuple[DtmBranch, ...] = ()
+    options: DtmOptions = field(default_factory=DtmOptions)
+    timeout: int = 0
+    query_prepared: str = ""
+    nonce: int = 0
+
+    def requested(self) -> Command:
+        return structs.replace(self, nonce=0)
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "transactions"),)
+
+
+class RegisterDtmBranch(Command, frozen=True, tag="transaction.dtm-register"):
+    """Command to add a branch to a prepared TCC. Errors: as for `BeginDtm`."""
+
+    gid: str
+    branch: DtmBranch
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "transactions"),)
+
+
+class AbortDtm(Command, frozen=True, tag="transaction.dtm-abort"):
+    """Command to abort a prepared TCC or message.
+
+    Errors: transaction-decided, unknown-transaction, outcome-lost, malformed.
+    """
+
+    priority: ClassVar[bool] = True
+    gid: str
+    kind: DtmType
+    reason: str = ""
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "transactions"),)

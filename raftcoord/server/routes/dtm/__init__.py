@@ -1,0 +1,1 @@
+"""/api/dtmsvr, the HTTP API of dtm: `bodies` validates its requests, `handlers` serves them."""

@@ -1,0 +1,183 @@
+"""Handlers of dtm's routes.
+
+dtm's clients read status 200 as success, and 409 or the word FAILURE as a definite rejection. Only
+the state of a transaction produces those. All other errors keep their usual status and body.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+from raftcoord.commands import AnyCommand, RegisterDtmBranch, TransactionAnswer
+from raftcoord.errors import (
+    NoLeader,
+    OutcomeUnknown,
+    RaftcoordError,
+    TransactionDecided,
+    UnknownTransaction,
+)
+from raftcoord.machine.transactions.dtm import DtmTransaction
+from raftcoord.machine.transactions.dtm_plan import OPS
+from raftcoord.server.api.problems import problem
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import NO_STORE, Response
+from raftcoord.server.api.router import DTM_PREFIX, Route
+from raftcoord.server.context import AppContext, submit
+from raftcoord.server.routes.dtm import bodies
+
+LEADER_TIMEOUT = 30.0
+"""Seconds for which a request waits for a leader. dtm's clients do not retry."""
+RESULT_TIMEOUT = 10.0
+"""Seconds for which `wait_result` waits if the client sets no `request_timeout`."""
+_STATUS = {"SUCCESS": 200, "FAILURE": 409, "ONGOING": 425}
+_VOTED = {None: "prepared", "commit": "succeed", "abort": "failed"}
+
+
+async def new_gid(context: AppContext, request: Request) -> Response:
+    """Generate a gid."""
+    return _result("SUCCESS", gid=context.random_bytes(16).hex())
+
+
+async def prepare(context: AppContext, request: Request) -> Response:
+    """Begin a TCC, or store a message without delivering it."""
+    body = await request.body(bodies.GLOBAL)
+    command = bodies.begin_command(body, context, submit=False)
+    return await _execute(context, request, command)
+
+
+async def register_branch(context: AppContext, request: Request) -> Response:
+    """Add a branch to a TCC."""
+    command = bodies.register_command(await request.body(bodies.BRANCH), context.callbacks)
+    return await _execute(context, request, command)
+
+
+async def submit_transaction(context: AppContext, request: Request) -> Response:
+    """Start a saga, confirm a TCC or deliver a message."""
+    body = await request.body(bodies.GLOBAL)
+    command = bodies.begin_command(body, context, submit=True)
+    return await _execute_and_wait(context, request, command, body, "succeed")
+
+
+async def abort(context: AppContext, request: Request) -> Response:
+    """Cancel a TCC or discard a prepared message."""
+    body = await request.body(bodies.GLOBAL)
+    return await _execute_and_wait(context, request, bodies.abort_command(body), body, "failed")
+
+
+async def _execute(context: AppContext, request: Request, command: AnyCommand) -> Response:
+    reply, revision, _ = await submit(context, request, command, LEADER_TIMEOUT)
+    if isinstance(reply, TransactionAnswer):
+        return _result("SUCCESS", revision)
+    assert isinstance(reply, RaftcoordError)
+    unprepared = isinstance(reply, UnknownTransaction) and isinstance(command, RegisterDtmBranch)
+    if isinstance(reply, TransactionDecided) or unprepared:
+        return _result("FAILURE", revision, message=reply.detail)
+    if reply.status == _STATUS["FAILURE"]:  # a conflict that says nothing about the transaction
+        reply = OutcomeUnknown(reply.detail, reason=reply.slug)
+    return problem(reply, revision)
+
+
+async def _execute_and_wait(
+    context: AppContext, request: Request, command: AnyCommand, body: bodies.GlobalBody, goal: str
+) -> Response:
+    """Execute a command and, with `wait_result`, wait for the status `goal`."""
+    now = asyncio.get_running_loop().time
+    # The client applies `request_timeout` to this request too, so respond before it gives up.
+    deadline = now() + (0.9 * bodies.request_timeout(body) / 1000 or RESULT_TIMEOUT)
+    response = await _execute(context, request, command)
+    if not body.wait_result or response.status != _STATUS["SUCCESS"]:
+        return response
+    found, began = None, now()
+    # The command was executed, so an error must not report otherwise. A decision is final, so the
+    # local state suffices, even during an election.
+    with suppress(RaftcoordError):
+        await context.gateway.reads.wait_for_revision(response.revision, deadline - now())
+        while (found := context.machine.dtm.find(body.gid)) and found.record.forget_at is None:
+            if now() >= deadline or not context.gateway.is_open:
+                break
+            await context.gateway.decisions.wait(found.number, deadline - now())
+    request.waited += now() - began
+    if found is not None and found.plan.status(found.record) == goal:
+        return _result("SUCCESS")
+    if found is not None and found.record.decision == "abort" and goal == "succeed":
+        return _result("FAILURE", message=_rollback_reason(found))
+    return _result("ONGOING", message="the transaction has not ended yet; query its status")
+
+
+def _result(result: str, revision: int = 0, **fields: str) -> Response:
+    body = {"dtm_result": result, **fields}
+    return Response(body, revision, status=_STATUS[result], headers=NO_STORE)
+
+
+async def query(context: AppContext, request: Request) -> Response:
+    """Get a transaction and its branches."""
+    gid = bodies.check_gid(request.query("gid").get("gid", ""))
+    now = asyncio.get_running_loop().time
+    deadline = now() + LEADER_TIMEOUT
+    while True:
+        try:
+            found, revision = await context.gateway.read(lambda: context.machine.dtm.find(gid))
+            return Response(_view(found), revision, headers=NO_STORE)
+        except NoLeader:
+            if now() >= deadline:
+                raise
+
+
+def _view(found: DtmTransaction | None) -> dict[str, Any]:
+    if found is None:
+        return {"transaction": None, "branches": []}
+    number, record, plan = found
+    transaction = {
+        "id": number,
+        "gid": plan.gid,
+        "trans_type": plan.kind,
+        "status": plan.status(record),
+        "protocol": "http",
+        "concurrent": plan.options.concurrent,
+    }
+    if plan.query_prepared:
+        transaction["query_prepared"] = plan.query_prepared
+    if record.decision == "abort":
+        transaction["rollback_reason"] = _rollback_reason(found)
+    return {"transaction": transaction, "branches": list(_operations(found))}
+
+
+def _operations(found: DtmTransaction) -> Iterator[dict[str, Any]]:
+    """Yield a row for each operation of each branch."""
+    _, record, plan = found
+    participants, reached = {one.name: one for one in record.participants}, plan.reached(record)
+    for branch in plan.branches:
+        participant = participants[branch.id]
+        for decision, op in OPS[plan.kind].items():
+            status = _VOTED[participant.vote if decision is None else None]
+            if decision == record.decision and participant.acked:
+                status = "succeed"
+            yield {
+                "gid": plan.gid,
+                "branch_id": branch.id,
+                "op": op,
+                "url": branch.undo if decision == "abort" else branch.do,
+                "bin_data": branch.payload,
+                "status": status if branch.id in reached else "prepared",
+            }
+
+
+def _rollback_reason(found: DtmTransaction) -> str:
+    for participant in found.record.participants:
+        if participant.vote == "abort":
+            return f"branch {participant.name} failed"
+    return found.plan.reason or str(found.record.reason)
+
+
+ROUTES = (
+    Route("GET", f"{DTM_PREFIX}newGid", new_gid),
+    Route("POST", f"{DTM_PREFIX}prepare", prepare),
+    Route("POST", f"{DTM_PREFIX}submit", submit_transaction),
+    Route("POST", f"{DTM_PREFIX}abort", abort),
+    # Metrics and logs name a handler's last route.
+    Route("POST", f"{DTM_PREFIX}registerTccBranch", register_branch),
+    Route("POST", f"{DTM_PREFIX}registerXaBranch", register_branch),
+    Route("POST", f"{DTM_PREFIX}registerBranch", register_branch),
+    Route("GET", f"{DTM_PREFIX}query", query),
+)
