@@ -201,6 +201,51 @@ def test_django_models_take_part_in_a_transaction_across_databases(
     assert environment.run("-c", code) == "bolt nut washer\n"
 
 
+STEPS = """
+import json, time, typing
+import fastapi, fastapi.testclient
+from django.db import connection
+from raftcoord.client import Message
+from raftcoord.server.callbacks.messages import sign
+from shop.models import Part
+
+def post(number, part, decision=None):
+    body = json.dumps({"cluster": "c", "transaction": number, "participant": "stock",
+        "decision": decision, "meta": {"part": part}}).encode()
+    headers = sign(os.environ["CALLBACK_SECRET"].encode(), int(time.time()), body)
+    response = app.test_client().post("/raftcoord", data=body, headers=headers)
+    return response.status_code, response.json
+assert post(1, "bolt") == post(1, "bolt") == post(1, "bolt", "abort") == (200, {"left": 99})
+assert post(2, "nut") == (409, "sold out")
+
+for name, status in ("nut", 200), ("nut", 200), ("washer", 409):
+    with postgres.step(connection, Message("c", 3, name)) as step:
+        if step.do:
+            Part.objects.get_or_create(name=name, pieces=1)
+            postgres.send(connection, {"mail": "https://mail.example/"})
+            if name == "washer":
+                step.refuse()
+    assert step.response.django().status_code == status
+assert dict(Part.objects.values_list()) == {"bolt": 100, "nut": 1}
+
+api = fastapi.FastAPI()
+api.post("/converted")(lambda: step.response.fastapi())
+api.post("/plain")(lambda: step.response)
+api.post("/typed", response_model=typing.Any)(lambda: step.response)
+web = fastapi.testclient.TestClient(api, raise_server_exceptions=False)
+print(*(web.post(path).status_code for path in ("/converted", "/plain", "/typed")))
+"""
+
+
+def test_a_refused_step_is_never_a_success(environment: Environment, shop: Server) -> None:
+    (environment.folder / "shop").mkdir(exist_ok=True)
+    (environment.folder / "shop" / "models.py").write_text(MODELS)
+    (view,) = (each for each in examples("docs/postgresql.md") if "flask" in each)
+    view = view.replace("dbname=stock", f"{shop.dsn} dbname=shop")
+    code = DJANGO_SITE.replace("FOLDER", str(shop.folder)) + view + STEPS
+    assert environment.run("-c", code, CALLBACK_SECRET="s" * 16) == "409 500 500\n"
+
+
 def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCluster) -> None:
     """A worker imports the module of the job."""
     code = examples(PAGE)[6].replace("localhost:8080", raftcoord_cluster.address)

@@ -274,7 +274,7 @@ def test_the_documented_examples_run(
             connection.execute("create table orders (id int, part text)")
             connection.execute("create table parts (name text, pieces int)")
             connection.execute("insert into parts values ('bolt', 5)")
-    code = "\n".join(examples("docs/postgresql.md"))
+    code = "\n".join(each for each in examples("docs/postgresql.md") if "flask" not in each)
     code = code.replace("localhost:8081", raftcoord_cluster.address)
     for server, name in zip(bank.servers, ("orders", "stock"), strict=True):
         code = code.replace(f"dbname={name}", f"host={server.folder} dbname={name}")
@@ -282,7 +282,7 @@ def test_the_documented_examples_run(
     run: dict[str, Any] = {}
     exec(compile(code, "docs/postgresql.md", "exec"), run)
     assert run["stock"].execute("select pieces from parts").fetchall() == [(2,)]
-    assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,)]
+    assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,), (44,)]
     for name in ("orders", "stock", "client"):
         run[name].close()
     for engine in run["engines"]:
@@ -382,6 +382,40 @@ def test_recovery_detects_a_manual_rollback(bank: Bank) -> None:
     (found,) = recover(bank.client, bank.east)
     assert (found.outcome, found.needs_help) == ("damaged", True)
     assert recover(bank.client, bank.west) == []
+
+
+def test_a_branch_of_a_long_transaction(bank: Bank) -> None:
+    begun = bank.client.tcc({"east": None}, timeout=30 * 86_400)
+    with branch(bank.client, begun.id, "east", bank.east):
+        pass
+    query = "select at > now() + interval '29 days' from raftcoord.branches where gid = %s"
+    assert bank.servers[0].do(query, bank.gid(begun.id, "east")) == [(True,)]
+
+
+def test_branches_acknowledge_the_abort_of_a_tcc_transaction(bank: Bank) -> None:
+    begun = bank.client.tcc(dict.fromkeys(["prepared", "failing", "late"]))
+    with (
+        pytest.raises(OutcomeUnknown),
+        branch(bank.client, begun.id, "prepared", bank.east, wait=0),
+    ):
+        pass
+    for name, error in (("failing", KeyError), ("late", TransactionDecided)):
+        with pytest.raises(error), branch(bank.client, begun.id, name, bank.west):
+            raise KeyError
+    assert bank.recover() == ["rolled back"]
+    assert bank.client.transaction_state(begun.id)["state"] == "finished"
+
+
+def test_a_saga_step_with_a_url_cannot_prepare(
+    bank: Bank, raftcoord_cluster: MemoryCluster
+) -> None:
+    raftcoord_cluster.enable_callbacks()
+    begun = bank.client.saga({"first": None, "east": f"http://{raftcoord_cluster.address}/"})
+    with (
+        pytest.raises(Misused, match="saga step"),
+        branch(bank.client, begun.id, "east", bank.east),
+    ):
+        pass
 
 
 def test_a_database_that_cannot_prepare_says_what_to_set(bank: Bank) -> None:

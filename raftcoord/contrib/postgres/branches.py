@@ -45,9 +45,11 @@ class Branch:
 
     Args:
         connection: checked by `make_ready`. Its user must not end the transaction.
+        expires_in: seconds for which the decision may be pending. The marker ages from then on.
     """
 
-    def __init__(self, connection: Connection, gid: str) -> None:
+    def __init__(self, connection: Connection, gid: str, expires_in: float = 0.0) -> None:
+        self._expires_in = expires_in
         self.connection = connection
         self.gid = gid
         self._may_be_prepared = False
@@ -83,10 +85,10 @@ class Branch:
         """
         cursor = run(
             self.connection,
-            "insert into raftcoord.branches (gid) select %s where"
-            " current_setting('raftcoord.gid', true) = %s"
+            "insert into raftcoord.branches (gid, at) select %s, now() + make_interval(secs => %s)"
+            " where current_setting('raftcoord.gid', true) = %s"
             " returning session_user::text, current_user::text",
-            *(self.gid, self.gid),
+            *(self.gid, self._expires_in, self.gid),
         )
         users = cursor.fetchone()
         if users is None:

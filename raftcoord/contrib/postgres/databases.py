@@ -1,4 +1,4 @@
-"""Connection checks, the library's schema, and its own queries in a participating database."""
+"""Connection checks, and the library's own queries in a participating database."""
 
 from __future__ import annotations
 
@@ -14,21 +14,14 @@ from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
 from raftcoord.client import Misused
+from raftcoord.contrib.postgres.schema import BRANCHES
 from raftcoord.errors import Malformed
 
-SETUP: Final = """
-create schema if not exists raftcoord;
-create table if not exists raftcoord.branches
-    (gid text primary key, at timestamptz not null default now());
-create index if not exists branches_at on raftcoord.branches (at);
-create table if not exists raftcoord.database (id text not null);
-insert into raftcoord.database
-    select gen_random_uuid() where not exists (select from raftcoord.database);
-grant usage on schema raftcoord to public;
-grant select, insert, delete on raftcoord.branches to public;
-grant select on raftcoord.database to public;
-"""
-"""Schema with the markers of committed parts and the database's own id."""
+DURABLE: Final = (
+    "set_config('synchronous_commit',"
+    " replace(current_setting('synchronous_commit'), 'off', 'on'), true)"
+)
+"""SQL expression that overrides `synchronous_commit = off` for the current transaction."""
 
 Connection = psycopg.Connection[Any]
 Query = LiteralString | sql.Composed
@@ -44,10 +37,17 @@ class _Text(TextLoader):
         return text if isinstance(text, str) else text.decode("utf-8", "surrogateescape")
 
 
+def is_django(connection: Any) -> bool:
+    """Return whether this is Django's wrapper of a connection."""
+    return hasattr(connection, "in_atomic_block")
+
+
 def driver_of(connection: Any) -> Connection:
     """Return the psycopg connection inside a SQLAlchemy or Django connection, or the argument."""
     if isinstance(connection, psycopg.Connection):
         return connection
+    if is_django(connection):
+        connection.ensure_connection()
     inner = getattr(connection, "connection", None)
     found = getattr(inner, "driver_connection", inner)
     if isinstance(found, psycopg.Connection):
@@ -61,9 +61,19 @@ def driver_of(connection: Any) -> Connection:
     ):
         text = (
             f"{kind} is asynchronous, which is not supported: run the block in a thread"
-            " (asyncio.to_thread) with a connection from psycopg.connect()"
+            " (asyncio.to_thread) with a connection from psycopg.connect()."
+            " For steps and the outbox, use async_step and async_send"
         )
     raise Malformed(text, field="databases", allowed="psycopg.Connection, sqlalchemy.Connection")
+
+
+def async_driver_of(connection: object) -> psycopg.AsyncConnection[Any]:
+    """Return the argument. Raises Malformed unless it is an asynchronous psycopg connection."""
+    if not isinstance(connection, psycopg.AsyncConnection):
+        kind = f"{type(connection).__module__}.{type(connection).__name__}"
+        allowed = "psycopg.AsyncConnection"
+        raise Malformed(f"{kind} is not a {allowed}", field="connection", allowed=allowed)
+    return connection
 
 
 def run(connection: Connection, query: Query, *values: object) -> psycopg.Cursor[tuple[Any, ...]]:
@@ -77,12 +87,28 @@ def run(connection: Connection, query: Query, *values: object) -> psycopg.Cursor
     return cursor.execute(query, values or None, prepare=False)
 
 
+async def run_async(
+    connection: psycopg.AsyncConnection[Any], query: Query, *values: object
+) -> Rows:
+    """Execute a statement like `run`, and return its rows."""
+    cursor = psycopg.AsyncCursor(connection, row_factory=tuple_row)
+    cursor.adapters.register_loader("text", _Text)
+    await cursor.execute(query, values or None, prepare=False)
+    return await cursor.fetchall() if cursor.description else []
+
+
 def run_alone(connection: Connection, query: Query, *values: object) -> Rows:
     """Return the rows of a statement that is executed in a transaction of its own."""
     with connection.transaction():
         run(connection, "set transaction isolation level read committed")
         cursor = run(connection, query, *values)
         return cursor.fetchall() if cursor.description else []
+
+
+def has_table(connection: Connection, table: str) -> bool:
+    """Return whether one of the library's tables exists, and the role may delete its rows."""
+    query = "select has_table_privilege(to_regclass(%s), 'delete')"
+    return run_alone(connection, query, f"raftcoord.{table}") == [(True,)]
 
 
 class NotReplicated(psycopg.OperationalError):
@@ -93,7 +119,7 @@ class NotReplicated(psycopg.OperationalError):
 
 
 @contextmanager
-def replicated(connection: Connection) -> Iterator[None]:
+def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
     """Raise NotReplicated if the server cancels a wait for synchronous replication in the block.
 
     PostgreSQL reports that as a warning of a successful statement, after pg_cancel_backend() or,
@@ -120,16 +146,21 @@ def make_ready(connection: Connection) -> str:
 
     Raises Misused, with advice, if the database or the connection cannot participate.
     """
-    problem = _problem_of(connection)
-    if problem is not None:
-        reason, text = problem
-        raise Misused(text, reason=reason)
+    check_idle(connection)
     if connection not in _ready:
         _ready[connection] = _set_up(connection)
     return _ready[connection]
 
 
-def _problem_of(connection: Connection) -> tuple[str, str] | None:
+def check_idle(connection: psycopg.BaseConnection[Any]) -> None:
+    """Raise Misused, with advice, unless the connection can begin a transaction that writes."""
+    problem = _problem_of(connection)
+    if problem is not None:
+        reason, text = problem
+        raise Misused(text, reason=reason)
+
+
+def _problem_of(connection: psycopg.BaseConnection[Any]) -> tuple[str, str] | None:
     if connection.closed:
         return "closed", "the connection is closed"
     if connection.read_only:
@@ -162,7 +193,7 @@ def _set_up(connection: Connection) -> str:
             with connection.transaction():
                 # Without the lock, two clients that create it at once fail despite "if not exists".
                 run(connection, "select pg_advisory_xact_lock(hashtext('raftcoord'))")
-                run(connection, SETUP)
+                run(connection, BRANCHES)
         except errors.InsufficientPrivilege as error:
             text = (
                 f"{connection.info.user} may not create the schema raftcoord in {name}: let the"

@@ -1,4 +1,4 @@
-"""Recovery of prepared parts that a client left when it died or lost its database.
+"""Recovery: finishes abandoned prepared parts, delivers the outbox, and deletes old rows.
 
 Presumed abort: the cluster may forget an aborted transaction, so a part of a forgotten one is
 rolled back. It remembers a committed one until each part is known to have committed.
@@ -11,7 +11,8 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import errors
 
-from raftcoord.client import Client
+from raftcoord.client import Client, Misused
+from raftcoord.contrib.postgres import outbox
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
     Damaged,
@@ -23,24 +24,30 @@ from raftcoord.contrib.postgres.branches import (
 from raftcoord.contrib.postgres.databases import (
     Connection,
     driver_of,
+    has_table,
     make_ready,
     replicated,
     run_alone,
 )
 from raftcoord.contrib.postgres.identity import PREFIX, prefix_of
-from raftcoord.contrib.postgres.transactions import acknowledge
+from raftcoord.contrib.postgres.transactions import acknowledge, acknowledge_abort
 from raftcoord.errors import Forgotten, OutcomeLost, UnknownTransaction
 
 MARKER_RETENTION: Final = "3 days"
-"""Minimum age of a marker before it is deleted: a transaction may take a day."""
+"""Minimum age of a marker before it is deleted. `transaction` may take a day; `branch`, which may
+take 30, dates its marker at the timeout."""
+STEP_RETENTION: Final = "35 days"
+"""Minimum time from a step's last request to the deletion of its row; exceeds every timeout."""
+STEPS_PER_RUN: Final = 10_000
 
 
 class Part(NamedTuple):
-    """One database's part of a transaction, as found by `recover`.
+    """One database's part of a transaction, or a message in its outbox, as found by `recover`.
 
     The outcome is one of:
 
     - `committed`, `rolled back`: the part is finished.
+    - `sent`: the cluster has accepted the message, and delivers it.
     - `open`: the transaction is undecided. A later recovery finishes the part.
     - `busy`: another session is finishing the part. A later recovery checks it again.
 
@@ -51,11 +58,12 @@ class Part(NamedTuple):
     - `lost`: the cluster was restored from a backup without the decision.
     - `damaged`: the decision was commit, but the part was rolled back manually or lost in a
       database failover.
+    - `rejected`: the cluster rejects the message; `error` in `raftcoord.outbox` has the reason.
 
     Attributes:
-        gid: name of the part in `pg_prepared_xacts`.
-        transaction: id of the transaction.
-        participant: name of the participant.
+        gid: name of the part in `pg_prepared_xacts`, or key of the message.
+        transaction: id of the transaction; 0 for a rejected message.
+        participant: name of the participant, or the receivers of a sent message.
         outcome: see above.
     """
 
@@ -67,11 +75,11 @@ class Part(NamedTuple):
     @property
     def needs_help(self) -> bool:
         """Whether only an operator can finish it."""
-        return self.outcome in ("forbidden", "unknown", "lost", "damaged")
+        return self.outcome in ("forbidden", "unknown", "lost", "damaged", "rejected")
 
 
 def recover(client: Client, connection: Any) -> list[Part]:
-    """Finish all parts of decided transactions in one database, and return the parts found.
+    """Finish a database's decided parts, deliver its outbox, and return the parts and messages.
 
     Only parts prepared by this cluster's clients are considered. Run it regularly; several
     processes may do so concurrently.
@@ -86,7 +94,44 @@ def recover(client: Client, connection: Any) -> list[Part]:
     Raises psycopg.Error, Misused, and as `Client.transaction_state`.
     """
     connection = driver_of(connection)
-    database_id, prefix = make_ready(connection), prefix_of(client)
+    found = _recover_parts(client, connection)
+    for rejected in (True, False):
+        messages = outbox.deliver(client, connection, rejected=rejected)
+        found += [Part(*message, "sent") for message in messages]
+    if has_table(connection, "steps"):
+        _delete_old_steps(client, connection)
+    return found + [Part(key, 0, "", "rejected") for key in outbox.rejections(connection)]
+
+
+def _delete_old_steps(client: Client, connection: Connection) -> None:
+    """Delete old barrier rows of this cluster, unless it may still send a request for them."""
+    cluster = client._core.request("GET", "/v1/status").value["cluster"]
+    old = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
+    # The extra hour collects rows, so that most runs need not list the transactions.
+    query = f"select 1 {old} - interval '1 hour' limit 1"
+    if not run_alone(connection, query, cluster, STEP_RETENTION):
+        return
+    # Open ones first: a transaction that is decided meanwhile is in a later list.
+    states = "open", "committed", "undoing", "lost"
+    pending = [record["id"] for state in states for record in _listed(client, state)]
+    batch = f"ctid = any(array(select ctid {old} and (transaction = any(%s)) = %s"
+    batch += " limit %s for update skip locked))"
+    for action, is_pending in (
+        ("update raftcoord.steps set at = now()", True),
+        ("delete from raftcoord.steps", False),
+    ):
+        values = cluster, STEP_RETENTION, pending, is_pending, STEPS_PER_RUN
+        run_alone(connection, f"{action} where {batch}", *values)
+
+
+def _recover_parts(client: Client, connection: Connection) -> list[Part]:
+    try:
+        database_id = make_ready(connection)
+    except Misused as error:
+        if error.fields["reason"] in ("max_prepared_transactions", "setup"):
+            return []  # no client can have prepared a part
+        raise
+    prefix = prefix_of(client)
     ancestors = client._core.request("GET", "/v1/status").value["ancestors"]
     found = _ancestor_parts(connection, prefix, ancestors)
     for gid in prepared(connection, prefix):
@@ -124,6 +169,7 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
         state = {"decision": "abort"}  # without its vote, commit was never decided
     try:
         if state["decision"] == "abort":
+            acknowledge_abort(client, state, participant)
             roll_back(connection, gid)
             return "rolled back"
         if state["decision"] is None:
@@ -150,7 +196,7 @@ def _reconcile(
     """
     # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
     waiting: dict[str, tuple[int, str, bool]] = {}
-    for record in _committed(client):
+    for record in _listed(client, "committed"):
         database_ids = (record.get("meta") or {}).get("databases") or []
         for at, (participant, entry) in enumerate(record["participants"].items()):
             gid = f"{prefix}{record['id']}:{participant}"
@@ -195,11 +241,11 @@ def _is_acked(client: Client, number: int, participant: str) -> bool:
     return participants.get(participant, {"acked": True})["acked"] is True
 
 
-def _committed(client: Client) -> Iterator[dict[str, Any]]:
-    """Yield the committed transactions that lack an acknowledgement."""
+def _listed(client: Client, state: str) -> Iterator[dict[str, Any]]:
+    """Yield the transactions in this state."""
     after = ""
     while True:
-        target = f"/v1/transactions?state=committed&limit=1000{after}"
+        target = f"/v1/transactions?state={state}&limit=1000{after}"
         page = client._core.request("GET", target).value
         yield from page["transactions"]
         if page["next"] is None:

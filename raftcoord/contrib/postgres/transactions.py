@@ -126,11 +126,21 @@ def _apply_decision(
         raise damaged
 
 
-def acknowledge(client: Client, number: int, participant: str) -> None:
-    """Acknowledge that a part has committed; if that fails, recovery does it."""
+def acknowledge(client: Client, number: int, participant: str, decision: str = "commit") -> None:
+    """Acknowledge a decision; if that fails for a commit, recovery does it."""
     with suppress(RaftcoordError):
-        body = {"participant": participant, "decision": "commit"}
+        body = {"participant": participant, "decision": decision}
         client._core.request("POST", f"/v1/transactions/{number}/acks", body)
+
+
+def acknowledge_abort(client: Client, state: Mapping[str, Any], participant: str) -> None:
+    """Acknowledge the abort of a saga or TCC transaction, which is kept until then.
+
+    This may precede the rollback: recovery also rolls back the parts of a forgotten transaction.
+    """
+    entry = state.get("participants", {}).get(participant)
+    if state.get("ask") and entry is not None and "callback" not in entry:
+        acknowledge(client, state["id"], participant, "abort")
 
 
 @contextmanager
@@ -163,12 +173,15 @@ def branch(
     wait = arguments.seconds("wait", wait)
     connection = driver_of(connection)
     make_ready(connection)
-    _check(client.transaction_state(number), participant)
+    before = client.transaction_state(number)
+    if before["decision"] == "abort":
+        acknowledge_abort(client, before, participant)
+    _check(before, participant)
     gid = gid_of(prefix_of(client), number, participant)
     if gid in prepared(connection, gid):
         text = f"{gid} is prepared already, by an earlier attempt: `recover` finishes it"
         raise Misused(text, reason="prepared")
-    part = Branch(connection, gid)
+    part = Branch(connection, gid, before.get("expires_in", 0.0))
     target = f"/v1/transactions/{number}/votes"
     try:
         part.begin()
@@ -179,6 +192,7 @@ def branch(
             part.finish("abort")
         with suppress(RaftcoordError):
             client._core.request("POST", target, {"participant": participant, "vote": "abort"})
+        acknowledge_abort(client, before, participant)
         raise
     try:
         client._core.request("POST", target, {"participant": participant, "vote": "commit"})
@@ -191,6 +205,8 @@ def branch(
     if state["decision"] is None:
         text = f"transaction {number} is not decided after {wait:g} s; `recover` finishes this part"
         raise OutcomeUnknown(text, reason="undecided", idempotency_key=None)
+    if state["decision"] == "abort":
+        acknowledge_abort(client, before, participant)
     done = Begun()
     done.id = number
     _apply_decision(client, done, {participant: part}, state["decision"])
@@ -210,6 +226,10 @@ def _check(state: Mapping[str, Any], participant: str) -> None:
     if entry["vote"] is not None:
         text = f"{participant} has voted {entry['vote']} already in transaction {number}"
         raise VoteConflict(text, id=number, participant=participant, vote=entry["vote"])
+    if state.get("ask") == "in_order" and "callback" in entry:
+        # The cluster would not await its acknowledgement, and could forget the commit too early.
+        text = f"{participant} is a saga step with a URL, which cannot prepare: use postgres.step"
+        raise Misused(text, reason="step")
 
 
 def _aborted(state: Mapping[str, Any], number: int) -> TransactionDecided:

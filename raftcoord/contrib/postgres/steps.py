@@ -1,0 +1,244 @@
+"""Barrier that applies each request of a saga, TCC transaction or message exactly once.
+
+One row per transaction and participant commits together with the participant's work. Its row lock
+serializes concurrent requests, and its state determines which work remains.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
+from importlib import import_module
+from typing import Any, Final, NoReturn
+
+import msgspec
+import psycopg
+from psycopg import errors
+
+from raftcoord import arguments
+from raftcoord.client import Message, Misused
+from raftcoord.commands import bounds
+from raftcoord.contrib.postgres import schema
+from raftcoord.contrib.postgres.databases import (
+    DURABLE,
+    async_driver_of,
+    check_idle,
+    driver_of,
+    is_django,
+    replicated,
+    run,
+    run_async,
+)
+from raftcoord.contrib.postgres.outbox import KEY_PREFIX, to_json_value
+from raftcoord.contrib.postgres.responses import StepResponse
+from raftcoord.errors import Malformed
+
+_TRANSITIONS: Final = {
+    ("do", "new"): ("done", True),
+    ("do", "done"): ("done", False),
+    ("do", "refused"): ("refused", False),
+    ("do", "undone"): ("undone", False),
+    ("do", "confirmed"): ("confirmed", False),
+    ("undo", "new"): ("undone", False),
+    ("undo", "done"): ("undone", True),
+    ("undo", "refused"): ("refused", False),
+    ("undo", "undone"): ("undone", False),
+    ("confirm", "done"): ("confirmed", True),
+    ("confirm", "confirmed"): ("confirmed", False),
+}
+"""(request, state) -> (next state, whether the block has work)."""
+
+# A duplicate writes too, so its commit waits until the original's commit is durable. Above read
+# committed, the statement fails if a concurrent request commits first, and is then retried.
+_LOCK: Final = """
+insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
+on conflict (id, participant) do update set at = now(), unfinished = steps.unfinished + 1,
+    cluster = excluded.cluster, transaction = excluded.transaction
+returning state, result, unfinished
+"""
+# Not UPDATE: its predicate lock would make unrelated serializable steps fail each other.
+_RECORD: Final = f"""
+insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
+on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
+returning {DURABLE}
+"""
+
+
+class _Discard(Exception):
+    """Signal that rolls back the block's work but keeps the barrier row."""
+
+
+class Step:
+    """One request to a participant, as yielded by `step`. At most one of the flags is true.
+
+    Attributes:
+        do: do the work, reserve it (TCC), or process the reliable message.
+        undo: undo the work, which is known to be done.
+        confirm: confirm the reservation (TCC).
+        result: JSON value of up to 1 KiB. Set it during `do`; later requests find it here.
+    """
+
+    def __init__(self, message: Message, state: str, result: str, unfinished: int) -> None:
+        self._message = message
+        self._request = "undo" if message.decision == "abort" else "do"
+        if message.decision == "commit" and message.ask is not None:
+            self._request = "confirm"
+        name = f"step {message.participant} of transaction {message.transaction}"
+        if unfinished > 1:
+            text = f"SQL in an earlier block of {name} committed: check its work, then set"
+            raise Misused(f"{text} state and unfinished = 0 in raftcoord.steps", reason="ended")
+        if (self._request, state) not in _TRANSITIONS:
+            text = f"cannot {self._request} {name}, which is {state} in this database"
+            raise Misused(f"{text}: its work must be done in postgres.step", reason="step")
+        self._state, has_work = _TRANSITIONS[self._request, state]
+        self.do = has_work and self._request == "do"
+        self.undo = has_work and self._request == "undo"
+        self.confirm = has_work and self._request == "confirm"
+        self.result: Any = json.loads(result)
+        self._stored = result
+        self._keeps_work = has_work
+        self._is_durable = False
+
+    def refuse(self, result: Any = None) -> NoReturn:
+        """Leave the block, roll its work back, and respond with 409, which aborts the transaction.
+
+        Args:
+            result: JSON value that explains the refusal.
+
+        Raises Misused for an undo, a confirmation or a reliable message.
+        """
+        if self._message.decision is not None:
+            text = "an undo, a confirmation or a reliable message cannot be refused"
+            raise Misused(f"{text}: raise an exception to have it retried", reason="step")
+        if self.do:
+            self._state, self.result, self._keeps_work = "refused", result, False
+        raise _Discard
+
+    @property
+    def response(self) -> StepResponse:
+        """Response for the leader. Raises Misused unless the block has committed."""
+        if not self._is_durable:
+            text = "the step has not committed: use step.response after its block has succeeded"
+            raise Misused(text, reason="step")
+        is_refusal = self._request == "do" and self._state in ("refused", "undone")
+        return StepResponse(409 if is_refusal else 200, self._stored.encode())
+
+    @contextmanager
+    def _block(self) -> Iterator[None]:
+        """Raise if the savepoint around the block must not be released."""
+        try:
+            yield
+        except psycopg.Rollback as error:  # the savepoint would swallow it
+            raise Misused("call step.refuse() to roll a step back", reason="ended") from error
+        if not self._keeps_work:
+            raise _Discard
+
+    def _record(self) -> tuple[object, ...]:
+        """Return the values for `_RECORD`. Raises Malformed if the result is invalid."""
+        if self.do:
+            result = to_json_value("result", self.result)
+            if (size := len(msgspec.json.encode(result))) > bounds.RESULT_BYTES:
+                allowed = f"at most {bounds.RESULT_BYTES} bytes"
+                text = f"result has {size} bytes as JSON; allowed: {allowed}"
+                raise Malformed(text, field="result", allowed=allowed)
+            self._stored = json.dumps(result, separators=(",", ":"))  # ASCII fits every encoding
+        return *_identify(self._message), self._state, self._stored
+
+
+def _identify(message: object) -> tuple[object, ...]:
+    """Return the values for `_LOCK`."""
+    if not isinstance(message, Message):
+        text = f"message must be the result of receive(), not {type(message).__name__}"
+        raise arguments.WrongType(text, field="message", allowed="Message")
+    identity = message.uid or f"{message.cluster}/{message.transaction}"
+    # An outbox row can become several transactions. Other keys may be reused for new work.
+    if message.ask is None and message.key is not None and message.key.startswith(KEY_PREFIX):
+        identity = message.key
+    return identity, message.participant, message.cluster, message.transaction
+
+
+def _atomic(connection: Any) -> AbstractContextManager[object]:
+    """Return a transaction or a savepoint. Django's ORM needs one that Django knows of."""
+    return (
+        _django_atomic(connection) if is_django(connection) else driver_of(connection).transaction()
+    )
+
+
+@contextmanager
+def _django_atomic(connection: Any) -> Iterator[None]:
+    with import_module("django.db.transaction").atomic(connection.alias):
+        yield
+        connection.validate_no_broken_transaction()  # `atomic` would roll back without an error
+
+
+@contextmanager
+def step(connection: Any, message: Message) -> Iterator[Step]:
+    """Run the block in a database transaction that applies the request exactly once.
+
+    If the block raises, nothing is recorded, and the leader's retry runs it again. If the request
+    needs no work, all flags are false, and any changes of the block are rolled back.
+
+    Example:
+        with postgres.step(db, message) as step:
+            if step.do:
+                db.execute("update parts set pieces = pieces - 1")
+            elif step.undo:
+                db.execute("update parts set pieces = pieces + 1")
+        return step.response
+
+    Args:
+        connection: an idle psycopg, SQLAlchemy or Django connection.
+        message: the request, from `raftcoord.client.receive`.
+
+    Raises:
+        Misused: the connection or the block is unsuitable; the message says what to change.
+        Malformed: the result is not JSON, or too large.
+        psycopg.Error: the database failed. Respond with 500, so that the leader retries.
+    """
+    db = driver_of(connection)
+    if is_django(connection) and not connection.get_autocommit():
+        text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
+        raise Misused(text, reason="in-transaction")
+    check_idle(db)
+    current = None
+    while current is None:
+        with replicated(db), _atomic(connection):
+            with suppress(errors.SerializationFailure), schema.explain_rights(db, "steps"):
+                run(db, schema.STEPS)
+                current = Step(message, *run(db, _LOCK, *_identify(message)).fetchall()[0])
+            if current is not None:
+                with suppress(_Discard), _atomic(connection), current._block():
+                    yield current
+                run(db, _RECORD, *current._record())
+    check_idle(db)  # psycopg skips the commit without an error if the connection was closed
+    current._is_durable = True
+
+
+@asynccontextmanager
+async def async_step(
+    connection: psycopg.AsyncConnection[Any], message: Message
+) -> AsyncIterator[Step]:
+    """Run the block like `step`, on an asynchronous connection.
+
+    Args:
+        connection: an idle `psycopg.AsyncConnection`.
+        message: the request, from `raftcoord.client.receive`.
+    """
+    db = async_driver_of(connection)
+    check_idle(db)
+    current = None
+    while current is None:
+        with replicated(db):
+            async with db.transaction():
+                with suppress(errors.SerializationFailure), schema.explain_rights(db, "steps"):
+                    await run_async(db, schema.STEPS)
+                    current = Step(message, *(await run_async(db, _LOCK, *_identify(message)))[0])
+                if current is not None:
+                    with suppress(_Discard):
+                        async with db.transaction():
+                            with current._block():
+                                yield current
+                    await run_async(db, _RECORD, *current._record())
+    check_idle(db)
+    current._is_durable = True

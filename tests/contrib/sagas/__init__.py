@@ -1,0 +1,1 @@
+"""Tests of the barrier and the outbox in PostgreSQL."""

@@ -1,0 +1,138 @@
+"""The outbox, in a real database."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+from psycopg import Connection
+from sqlalchemy import NullPool, create_engine
+
+from raftcoord.cli import main as cli
+from raftcoord.client import Client, Malformed, Message, Misused, Unavailable
+from raftcoord.contrib import postgres
+from raftcoord.contrib.postgres import outbox
+from raftcoord.contrib.postgres.databases import NotReplicated
+from raftcoord.testing import MemoryCluster
+from tests.cluster.harness import wait_for
+from tests.contrib.sagas.participants import apply, effects, serving
+from tests.contrib.servers import Server
+from tests.contrib.test_postgres_settings import absent_standby
+
+Urls = dict[str, str]
+
+
+@pytest.fixture
+def urls(server: Server, raftcoord_cluster: MemoryCluster) -> Iterator[Urls]:
+    def handle(message: Message) -> postgres.StepResponse:
+        with server.connect() as db:
+            return apply(db, message)
+
+    with serving(raftcoord_cluster.enable_callbacks(), handle) as url:
+        yield {"mail": url}
+
+
+def delivered(client: Client, db: Connection) -> postgres.Part:
+    (part,) = postgres.recover(client, db)
+    wait_for(lambda: client.transaction_state(part.transaction)["state"] == "finished", "delivery")
+    return part
+
+
+def test_only_committed_messages_are_sent(
+    server: Server, db: Connection, raftcoord_client: Client, urls: Urls
+) -> None:
+    engine = create_engine("postgresql+psycopg://", creator=server.connect, poolclass=NullPool)
+    with engine.connect() as sender:
+        postgres.send(sender, urls, meta={"number": 1})
+        sender.rollback()
+        key = postgres.send(sender, urls, meta={"number": 2, "text": "\0ä😀"})
+        assert postgres.recover(raftcoord_client, db) == []
+        sender.commit()
+    assert delivered(raftcoord_client, db) == (key, 1, "mail", "sent")
+    assert (postgres.recover(raftcoord_client, db), effects(server)) == ([], {(2, "mail"): "do"})
+
+
+def test_a_row_that_is_sent_again_takes_effect_once(
+    server: Server,
+    db: Connection,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    urls: Urls,
+) -> None:
+    with db.transaction():
+        postgres.send(db, urls)
+        db.execute("create table raftcoord.copy as table raftcoord.outbox")
+    numbers = []
+    for pause in (0, 0, 7_200):
+        raftcoord_cluster.advance(pause)
+        numbers.append(delivered(raftcoord_client, db).transaction)
+        server.do("insert into raftcoord.outbox table raftcoord.copy")
+    assert (numbers, effects(server)) == ([1, 1, 2], {(0, "mail"): "do"})
+
+
+def test_a_message_waits_for_the_standby(
+    server: Server, db: Connection, raftcoord_client: Client, urls: Urls
+) -> None:
+    with absent_standby(server):
+        db.execute("set synchronous_commit = off")
+        postgres.send(db, urls)
+        db.commit()
+        with pytest.raises(NotReplicated):
+            postgres.recover(raftcoord_client, db)
+    assert raftcoord_client._core.request("GET", "/v1/transactions").value["transactions"] == []
+
+
+@pytest.mark.slow
+def test_a_message_waits_for_the_cluster(
+    db: Connection, raftcoord_cluster: MemoryCluster, raftcoord_client: Client, urls: Urls
+) -> None:
+    with db.transaction():
+        key = postgres.send(db, urls)
+    raftcoord_cluster.stop_leading()
+    with raftcoord_cluster.client(retry_timeout=0.2) as hasty, pytest.raises(Unavailable):
+        postgres.recover(hasty, db)
+    raftcoord_cluster.lead_again()
+    assert delivered(raftcoord_client, db).gid == key
+
+
+def test_rejected_messages_are_reported_and_block_no_others(
+    server: Server,
+    db: Connection,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    urls: Urls,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(outbox, "BATCH", 2)
+    forbidden = {"mail": urls["mail"].replace("http:", "https:")}
+    for number, receivers in enumerate([forbidden] * 3 + [urls]):
+        with db.transaction():
+            postgres.send(db, receivers, meta={"number": number})
+    args = ["tx", "recover", "--json", "--dsn", server.dsn, "--nodes", raftcoord_cluster.address]
+    done = CliRunner().invoke(cli, args)
+    assert [part["outcome"] for part in json.loads(done.stdout)] == ["sent", "rejected", "rejected"]
+    assert (done.exit_code, done.stderr.count("does not allow the URL")) == (1, 2)
+    server.do("update raftcoord.outbox set urls = %s", json.dumps(urls))
+    assert [part.outcome for part in postgres.recover(raftcoord_client, db)] == ["sent"] * 3
+    wait_for(lambda: len(effects(server)) == 4, "delivery")
+
+
+def test_invalid_messages_are_rejected_at_once(db: Connection, urls: Urls) -> None:
+    cases: list[tuple[Any, Any, str]] = [
+        (urls["mail"], None, "urls must be a dict"),
+        ({}, None, "urls"),
+        ({"": urls["mail"]}, None, "receiver is empty"),
+        ({"mail": None}, None, "url must be a str"),
+        ({"mail": "/mail"}, None, "not an http"),
+        (urls, [1], "meta must be a dict"),
+        (urls, {"a": object()}, "meta is not JSON"),
+        (urls, {"a": float("nan")}, "meta is not JSON"),
+        (urls, {"a": "x" * 4_096}, "at most 4096"),
+    ]
+    for receivers, meta, text in cases:
+        with pytest.raises(Malformed, match=text):
+            postgres.send(db, receivers, meta=meta)
+    db.autocommit = True
+    with pytest.raises(Misused, match="inside a transaction"):
+        postgres.send(db, urls)
