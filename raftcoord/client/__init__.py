@@ -9,10 +9,11 @@ types and the most common errors; `raftcoord.errors` has the other errors of the
 
 The implementation, from top to bottom:
 
+- `sagas`: participants of sagas, as web services or as functions.
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
 - `options`: option types and their validation.
-- `locks`, `rings`, `sagas`, `transactions`, `watches`: one feature each.
+- `locks`, `rings`, `transactions`, `watches`: one feature each.
 - `leases`: sessions and their renewal.
 - `transport`: connections, leader discovery and retries.
 - `runtime`: the background thread, the clock and process exit.
@@ -35,6 +36,8 @@ from raftcoord.client.options import (
 )
 from raftcoord.client.rings.membership import Range
 from raftcoord.client.sagas.messages import Message, receive
+from raftcoord.client.sagas.steps import Saga
+from raftcoord.client.sagas.worker import SagaStep, StepRefused
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.locks import Grant, Lock
@@ -92,6 +95,9 @@ __all__ = [
     "Range",
     "Ring",
     "RingOptions",
+    "Saga",
+    "SagaStep",
+    "StepRefused",
     "Term",
     "TrackedOptions",
     "TrackedTransaction",

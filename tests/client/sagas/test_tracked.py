@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from raftcoord.client import Message, TransactionExists, receive
+from raftcoord.client import Malformed, Message, TransactionDecided, TransactionExists, receive
 from raftcoord.errors import Forbidden
 from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from tests.client.harness import Driver
@@ -68,6 +68,48 @@ def test_a_message_is_sent_once_per_key(driver: Driver, service: Service) -> Non
         with pytest.raises(TransactionExists, match="participants mail, audit"):
             await d.call(d.client.send(service.urls(mail=200), meta=meta, key="k"))
 
+    driver.run(scenario)
+
+
+def test_a_refused_saga_is_undone(driver: Driver, service: Service) -> None:
+    async def scenario(d: Driver) -> None:
+        urls = service.urls(z=200, a=409, never=200)
+        saga = await d.call(d.client.saga(urls, key="k"))
+        assert await d.call(saga.wait(30, until="finished")) == "abort"
+        assert service.calls() == ["do z", "do a", "abort a", "abort z"]
+        for one in (saga, await d.call(d.client.saga(urls, key="k"))):
+            assert (one.id, one.finished, one.reason, one.refused_by) == (1, True, "vote", "a")
+            assert one.results == {"z": [], "a": ["z"]}
+        with pytest.raises(TransactionExists, match="another kind"):
+            await d.call(d.client.tcc(urls, key="k"))
+        with pytest.raises(TransactionExists, match="participants z, a"):
+            await d.call(d.client.saga(dict(sorted(urls.items())), key="k"))
+
+    driver.cluster.enable_callbacks(SECRET)
+    driver.run(scenario)
+
+
+def test_participants_vote_and_acknowledge_by_id(driver: Driver, service: Service) -> None:
+    async def scenario(d: Driver) -> None:
+        trip = await d.call(d.client.tcc({"clerk": None, **service.urls(hotel=202)}))
+        await d.until(lambda: bool(service.messages))
+        d.cluster.end_sessions()
+        await d.call(trip.retry())
+        assert await d.call(trip.wait(0.01)) is None
+        other = d.client.attach(service.messages[0].transaction)
+        with pytest.raises(Malformed, match="1025 bytes"):
+            await d.call(other.vote("hotel", result="x" * 1023))
+        await d.call(other.vote("hotel", result="x" * 1022))
+        await d.call(other.vote("clerk", result=0))
+        assert await d.call(trip.wait(0.01, until="finished")) is None
+        assert (trip.decision, trip.results) == ("commit", {"clerk": 0, "hotel": "x" * 1022})
+        await d.call(other.acknowledge("clerk"))
+        assert await d.call(trip.wait(30, until="finished")) == "commit"
+        assert "commit hotel" in service.calls()
+        with pytest.raises(TransactionDecided):
+            await d.call(trip.rollback())
+
+    driver.cluster.enable_callbacks(SECRET)
     driver.run(scenario)
 
 

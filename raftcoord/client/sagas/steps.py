@@ -1,0 +1,192 @@
+"""`Saga`: steps that are Python functions."""
+
+import functools
+import inspect
+import math
+import secrets
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, overload
+
+from raftcoord import arguments
+from raftcoord.client.aio.client import AsyncClient
+from raftcoord.client.aio.transactions import AsyncTrackedTransaction
+from raftcoord.client.options import TTL, Duration, TrackedOptions, parse_ttl
+from raftcoord.client.runtime.callables import check_callback, display_name
+from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction
+from raftcoord.client.sagas.worker import SagaStep, SagaWorker
+from raftcoord.client.sync.client import Client
+from raftcoord.client.sync.transactions import TrackedTransaction
+from raftcoord.client.transactions import SAGA_TIMEOUT
+from raftcoord.errors import Malformed
+
+
+class Saga:
+    """A list of functions that are all done or all undone, even if their process dies.
+
+    Each function takes a `Message` and may run more than once. A step returns its result, or raises
+    `StepRefused` to abort the saga; after any other exception it is retried.
+
+    Example:
+        order = Saga("order")
+
+        @order.step
+        def reserve(message): ...
+
+        @reserve.undo
+        def release(message): ...
+
+        order.run(client, {"part": "bolt"}, key="42")
+
+    Args:
+        name: name under which workers find the unfinished runs; without "/".
+        timeout: seconds after which an undecided run is aborted and undone.
+        ttl: seconds after which a worker can continue the run of a dead process.
+        retention: seconds for which a finished run and its key are stored. Defaults to one hour.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        timeout: Duration = SAGA_TIMEOUT,
+        ttl: Duration = TTL,
+        retention: Duration | None = None,
+    ) -> None:
+        self._name = arguments.name("name", name)
+        if not name or "/" in name:  # the workers of "a" would also take the runs of "a/b"
+            allowed = 'a name without "/"'
+            raise Malformed(f"name is {name!r}; allowed: {allowed}", field="name", allowed=allowed)
+        self._timeout = arguments.seconds("timeout", timeout, positive=True)
+        self._ttl = parse_ttl(ttl)
+        self._retention = retention
+        self._steps: dict[str, SagaStep] = {}
+
+    @overload
+    def step(
+        self, function: StepFunction, *, name: str | None = None, retired: bool = False
+    ) -> SagaStep: ...
+
+    @overload
+    def step(
+        self, *, name: str | None = None, retired: bool = False
+    ) -> Callable[[StepFunction], SagaStep]: ...
+
+    def step(
+        self,
+        function: StepFunction | None = None,
+        *,
+        name: str | None = None,
+        retired: bool = False,
+    ) -> Any:
+        """Append a step. Use it as a decorator, with or without arguments.
+
+        Args:
+            function: takes a `Message`, and returns a JSON value of at most 1 KiB.
+            name: the step's name in the cluster. Defaults to the function's name.
+            retired: omit the step from new runs, but keep it for those that began with it.
+        """
+        if function is None:
+            return functools.partial(self.step, name=name, retired=retired)
+        check_callback("step", function, awaited=True)
+        name = arguments.name("name", name or display_name(function))
+        if name in self._steps:
+            text = f"saga {self._name!r} already has a step {name!r}; pass another name="
+            raise Malformed(text, field="name", allowed="different names")
+        self._steps[name] = SagaStep(function, retired=retired)
+        return self._steps[name]
+
+    @overload
+    def run(
+        self,
+        client: Client,
+        data: dict[str, Any] | None = None,
+        *,
+        key: str | None = None,
+        wait: Duration | None = None,
+    ) -> TrackedTransaction: ...
+
+    @overload
+    def run(
+        self,
+        client: AsyncClient,
+        data: dict[str, Any] | None = None,
+        *,
+        key: str | None = None,
+        wait: Duration | None = None,
+    ) -> Coroutine[Any, Any, AsyncTrackedTransaction]: ...
+
+    def run(
+        self,
+        client: Client | AsyncClient,
+        data: dict[str, Any] | None = None,
+        *,
+        key: str | None = None,
+        wait: Duration | None = None,
+    ) -> Any:
+        """Run the steps in this thread or task, and return the transaction, also after an abort.
+
+        Args:
+            client: with an `AsyncClient`, await the call.
+            data: JSON object of at most 4 KiB, which the steps get as `message.meta`.
+            key: your name for this run. Repeating the call resumes or returns the same run.
+            wait: seconds after which further retries are left to `work`. With None, the call
+                returns only when all steps are done or undone.
+
+        Raises:
+            TransactionExists: the key names a run with different data.
+            Unavailable, OutcomeUnknown: the run may have begun. Repeat the call with the same key.
+        """
+        worker = self._worker(client)
+        key = secrets.token_hex(16) if key is None else arguments.name("key", key)
+        wait = math.inf if wait is None else arguments.seconds("wait", wait, high=math.inf)
+        options = TrackedOptions(meta=data, retention=self._retention)
+        return worker.adapter.execute(worker.run(key, options, self._timeout, wait))
+
+    @overload
+    def work(self, client: Client, *, concurrency: int = 8, once: bool = False) -> None: ...
+
+    @overload
+    def work(
+        self, client: AsyncClient, *, concurrency: int = 8, once: bool = False
+    ) -> Coroutine[Any, Any, None]: ...
+
+    def work(
+        self, client: Client | AsyncClient, *, concurrency: int = 8, once: bool = False
+    ) -> Any:
+        """Finish the runs that other calls have left, until interrupted or the client is closed.
+
+        Args:
+            client: with an `AsyncClient`, await the call.
+            concurrency: runs to continue at the same time, each in its own thread or task.
+            once: attempt each unfinished run once, and return.
+        """
+        if type(concurrency) is not int or concurrency < 1:
+            text = f"concurrency is {concurrency!r}; allowed: 1 or more"
+            raise Malformed(text, field="concurrency", allowed="1 or more")
+        worker = self._worker(client)
+        return worker.adapter.execute(worker.work(concurrency, once=once))
+
+    def _worker(self, client: object) -> SagaWorker:
+        if not isinstance(client, Client | AsyncClient):
+            text = f"client must be a Client or an AsyncClient, not {type(client).__name__}"
+            raise arguments.WrongType(text, field="client", allowed="Client, AsyncClient")
+        if not self._steps:
+            text = f"saga {self._name!r} has no steps; import the module that defines them"
+            raise Malformed(text, field="steps", allowed="1 or more")
+        for step in self._steps.values():
+            for option, function in (("step", step._do), ("undo", step._undo)):
+                check_callback(option, function, awaited=isinstance(client, AsyncClient))
+                _check_signature(option, function)
+        adapter = BlockingAdapter(client) if isinstance(client, Client) else AsyncAdapter(client)
+        return SagaWorker(adapter, self._name, self._steps, self._ttl)
+
+
+def _check_signature(option: str, function: StepFunction) -> None:
+    """Reject a function that cannot be called, which would otherwise be retried for hours."""
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            inspect.signature(function, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        text = f"{option} {display_name(function)} must take one argument, the message: {error}"
+        raise arguments.WrongType(text, field=option, allowed="function(message)") from None

@@ -1,0 +1,256 @@
+"""In-process sagas end all done or all undone, despite failures, crashes and deployments."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from itertools import chain, repeat
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import DEFAULT, Mock
+
+import pytest
+
+from raftcoord.client import Client, Malformed, Message, Saga, StepRefused
+from raftcoord.client.sagas import worker
+from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
+from tests.released import ROOT
+
+
+class Order(Saga):
+    """Saga that records its calls: `x` for step x, and `X` for its undo.
+
+    Args:
+        script: by call, the values, exceptions or functions for its first attempts.
+    """
+
+    def __init__(self, steps: str = "xbc", name: str = "an ä+order", **script: list[Any]) -> None:
+        super().__init__(name, timeout=10)
+        self.calls, self.script = "", script
+        for one in steps:
+            self.step(self.call, name=one).undo(self.call)
+
+    def call(self, message: Message) -> Any:
+        name = message.participant.upper() if message.decision else message.participant
+        self.calls += name
+        action = (self.script.get(name) or [None]).pop(0)
+        if isinstance(action, BaseException):
+            raise action
+        return action(message) if callable(action) else action
+
+
+@pytest.fixture(autouse=True)
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "MIN_BACKOFF", 0.002)
+    monkeypatch.setattr(worker, "POLL", 0.002)
+
+
+@pytest.fixture
+def client(cluster: InspectedCluster) -> Iterator[Client]:
+    with cluster.client() as opened:
+        yield opened
+
+
+def test_failures_are_retried_and_refusals_undone(driver: Driver) -> None:
+    async def scenario(d: Driver) -> None:
+        order = Order(x=[7], b=[OSError(), lambda message: [message.meta, message.results]])
+        for _ in range(2):
+            run = await d.call(order.run(d.client, {"n": 1}, key="k"))
+            assert (order.calls, run.decision, run.finished) == ("xbbc", "commit", True)
+            assert run.results == {"x": 7, "b": [{"n": 1}, {"x": 7}]}
+        order = Order("xbcd", c=[StepRefused("no")], B=[OSError(), StepRefused()])
+        run = await d.call(order.run(d.client))
+        assert (order.calls, run.refused_by, run.results) == ("xbcCBXBB", "c", {"c": "no"})
+        assert run.finished
+
+    driver.run(scenario)
+
+
+@pytest.mark.parametrize(("refusals", "calls"), [(0, "xb"), (2, "xbBX")])
+def test_a_crash_before_any_request_is_recovered(
+    client: Client, monkeypatch: pytest.MonkeyPatch, refusals: int, calls: str
+) -> None:
+    request, left = client._core.connection.request, 0
+
+    def crashing(method: str, target: str, *args: Any, **options: Any) -> Any:
+        nonlocal left
+        if target.startswith("/v1/transactions/") and (left := left - 1) == 0:
+            raise SystemExit
+        return request(method, target, *args, **options)
+
+    monkeypatch.setattr(client._core.connection, "request", crashing)
+    for number in range(1, 8):  # one read; per step a vote, a read and an acknowledgement
+        order, left = Order("xb", b=[StepRefused()] * refusals), number
+        with pytest.raises(SystemExit):
+            order.run(client)
+        order.work(client, once=True)
+        assert client.transaction_state(number)["state"] == "finished"
+        assert "".join(Counter(order.calls)) == calls
+        assert len(order.calls) <= len(calls) + 1
+
+
+KILLED = """
+import os, sys
+from raftcoord.client import Client, Saga
+order = Saga("killed", ttl=30)
+order.step(lambda message: 7, name="x")
+order.step(lambda message: os.kill(os.getpid(), 9), name="b")
+order.run(Client(sys.argv[1]))
+"""
+
+
+def test_a_killed_worker_is_replaced_after_its_ttl(
+    cluster: InspectedCluster, client: Client
+) -> None:
+    command = [sys.executable, "-c", KILLED, cluster.address]
+    assert subprocess.run(command, cwd=ROOT, timeout=WAIT_TIMEOUT).returncode == -signal.SIGKILL
+    order, run = Order(name="killed", b=[lambda message: message.results]), client.attach(1)
+    order.work(client, once=True)
+    assert order.calls == ""
+    cluster.advance(31)
+    Order(name="kill").work(client, once=True)
+    order.work(client, once=True)
+    assert run.wait(0, until="finished") == "commit"
+    assert (order.calls, run.results["b"]) == ("b", {"x": 7})
+
+
+def test_a_step_that_outlives_the_timeout_is_undone(
+    cluster: InspectedCluster, client: Client
+) -> None:
+    order = Order(b=[lambda _: cluster.advance(11)])
+    assert (order.run(client).reason, order.calls) == ("timeout", "xbBX")
+
+
+def test_a_lost_lock_stops_the_worker(cluster: InspectedCluster, client: Client) -> None:
+    order = Order(x=[lambda _: cluster.end_sessions()])
+    assert (order.run(client, wait=0).decision, order.calls) == (None, "x")
+    order = Order(b=[StepRefused()], B=[lambda _: cluster.end_sessions()])
+    assert (order.run(client, wait=0).finished, order.calls) == (False, "xbB")
+
+
+def test_a_step_that_ends_after_its_undo_is_undone_again(
+    cluster: InspectedCluster, client: Client
+) -> None:
+    def stall(_: Message) -> None:
+        cluster.end_sessions()
+        other.work(client, once=True)
+
+    order, other = Order(b=[stall]), Order(c=[StepRefused()])
+    assert order.run(client).finished
+    assert (order.calls, other.calls) == ("xbB", "bcCBX")
+
+
+def test_a_removed_step_is_never_skipped(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    run = Order(b=[OSError()]).run(client, key="k", wait=0)
+    new = Order("nxc")
+    assert (new.run(client, key="k", wait=0).id, new.calls) == (run.id, "")
+    assert "no step 'b'" in caplog.text
+    run.rollback()
+    new.work(client, once=True)
+    assert (run.wait(0, until="finished"), new.calls) == (None, "X")
+    new.step(name="b", retired=True)(new.call).undo(new.call)
+    new.work(client, once=True)
+    new.run(client)
+    assert (run.wait(0, until="finished"), new.calls) == ("abort", "XBnxc")
+
+
+def test_a_forgotten_undo_is_not_retried(client: Client) -> None:
+    def forget(message: Message) -> None:
+        client._core.request("POST", f"/v1/transactions/{message.transaction}/forget")
+        raise OSError
+
+    order = Order(x=[StepRefused()], X=[forget])
+    assert (order.run(client).finished, order.calls) == (False, "xX")
+
+
+def test_the_response_of_a_barrier_is_a_vote(client: Client) -> None:
+    run = Order(
+        x=[SimpleNamespace(status=200, body=b"7")], b=[SimpleNamespace(status=409, body=b'"no"')]
+    ).run(client)
+    assert (run.refused_by, run.results) == ("b", {"x": 7, "b": "no"})
+
+
+def test_unstorable_results_are_dropped(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    order = Order("abcdefghijklmnopqxy", x=["x" * 2000], y=[object()])
+    order.script |= {name: ["x" * 1000] for name in "abcdefghijklmnopq"}
+    run = order.run(client)
+    assert (run.decision, len(run.results), len(order.calls)) == ("commit", 16, 19)
+    assert caplog.text.count("dropped the result") == 3
+
+
+def test_stuck_sagas_do_not_block_the_worker(
+    cluster: InspectedCluster,
+    client: Client,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def begin(name: str) -> Any:
+        return client.saga({name: None}, key=f"steps/order/{name}")
+
+    monkeypatch.setattr(worker, "MIN_BACKOFF", 300)
+    resume = threading.Event()
+    order = Order("hfab", "order", h=[lambda _: resume.wait(WAIT_TIMEOUT)], f=[OSError()])
+    hanging, failing = begin("h"), begin("f")
+    with cluster.client() as own:
+        connection = own._core.connection
+        outage = chain([connection.unavailable("an outage")], repeat(DEFAULT))
+        monkeypatch.setattr(
+            connection, "request", Mock(wraps=connection.request, side_effect=outage)
+        )
+        thread = threading.Thread(target=lambda: order.work(own, concurrency=2), daemon=True)
+        thread.start()
+        assert [begin(name).wait(30) for name in "ab"] == ["commit"] * 2
+        assert (hanging.wait(0), failing.wait(0)) == (None, None)
+        failing.rollback()  # the undo does not wait for the step's backoff
+        assert failing.wait(30, until="finished") == "abort"
+        resume.set()
+        assert hanging.wait(30, until="finished") == "commit"
+    thread.join(WAIT_TIMEOUT)
+    assert not thread.is_alive()
+
+
+def test_coroutines_are_cancelled_with_the_worker_and_at_the_timeout(
+    cluster: InspectedCluster,
+) -> None:
+    started = asyncio.Event()
+
+    async def hang(_: Message) -> None:
+        started.set()
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        async with cluster.async_client() as client, asyncio.timeout(WAIT_TIMEOUT):
+            order = Order(x=[asyncio.CancelledError(), hang, hang])
+            run = await order.run(client, wait=0)
+            task = asyncio.create_task(order.work(client))
+            await started.wait()
+            task.cancel()
+            await asyncio.wait([task])
+            for seconds in (9.99, 1):
+                cluster.advance(seconds)
+                await order.work(client, once=True)
+            assert (await run.wait(0, until="finished"), order.calls) == ("abort", "xxxX")
+
+    asyncio.run(main())
+
+
+def test_mistakes_are_rejected_before_the_saga_begins(client: Client) -> None:
+    def run(function: Any) -> None:
+        order = Saga("order")
+        order.step(print).undo(function)
+        order.run(client)
+
+    mistakes: dict[str, Callable[[], object]] = {
+        "without": lambda: Saga("a/b"),
+        "already has a step": lambda: Order("xx"),
+        "no steps": lambda: Order("").work(client),
+        "concurrency": lambda: Order().work(client, concurrency=0),
+        "AsyncClient": lambda: run(asyncio.sleep),
+        "one argument": lambda: run(lambda: None),
+    }
+    for text, mistake in mistakes.items():
+        with pytest.raises(Malformed, match=text):
+            mistake()
+    assert Order().run(client).id == 1
