@@ -33,10 +33,12 @@ nav:
       - locks.md
       - rings.md
       - transactions.md
+      - sagas.md
       - callbacks.md
       - postgresql.md
       - frameworks.md
       - migrating.md
+      - dtm.md
       - api.md
       - reference.md
   - Operations:

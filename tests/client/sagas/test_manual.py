@@ -1,0 +1,48 @@
+"""The examples of docs/sagas.md run as one program, and `--callbacks` enables them."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from cluster.data.folder import held
+from cluster.data.layout import ClusterLayout
+from cluster.data.state import State
+from cluster.errors import ClusterError
+from tests.client.harness import InspectedCluster
+from tests.cluster.harness import LocalCluster
+from tests.project.test_readme import blocks, examples, run_example
+
+PAGE = "docs/sagas.md"
+
+
+def check_examples(port: int, folder: Path) -> None:
+    output = run_example("\n".join(examples(PAGE)).replace(".cluster/", f"{folder}/"), port)
+    assert output[:5] == blocks(PAGE)[2].splitlines()
+    assert output[-3:] == ["reserve bolt", "release bolt", "stock do"]
+
+
+def test_examples_run_in_memory(cluster: InspectedCluster, tmp_path: Path) -> None:
+    (tmp_path / "callback-secret").write_bytes(cluster.enable_callbacks())
+    check_examples(cluster.do(lambda server: server.port), tmp_path)
+
+
+@pytest.mark.slow
+def test_examples_run_on_the_local_cluster(tmp_path: Path) -> None:
+    with closing(LocalCluster(tmp_path, fake=False)) as local:
+        started = local.run(*blocks(PAGE)[0].split()[3:], f"--port={local.port}")
+        assert str(local.folder / "callback-secret") in started.stdout
+        check_examples(local.port, local.folder)
+
+
+def test_local_callbacks_are_off_until_enabled(tmp_path: Path) -> None:
+    places = ClusterLayout(tmp_path)
+    with held(places) as folder:
+        for flag, enabled in [(False, False), (True, True), (False, True)]:
+            folder.prepare(State.fresh(1, 9000), callbacks=flag)
+            assert ("[callbacks]" in folder.nodes()[0].config.read_text()) == enabled
+        places.settings.write_text("[callbacks]\nallow = []\n")
+        with pytest.raises(ClusterError, match="has its own"):
+            folder.prepare(folder.known)
+        folder.wipe()
+    assert not places.callback_secret.exists()
