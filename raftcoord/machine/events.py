@@ -13,7 +13,7 @@
 | once.claimed | name | `Claimed` |
 | ring.changed, ring.deleted, ring.settled | ring | version |
 | transaction.begun, .decided, .finished, .forgotten | transaction id | `TransactionEvent` |
-| transaction.progress | transaction id | `TransactionEvent`; a step of a saga or TCC has ended |
+| transaction.progress | transaction id | `TransactionEvent`; a tracked transaction has advanced |
 | transaction.retry | transaction id | participant to send the pending request to now |
 | alarm | the failed command or expiry | `AlarmRaised` |
 

@@ -472,7 +472,7 @@ class Transactions:
     def _emit_progress(self, number: int, record: Transaction) -> None:
         if record.state == "finished":
             self._emit("transaction.finished", number, record)
-        elif self._ask(number) is not None:
+        elif self.progress.table.get(number) is not None:
             self._emit("transaction.progress", number, record)
 
     def _emit(self, kind: str, number: int, record: Transaction) -> None:

@@ -20,12 +20,12 @@ class InvalidUrl(ValueError):
     """The text is not a usable callback URL; the message gives the reason."""
 
 
-def parse(text: str) -> URL:
+def parse_prefix(text: str) -> URL:
     """Parse a configured URL, whose port may be `*`. Raises InvalidUrl."""
-    return _parse_exact(_ANY_PORT.sub(r"\1", text))
+    return parse(_ANY_PORT.sub(r"\1", text))
 
 
-def _parse_exact(text: str) -> URL:
+def parse(text: str) -> URL:
     """Parse a URL. Raises InvalidUrl if it is malformed or ambiguous."""
     if not text.isascii() or not text.isprintable() or " " in text or "\\" in text:
         raise InvalidUrl("has characters that must be percent-encoded")
@@ -60,14 +60,14 @@ class AllowList:
 
     def extend(self, prefixes: Iterable[str]) -> None:
         """Allow further prefixes."""
-        self._all += [(parse(text), bool(_ANY_PORT.match(text))) for text in prefixes]
+        self._all += [(parse_prefix(text), bool(_ANY_PORT.match(text))) for text in prefixes]
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
     def allows(self, text: str) -> bool:
         """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
-        url = _parse_exact(text)
+        url = parse(text)
         return any(
             _has_prefix(url, prefix.with_port(url.port) if any_port else prefix)
             for prefix, any_port in self._all

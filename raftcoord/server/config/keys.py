@@ -221,9 +221,9 @@ def _network_problem(network: str) -> str | None:
     return None
 
 
-def _url_problem(url: str) -> str | None:
+def _url_problem(url: str, parse: Callable[[str], object] = urls.parse) -> str | None:
     try:
-        urls.parse(url)
+        parse(url)
     except urls.InvalidUrl as error:
         return str(error)
     return None
@@ -231,7 +231,7 @@ def _url_problem(url: str) -> str | None:
 
 LISTS: dict[Kind, tuple[Callable[[str], str | None], str]] = {
     "names": (host_problem, "a host name"),
-    "urls": (_url_problem, "an http or https URL"),
+    "urls": (lambda url: _url_problem(url, urls.parse_prefix), "an http or https URL"),
     "networks": (_network_problem, "a network"),
 }
 """Kinds that are lists of strings, each with a validator and a description for its items."""

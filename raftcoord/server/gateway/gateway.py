@@ -378,7 +378,9 @@ class Gateway:
             elif kind == "transaction.decided":
                 self.ages.record(event.key)
                 self.decisions.decided(event.key)
-            elif kind in ("transaction.finished", "transaction.forgotten"):
+            elif kind in ("transaction.finished", "transaction.forgotten") or (
+                kind == "transaction.progress" and event.data.state == "aborted"
+            ):
                 self.decisions.decided(event.key)
             elif kind == "alarm":
                 _log.error("alarm: entry %d, %s: %s", event.data.index, event.key, event.data.trace)

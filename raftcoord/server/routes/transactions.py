@@ -34,7 +34,7 @@ from raftcoord.errors import (
     UnknownTransaction,
 )
 from raftcoord.machine.transactions import listing
-from raftcoord.machine.transactions.table import Selection
+from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.machine.transactions.views import ParticipantView, TransactionView
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request, parse_int
@@ -292,14 +292,17 @@ async def get_transaction(context: AppContext, request: Request) -> Response:
     number = _transaction_id(request)
     timeout = _wait(params)
     until = _choice(params, "until", ("decided", "finished"))
+    pending = LISTED if until == "finished" else ("open",)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
     while True:
         result = await _read(context, request, params, number)
-        state = result.value["state"]
-        reached = state == "finished" if until == "finished" else state != "open"
-        if reached or (remaining := deadline - loop.time()) <= 0:
+        state = "undoing" if "undoing" in result.value else result.value["state"]
+        if state not in pending or (remaining := deadline - loop.time()) <= 0:
             return Response(result.value, result.revision, headers=result.headers)
+        record = context.machine.transactions.find(number)
+        if record is None or selection_of(record) not in pending:
+            continue  # it changed before this task resumed, so its event has already passed
         await context.gateway.decisions.wait(number, remaining)
         request.waited += remaining - (deadline - loop.time())
 

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from raftcoord.commands import CallbackNote, NoteCallbacks, bounds
+from raftcoord.commands import CallbackNote, NoteCallbacks, RollbackTransaction, bounds
 from raftcoord.server.callbacks.sender import MAX_BODY, AddressPolicy, HttpRequest, HttpSender
 from tests.machine.helpers import check_indexes
 from tests.server.harness import Harness, Reply, in_loop, raise_level, served, until
@@ -56,6 +56,36 @@ async def test_participants_without_a_url_vote_and_acknowledge() -> None:
             await server.post(f"{FIRST}/acks", {"participant": name})
         saga = (await asyncio.wait_for(finished, 10)).json()
         assert (saga["state"], saga["participants"]["a"]["result"]) == ("finished", {"shelf": 4})
+
+
+@pytest.mark.parametrize(("action", "body"), [("forget", None), ("acks", {"participant": "a"})])
+@in_loop
+async def test_a_wait_ends_when_no_undo_is_awaited(action: str, body: Any) -> None:
+    async with upgraded() as server:
+        await begin(server, ask=None, callbacks={"a": "http://r/"})
+        await server.post(f"{FIRST}/rollback")
+        finished = asyncio.create_task(server.get(f"{FIRST}?wait=30&until=finished"))
+        await until(lambda: len(server.gateway.decisions) == 1)
+        await server.post(f"{FIRST}/{action}", body)
+        assert "undoing" not in (await asyncio.wait_for(finished, 10)).json()
+
+
+@in_loop
+async def test_a_wait_notices_a_decision_just_after_its_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with upgraded() as server:
+        await begin(server)
+        read = server.gateway.read
+
+        async def read_and_decide(*arguments: Any, **options: Any) -> Any:
+            result = await read(*arguments, **options)
+            await server.gateway.submit(RollbackTransaction(1))
+            return result
+
+        monkeypatch.setattr(server.gateway, "read", read_and_decide)
+        reply = await asyncio.wait_for(server.get(f"{FIRST}?wait=30"), 10)
+        assert reply.json()["decision"] == "abort"
 
 
 @in_loop
