@@ -142,8 +142,8 @@ def shop(tmp_path_factory: pytest.TempPathFactory, mysql: str) -> Iterator[Shop]
     with closing(OwnNodes(folder)) as nodes, Shop(nodes, mysql) as shop:
         nodes.more = CALLBACKS.format(shop.url)
         nodes.configure()
-        nodes.start("n1", flags=("--http-dtm-protocol",))
-        nodes.start("n2", "n3")
+        nodes.start("n1", flags=("--init", "--http-dtm-protocol"))
+        nodes.start("n2", "n3", flags=("--init",))
         nodes.ready(*NAMES)
         wait_for(lambda: nodes.status("n1")["level"] >= 3, "feature level 3")
         threading.Thread(target=shop.serve_forever).start()
