@@ -42,7 +42,7 @@ class _Step(Struct, gc=False):
 class _Custom(Struct, gc=False):
     concurrent: bool | None = None
     orders: dict[int, list[int]] | None = None
-    delay: int | None = None
+    delay: float | None = None
 
 
 class GlobalBody(Struct, gc=False):
@@ -58,9 +58,9 @@ class GlobalBody(Struct, gc=False):
     protocol: str | None = None
     wait_result: bool | None = None
     concurrent: bool | None = None
-    timeout_to_fail: int | None = None
-    retry_interval: int | None = None
-    request_timeout: int | None = None
+    timeout_to_fail: float | None = None
+    retry_interval: float | None = None
+    request_timeout: float | None = None
     retry_limit: int | None = None
     branch_headers: dict[str, str] | None = None
     passthrough_headers: list[str] | None = None
@@ -205,7 +205,7 @@ def _check_bytes(field: str, size: int) -> None:
         raise _invalid(field, f"has {size} bytes", f"{bounds.DTM_BYTES} bytes per transaction")
 
 
-def _duration(field: str, seconds: int | None, longest: int) -> int:
+def _duration(field: str, seconds: float | None, longest: int) -> int:
     return fields.milliseconds(field, seconds or 0, 0, longest)
 
 
