@@ -1,54 +1,127 @@
 """The `raftcoord` command line: thin wrappers around the client and the server.
 
-- `node`: `serve`.
-- `locks`, `child_process`: `lock`, including `lock run`.
-- `transactions`, `postgres`: `tx`.
-- `views`: `status`, `election`, `ring`, `session` and `watch`.
-- `members`: `cluster`.
-- `snapshots`, `recovery`: `snapshot` and `recover`.
-- `access`: `access`.
-- `certs`, `authority`: `certs`.
-- `common`: shared options, output and error handling.
+`COMMANDS` names the module of each command, which is imported only when the command runs. `common`
+has the shared options, output and error handling.
 """
+
+import os
+import sys
+from importlib import import_module
+from typing import Any
 
 import click
 
 from raftcoord import __version__
-from raftcoord.cli.access import access
-from raftcoord.cli.certs import certs
-from raftcoord.cli.common import Commands
-from raftcoord.cli.locks import lock
-from raftcoord.cli.members import cluster
-from raftcoord.cli.node import serve
-from raftcoord.cli.recovery import recover
-from raftcoord.cli.snapshots import snapshot
-from raftcoord.cli.transactions import tx
-from raftcoord.cli.views import election, ring, session, status, watch
+
+COMMANDS = {
+    "access": ("access", "Manage identities, roles and credentials."),
+    "certs": ("certs", "Create certificates for development."),
+    "cluster": ("members", "Show and remove members, or transfer leadership."),
+    "election": ("views", "Inspect elections."),
+    "lock": ("locks", "Inspect and release locks, or run a command under one."),
+    "recover": ("recovery", "Continue with one member after permanently losing the majority."),
+    "ring": ("views", "Inspect hash rings and look up keys."),
+    "serve": ("node", "Run a node until SIGTERM or Ctrl-C."),
+    "session": ("views", "List and end sessions."),
+    "snapshot": ("snapshots", "Save a backup, or create a new cluster from one."),
+    "status": ("views", "Show each node's role, leader, revision and problems."),
+    "tx": ("transactions", "Inspect and resolve transactions."),
+    "watch": ("views", "Stream the changes under a path: raftcoord watch locks/orders"),
+}
+"""Module and summary of each command."""
+COMMON_OPTIONS = ("--nodes", "--ca", "--cert", "--key")
+"""Options with a value that may precede the command."""
+WRONG_USAGE = 64
+"""sysexits: EX_USAGE."""
+IO_FAILED = 74
+"""sysexits: EX_IOERR."""
+INTERRUPTED = 130
 
 
-@click.group(cls=Commands)
+def open_standard_streams() -> None:
+    """Replace standard streams that the caller closed (`<&-`, `>&-`) by /dev/null.
+
+    Python sets such a stream to None. Worse, the next socket gets its descriptor, and a child
+    process that prints would write into the connection.
+    """
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        if getattr(sys, name) is not None:
+            continue
+        null = os.open(os.devnull, os.O_RDWR)
+        if null == number:  # the lowest free descriptor
+            os.set_inheritable(null, True)
+        setattr(sys, name, os.fdopen(null, "w" if number else "r", encoding="utf-8"))
+
+
+class Commands(click.Group):
+    """Root command group. Exits with 64 on usage errors and, like a shell, 130 on Ctrl-C."""
+
+    def get_command(self, context: click.Context, name: str) -> click.Command | None:
+        """Import a command, or return None if there is none of this name."""
+        if name not in COMMANDS:
+            return None
+        command: click.Command = getattr(import_module(f"{__name__}.{COMMANDS[name][0]}"), name)
+        return command
+
+    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands without importing them."""
+        click.Group(commands=self.commands).format_commands(context, formatter)
+
+    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
+        """Move common options from in front of the command to behind it, then parse as usual."""
+        command: click.Command | None = self
+        names, options, rest = [], [], list(args)
+        while rest and isinstance(command, click.Group):
+            word = rest.pop(0)
+            if word in COMMON_OPTIONS:
+                if not rest:
+                    raise click.UsageError(f"Option {word!r} requires an argument.", context)
+                options += [word, rest.pop(0)]
+            elif word == "--json" or word.partition("=")[0] in COMMON_OPTIONS:
+                options.append(word)
+            else:
+                names.append(word)
+                command = command.get_command(context, word)
+        if command is None or isinstance(command, click.Group):
+            options = []  # click then shows help, or reports the unknown command
+        return super().parse_args(context, [*names, *options, *rest])
+
+    def main(self, *args: Any, **extra: Any) -> Any:
+        """Run the command line and map exceptions to exit codes."""
+        open_standard_streams()
+        if not extra.get("standalone_mode", True):
+            return super().main(*args, **extra)
+        try:
+            sys.exit(super().main(*args, **{**extra, "standalone_mode": False}))
+        except click.UsageError as error:
+            error.show()
+            sys.exit(WRONG_USAGE)
+        except click.ClickException as error:
+            error.show()
+            sys.exit(error.exit_code)
+        except (click.Abort, KeyboardInterrupt):
+            sys.exit(INTERRUPTED)
+        except BrokenPipeError:  # the reader has closed the pipe, as `head` does
+            sys.stdout = None
+            sys.exit(0)
+        except OSError as error:  # for example, output is redirected to a full disk
+            sys.stdout = None  # otherwise flushing the buffer fails again at exit
+            click.echo(f"raftcoord: {error}", err=True)
+            sys.exit(IO_FAILED)
+
+
+@click.group(
+    cls=Commands,
+    # Placeholders, from which click lists the commands and suggests one after a typo.
+    commands=[click.Command(name, help=summary) for name, (_, summary) in COMMANDS.items()],
+)
 @click.version_option(__version__, prog_name="raftcoord")
 def main() -> None:
     """A coordination server: locks, a consistent hash ring and two-phase commit.
 
+    These options may come before or after a command that has them: --nodes, --ca, --cert, --key,
+    --json.
+
     Exit status: 0 success; 1 conflict with the current state; 64 usage error; 69 no node responds;
     75 unknown outcome, or timeout while waiting for a lock.
     """
-
-
-for command in (
-    serve,
-    status,
-    cluster,
-    lock,
-    election,
-    ring,
-    tx,
-    session,
-    watch,
-    snapshot,
-    recover,
-    certs,
-    access,
-):
-    main.add_command(command)

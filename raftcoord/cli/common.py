@@ -81,11 +81,6 @@ def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-WRONG_USAGE = 64
-"""sysexits: EX_USAGE."""
-IO_FAILED = 74
-"""sysexits: EX_IOERR."""
-INTERRUPTED = 130
 SINCE = click.option(
     "--after",
     "since",
@@ -103,48 +98,6 @@ PLAINTEXT = click.option(
     help="Ignored; accepted so that the flags of `serve` can be reused.",
 )
 AS_JSON = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
-
-
-def open_standard_streams() -> None:
-    """Replace standard streams that the caller closed (`<&-`, `>&-`) by /dev/null.
-
-    Python sets such a stream to None. Worse, the next socket gets its descriptor, and a child
-    process that prints would write into the connection.
-    """
-    for number, name in enumerate(("stdin", "stdout", "stderr")):
-        if getattr(sys, name) is not None:
-            continue
-        null = os.open(os.devnull, os.O_RDWR)
-        if null == number:  # the lowest free descriptor
-            os.set_inheritable(null, True)
-        setattr(sys, name, os.fdopen(null, "w" if number else "r", encoding="utf-8"))
-
-
-class Commands(click.Group):
-    """Root command group. Exits with 64 on usage errors and, like a shell, 130 on Ctrl-C."""
-
-    def main(self, *args: Any, **extra: Any) -> Any:
-        """Run the command line and map exceptions to exit codes."""
-        open_standard_streams()
-        if not extra.get("standalone_mode", True):
-            return super().main(*args, **extra)
-        try:
-            sys.exit(super().main(*args, **{**extra, "standalone_mode": False}))
-        except click.UsageError as error:
-            error.show()
-            sys.exit(WRONG_USAGE)
-        except click.ClickException as error:
-            error.show()
-            sys.exit(error.exit_code)
-        except (click.Abort, KeyboardInterrupt):
-            sys.exit(INTERRUPTED)
-        except BrokenPipeError:  # the reader has closed the pipe, as `head` does
-            sys.stdout = None
-            sys.exit(0)
-        except OSError as error:  # for example, output is redirected to a full disk
-            sys.stdout = None  # otherwise flushing the buffer fails again at exit
-            click.echo(f"raftcoord: {error}", err=True)
-            sys.exit(IO_FAILED)
 
 
 def fail(error: RaftcoordError) -> NoReturn:
