@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NoReturn
@@ -13,6 +14,7 @@ from urllib.parse import urlencode
 import click
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from raftcoord import arguments
 from raftcoord.client import Client
@@ -89,6 +91,9 @@ SINCE = click.option(
     help="A cluster that was restored or recovered after this state and is also being abandoned."
     " Repeatable, oldest first; must be the same on all members.",
 )
+LOST_TRANSACTIONS = """\
+The new cluster neither continues nor undoes the transactions that were open.
+Once it runs, list them with `raftcoord tx ls --state lost`."""
 OFFLINE = {"node.allow_plaintext": True}
 """Flags for `load` in commands that read a node's configuration and send nothing."""
 PLAINTEXT = click.option(
@@ -177,10 +182,15 @@ def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object
     for title in columns:
         table.add_column(title, overflow="fold")
     for record in records:
-        table.add_row(*[_text(getter(record)) for getter in columns.values()])
+        table.add_row(*[Text(printable(_text(getter(record)))) for getter in columns.values()])
     # Do not wrap lines when writing to a pipe.
     console = Console(width=None if sys.stdout.isatty() else 10_000, highlight=False)
     console.print(table)
+
+
+def printable(text: str) -> str:
+    """Escape the control characters that a terminal would interpret."""
+    return re.sub(r"[\x00-\x1f\x7f-\x9f]", lambda found: ascii(found[0])[1:-1], text)
 
 
 def getter(*fields: str) -> Callable[[Any], Any]:

@@ -10,7 +10,15 @@ from concurrent.futures import ThreadPoolExecutor
 
 import click
 
-from raftcoord.cli.common import OFFLINE, PLAINTEXT, SINCE, fail, refuse_as_root, require_new_name
+from raftcoord.cli.common import (
+    LOST_TRANSACTIONS,
+    OFFLINE,
+    PLAINTEXT,
+    SINCE,
+    fail,
+    refuse_as_root,
+    require_new_name,
+)
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
@@ -84,6 +92,7 @@ def recover(
         f"{settings.cluster} begins with {data.cluster} as of revision {revision}: start"
         f" {settings.id} as usual, and the others with empty data folders and `serve --join`"
     )
+    click.echo(LOST_TRANSACTIONS)
 
 
 def _check(data: StoppedNodeData, settings: Config, *, force: bool) -> None:

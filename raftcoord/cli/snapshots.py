@@ -15,6 +15,7 @@ import click
 
 from raftcoord.cli.common import (
     AS_JSON,
+    LOST_TRANSACTIONS,
     NODES,
     OFFLINE,
     PLAINTEXT,
@@ -149,6 +150,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
     except OSError as error:
         fail(ConfigInvalid(f"the data cannot be written: {error}", field="node.data"))
     click.echo(f"{settings.data} begins with {former} as of revision {revision}")
+    click.echo(LOST_TRANSACTIONS)
 
 
 def _read(file: Path, take: Callable[[Iterable[bytes]], object]) -> Backup:

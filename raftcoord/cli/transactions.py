@@ -2,55 +2,212 @@
 
 from __future__ import annotations
 
-import click
+import functools
+import json
+import shutil
+import sys
+from collections.abc import Callable
+from typing import Any
 
-from raftcoord.cli.common import AS_JSON, get, getter, pages, show, with_client
+import click
+from rich.cells import cell_len
+
+from raftcoord.cli.common import AS_JSON, get, getter, pages, printable, show, with_client
 from raftcoord.cli.postgres import recover
 from raftcoord.client import Client
+from raftcoord.errors import Malformed, OutcomeLost, StateError, TransactionOpen, UnknownTransaction
+
+Record = dict[str, Any]
+"""Transaction as returned by the HTTP API."""
+
+MAX_PADDED = 44
+"""Width to which cells are padded at most, so that one long key does not widen all rows."""
+_PATH = "/v1/transactions"
+_FORGETTING = {
+    "committed": "The commit is not acknowledged by {names}. It stays on record, but will not be"
+    " sent again: apply it by hand.",
+    "undoing": "The abort is not acknowledged by {names}. It will not be sent again: the work stays"
+    " done unless you undo it by hand.",
+    "lost": "The record will be deleted and its key can be used again. Participants in doubt will"
+    " assume an abort: first finish or undo every part by hand.",
+}
+"""Consequences of `forget`, for each state in which it has an effect."""
 
 
 @click.group()
 def tx() -> None:
-    """Inspect and resolve transactions."""
+    """Inspect and resolve transactions, including sagas."""
 
 
 tx.add_command(recover)
 
-_TRANSACTION = {
-    "id": getter("id"),
-    "state": getter("state"),
-    "decision": getter("decision"),
-    "reason": getter("reason"),
-    "participants": lambda record: [
-        f"{name}: {part['vote'] or 'no vote'}{', done' if part['acked'] else ''}"
-        for name, part in record["participants"].items()
-    ],
-}
+
+def _with_transaction(command: Callable[..., None]) -> Callable[..., None]:
+    """Decorate a command: pass a client and the transaction that its argument names."""
+
+    @click.argument("name", metavar="ID_OR_KEY")
+    @click.option("--by-key", is_flag=True, help="Treat a number as a key, not as an id.")
+    @AS_JSON
+    @with_client
+    @functools.wraps(command)
+    def run(client: Client, name: str, by_key: bool, **options: Any) -> None:
+        command(client, _find(client, name, by_key=by_key), **options)
+
+    return run
+
+
+def _find(client: Client, name: str, *, by_key: bool) -> Record:
+    """Return the transaction with this id or key, even if a restore lost its outcome."""
+    found: list[Record]
+    try:
+        if name.isascii() and name.isdigit() and not by_key:
+            found = [get(client, f"{_PATH}/{name}")]
+        else:  # `pages` omits an empty key, and would list all transactions
+            found = pages(client, "transactions", key=name) if name else []
+    except OutcomeLost as error:
+        number = error.fields["id"]
+        found = get(client, f"{_PATH}?state=lost&limit=1&after={number - 1}")["transactions"]
+        if not found or found[0]["id"] != number:  # begun after the backup
+            raise
+    if not found:
+        raise UnknownTransaction(f"no transaction has the key {name!r}, or its retention has ended")
+    return found[0]
 
 
 @tx.command("ls")
+@click.argument("prefix", required=False)
 @click.option(
     "--state",
-    type=click.Choice(["open", "committed", "aborted", "finished"]),
-    help="Filter by state.",
+    type=click.Choice(["open", "committed", "aborted", "undoing", "finished", "lost"]),
+    help="Filter by state. undoing: aborted, with work left to undo. lost: open in the backup that"
+    " the cluster was restored from; listed only with this filter.",
 )
 @AS_JSON
 @with_client
-def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
-    """List transactions by id.
+def list_transactions(client: Client, prefix: str | None, state: str | None, as_json: bool) -> None:
+    """List transactions, oldest first, or only those whose key starts with PREFIX.
 
-    A committed transaction is finished once all participants have acknowledged it.
+    `step` is the participant that the transaction waits for; of several, the one with the most
+    failed `tries`. `next` is the time until its next attempt. `detail` is the last error, or else
+    the outcome. Empty columns are omitted.
     """
-    show(pages(client, "transactions", state=state), as_json, _TRANSACTION)
+    records = pages(client, "transactions", state=state, prefix=prefix)
+    if as_json:
+        show(records, as_json, {})
+    else:
+        _print_table([_summary(record) for record in records])
+
+
+def _print_table(rows: list[dict[str, object]]) -> None:
+    """Print the rows. A last cell that does not fit the terminal gets its own line.
+
+    `show` would fold ids and keys to make room for it, and is slow with thousands of rows.
+    """
+    titles = [title for title in rows[0] if any(row[title] for row in rows)] if rows else []
+    lines = [titles or ["id", "state"]]
+    lines += [[printable(str(row[title] or "-")) for title in titles] for row in rows]
+    widths = [min(max(map(cell_len, column)), MAX_PADDED) for column in zip(*lines, strict=True)]
+    room = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
+    for *cells, last in lines:
+        start = "".join(
+            f"{cell}{' ' * (widths[at] - cell_len(cell))}  " for at, cell in enumerate(cells)
+        )
+        click.echo(
+            start + last if cell_len(start + last) <= room else f"{start.rstrip()}\n    {last}"
+        )
+
+
+def _summary(record: Record) -> dict[str, object]:
+    step, *others = _awaited(record) or [""]
+    callback = record["participants"].get(step, {}).get("callback", {})
+    return {
+        "id": record["id"],
+        "key": record.get("key"),
+        "state": _state(record),
+        "step": f"{step} +{len(others)}" if others else step,
+        "age": _duration(record.get("age")),
+        "tries": callback.get("attempts"),
+        "next": _next_attempt(callback),
+        "detail": callback.get("error") or _outcome(record),
+    }
 
 
 @tx.command("show")
-@click.argument("number", type=int)
-@AS_JSON
-@with_client
-def show_transaction(client: Client, number: int, as_json: bool) -> None:
-    """Show one transaction."""
-    show(get(client, f"/v1/transactions/{number}"), as_json, _TRANSACTION)
+@_with_transaction
+def show_transaction(client: Client, record: Record, as_json: bool) -> None:
+    """Show a transaction, and each participant's vote, result and failed requests."""
+    if as_json:
+        show(record, as_json, {})
+        return
+    _print_fields(
+        id=record["id"],
+        key=record.get("key"),
+        state=_state(record),
+        outcome=_outcome(record),
+        failed_guard=_json(record, "guard"),
+        ask=record.get("ask"),
+        step=record.get("step"),
+        age=_duration(record.get("age")),
+        time_left=_duration(record.get("expires_in")),
+        meta=_json(record, "meta"),
+    )
+    for name, part in record["participants"].items():
+        acked = "acknowledged" if part["acked"] else "not acknowledged"
+        done = f", {record['decision']} {acked}" if record["decision"] else ""
+        click.echo(f"\n{printable(name)}: {part['vote'] or 'no'} vote{done}")
+        callback = part.get("callback", {})
+        _print_fields(
+            "  ",
+            result="too large to keep" if part.get("result_dropped") else _json(part, "result"),
+            url=callback.get("url"),
+            failed_tries=callback.get("attempts"),
+            last_error=callback.get("error"),
+            next_try=_next_attempt(callback),
+        )
+
+
+@tx.command()
+@_with_transaction
+def retry(client: Client, record: Record, as_json: bool) -> None:
+    """Repeat the failed requests to participants now, without waiting for the backoff."""
+    parts = record["participants"].items()
+    names = ", ".join(name for name, part in parts if _next_attempt(part.get("callback", {})))
+    if not names:
+        raise _nothing_to_do(record, "has no request to retry")
+    text = f"The leader calls {names} now."
+    _report(_post(client, record["id"], "retry"), text, as_json)
+
+
+@tx.command()
+@_with_transaction
+def rollback(client: Client, record: Record, as_json: bool) -> None:
+    """Abort an open transaction. This is final: every participant must undo its part."""
+    order = ", last step first" if record.get("ask") == "in_order" else ""
+    text = f"Transaction {record['id']} is aborted. Participants must undo their parts{order}."
+    _report(_post(client, record["id"], "rollback"), text, as_json)
+
+
+@tx.command()
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_with_transaction
+def forget(client: Client, record: Record, yes: bool, as_json: bool) -> None:
+    """Give up on a committed, undoing or lost transaction.
+
+    Its participants get no more requests, so you must finish their parts. This cannot be undone.
+    """
+    number, state = record["id"], _state(record)
+    if state == "open":
+        raise TransactionOpen(f"transaction {number} is open; run `raftcoord tx rollback` first")
+    if state not in _FORGETTING:
+        raise _nothing_to_do(record, "needs no more acknowledgements")
+    names = ", ".join(name for name, part in record["participants"].items() if not part["acked"])
+    click.echo(click.wrap_text(printable(_FORGETTING[state].format(names=names))), err=True)
+    if not yes:
+        if not sys.stdin.isatty():
+            raise Malformed("nothing was changed: pass --yes to confirm without a terminal")
+        click.confirm(f"Forget transaction {number}?", abort=True, err=True)
+    response = _post(client, number, "forget")
+    click.echo(json.dumps(response) if as_json else f"Gave up on transaction {number}.")
 
 
 @tx.command("resolve")
@@ -59,11 +216,70 @@ def show_transaction(client: Client, number: int, as_json: bool) -> None:
 @AS_JSON
 @with_client
 def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
-    """Commit or roll back a transaction, retry its callbacks, or forget a committed one.
-
-    Forgetting cannot be undone.
-    """
-    target = f"/v1/transactions/{number}/{what}"
-    found = client._core.request("POST", target, key=client._core.owners.unique_id()).value
+    """Commit, roll back, retry or forget by id, without explanation or confirmation."""
     columns = {"id": getter("id"), "state": getter("state"), "decision": getter("decision")}
-    show(found, as_json, columns)
+    show(_post(client, number, what), as_json, columns)
+
+
+def _post(client: Client, number: int, action: str) -> Any:
+    core = client._core
+    return core.request("POST", f"{_PATH}/{number}/{action}", key=core.owners.unique_id()).value
+
+
+def _report(response: Record, text: str, as_json: bool) -> None:
+    text = (
+        f"{click.wrap_text(printable(text))}\nFollow it with `raftcoord tx show {response['id']}`."
+    )
+    click.echo(json.dumps(response) if as_json else text)
+
+
+def _nothing_to_do(record: Record, why: str) -> StateError:
+    return StateError(f"transaction {record['id']} is {_state(record)} and {why}")
+
+
+def _state(record: Record) -> str:
+    return "undoing" if record.get("undoing") else str(record["state"])
+
+
+def _outcome(record: Record) -> str | None:
+    decision: str | None = record["decision"]
+    return f"{decision} ({record['reason']})" if decision and "reason" in record else decision
+
+
+def _awaited(record: Record) -> list[str]:
+    """Return the participants whose vote or acknowledgement is due, most failures first."""
+    step = record.get("step")
+    failures = {}
+    for name, part in record["participants"].items():
+        callback = part.get("callback", {})
+        pending = not (part["acked"] if record["decision"] else part["vote"])
+        if pending and (step in (None, name) or callback.get("active")):
+            failures[name] = callback.get("attempts", 0)
+    return sorted(failures, key=lambda name: -failures[name])
+
+
+def _next_attempt(callback: Record) -> str | None:
+    if not callback or not callback.get("active", True):  # older nodes omit `active`
+        return None
+    return _duration(callback["next_in"]) if callback["next_in"] >= 1 else "now"
+
+
+def _duration(seconds: float | None) -> str | None:
+    """Format a duration with its two largest units, such as `2d3h`."""
+    if seconds is None:
+        return None
+    for large, small, units in ((86_400, 3_600, "dh"), (3_600, 60, "hm"), (60, 1, "ms")):
+        whole, rest = divmod(int(seconds), large)
+        if whole:
+            return f"{whole}{units[0]}{rest // small}{units[1]}"
+    return f"{int(seconds)}s"
+
+
+def _json(record: Record, field: str) -> str | None:
+    return json.dumps(record[field], ensure_ascii=False) if field in record else None
+
+
+def _print_fields(indent: str = "", **fields: object) -> None:
+    for name, value in fields.items():
+        if value:
+            click.echo(f"{indent + name.replace('_', ' '):16}{printable(str(value))}")

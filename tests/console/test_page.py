@@ -10,13 +10,16 @@ from itertools import product
 from typing import Any
 from urllib.parse import quote
 
+import pytest
 from playwright.sync_api import Page, Route, expect
 
-from raftcoord.commands import AcquireLock, AcquireLocks, Envelope, encode
+from raftcoord.commands import AcquireLock, AcquireLocks, BeginTransaction, Envelope, encode
 from raftcoord.commands.locks import ELECTION_PREFIX
+from raftcoord.machine.transactions import listing
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
 from tests.console.browser import TIMEOUT, Window
+from tests.server.operations.stuck_sagas import ERROR, apply, stuck_sagas
 
 Open = Callable[..., Window]
 HOSTILE = "<img src=x onerror=alert(1)>\u202e&amp;"
@@ -253,10 +256,14 @@ def test_waiters_are_named_and_counts_have_a_singular(
 
     raftcoord_cluster.do(fill)
     Caller(raftcoord_cluster)("POST", "sessions", body={"ttl": 600})
+    Caller(raftcoord_cluster)("PUT", "rings", "cache", "members", "a", body={})
     opened = window()
+    expect(visit(opened, raftcoord_cluster, "rings").locator("svg text").last).to_have_text(
+        "member"
+    )
     counts = visit(opened, raftcoord_cluster).locator(".counts a")
     expect(counts.nth(1)).to_have_text("1session")
-    expect(counts.nth(2)).to_have_text("0rings")
+    expect(counts.nth(3)).to_have_text("0transactions in progress")
     for section in ("Locks", "Elections"):
         table = visit(opened, raftcoord_cluster, section.lower()).get_by_role("table", name=section)
         expect(table.get_by_role("cell", name="w-e w-d w-c and 1 more")).to_be_visible()
@@ -270,6 +277,43 @@ def test_a_transaction_is_rolled_back(window: Open, raftcoord_cluster: MemoryClu
     page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
     expect(page.get_by_text("No transaction is open")).to_be_visible()
     assert api("GET", "transactions", str(number))["reason"] == "rollback"
+
+
+def test_stuck_sagas_are_shown_retried_and_forgotten(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    raftcoord_cluster.do(stuck_sagas)
+    page = visit(window(), raftcoord_cluster, "transactions")
+    row, dialog = page.get_by_role("row", name="order/open"), page.get_by_role("dialog")
+    step = row.get_by_role("listitem").filter(has_text="current step")
+    expect(step).to_contain_text(re.compile(f"payment.*580 times: {ERROR}next attempt in 4 min"))
+    expect(row).to_contain_text(re.compile('{"bin":"<b>7"}.*began 2 d 0 h ago'))
+    page.get_by_role("button", name="Retry: order/open").click()
+    dialog.get_by_role("button", name="Retry").click()
+    expect(step).to_contain_text("calling now")
+    for state, key, warning in (("undoing", "undo", "stays done"), ("lost", "lost", "in doubt")):
+        page.locator("label", has_text=f"{state}1").click()
+        page.get_by_role("button", name=f"Forget: order/{key}").click()
+        expect(dialog).to_contain_text(warning)
+        dialog.get_by_role("button", name="Forget").click()
+        expect(page.get_by_text("No entries.")).to_be_visible()
+
+
+@pytest.mark.slow
+def test_a_search_by_key_continues_after_empty_pages(
+    window: Open, raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill(server: InMemoryServer) -> None:
+        for number in range(30):
+            apply(server, BeginTransaction(("a",), 9_000, key=f"job/{number}"))
+
+    monkeypatch.setattr(listing, "MAX_SCANNED", 1)
+    raftcoord_cluster.do(fill)
+    page = visit(window(), raftcoord_cluster, "transactions")
+    page.get_by_label("Prefix").fill("job/29")
+    expect(page.get_by_text("No match so far")).to_be_visible()
+    page.get_by_role("button", name="Next").click()
+    expect(page.get_by_role("row", name="job/29")).to_be_visible()
 
 
 def test_the_api_can_be_tried(window: Open, raftcoord_cluster: MemoryCluster) -> None:

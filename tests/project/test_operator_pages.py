@@ -63,6 +63,7 @@ def test_shell_examples_run(tmp_path: Path) -> None:
     roles = [re.findall(r"\b(leader|follower)\b", output[at:]) for at in (0, -400)]
     assert [sorted(found[-3:]) for found in roles] == [["follower", "follower", "leader"]] * 2
     assert output.count("begins with orders as of revision") == 3
+    assert output.count("`raftcoord tx ls --state lost`") == 4  # three restores and a recovery
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd")

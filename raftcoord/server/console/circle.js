@@ -60,7 +60,7 @@ export function circle({ name, now, before }, colours, chosen) {
         .join(""),
     }),
     h("text", { class: "count", y: "2" }, String(ids.length)),
-    h("text", { y: "19" }, t("members-drawn")),
+    h("text", { y: "19" }, t(ids.length === 1 ? "member-drawn" : "members-drawn")),
   );
 }
 

@@ -204,6 +204,7 @@ function figure({ members, leader, node }) {
 function counts() {
   const found = state.numbers;
   if (!found) return null;
+  const inState = (name) => found[`transactions-${name}`] ?? 0;
   const one = (what, value) =>
     h(
       "li",
@@ -221,6 +222,6 @@ function counts() {
     one("locks", found.locks),
     one("sessions", found.sessions),
     one("rings", found.rings),
-    one("transactions", (found["transactions-open"] ?? 0) + (found["transactions-committed"] ?? 0)),
+    one("transactions", inState("open") + inState("committed") + inState("undoing")),
   );
 }

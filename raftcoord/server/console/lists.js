@@ -6,6 +6,8 @@ import { may, prefixFor } from "./state.js";
 import { t } from "./texts.js";
 
 const SIZE = 50;
+/** Empty pages skipped per load. A node scans a limited number of transactions per request. */
+const SKIPPED = 25;
 
 export class List {
   /**
@@ -34,11 +36,13 @@ export class List {
     if (this.named) query.prefix = this.prefix ?? prefixFor(this.what);
     try {
       const read = performance.now();
-      const found = await look(`/v1/${this.what}`, query);
+      let found = await look(`/v1/${this.what}`, query);
+      for (let n = 0; n < SKIPPED && found.next && !found[this.what].length; n++)
+        found = await look(`/v1/${this.what}`, { ...query, after: found.next });
       if (asked !== this.asked) return;
       Object.assign(this, { rows: found[this.what], next: found.next, read, refused: null });
       // The entries of a later page may be gone by now.
-      if (!this.rows.length && this.befores.length > 1) this.turn(-1);
+      if (!this.rows.length && !this.next && this.befores.length > 1) this.turn(-1);
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       if (asked === this.asked)
@@ -101,6 +105,8 @@ export class List {
   show(table, empty) {
     if (this.refused) return h("p", { class: "empty card" }, this.refused);
     if (!this.rows) return h("p", { class: "empty" }, t("loading"));
+    if (!this.rows.length && this.next)
+      return [h("p", { class: "empty card" }, t("none-so-far")), this.pager()];
     if (!this.rows.length)
       return this.prefix ? h("p", { class: "empty card" }, t("none-begins-so")) : empty();
     return [table(this.rows), this.pager()];

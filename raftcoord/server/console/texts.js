@@ -60,7 +60,9 @@ export function duration(seconds) {
   const whole = Math.max(0, Math.round(seconds));
   if (whole < 60) return t("seconds", { n: whole });
   if (whole < 3600) return t("minutes", { m: Math.floor(whole / 60), n: whole % 60 });
-  return t("hours", { h: Math.floor(whole / 3600), n: Math.floor((whole % 3600) / 60) });
+  const hours = Math.floor(whole / 3600);
+  if (hours < 24) return t("hours", { h: hours, n: Math.floor((whole % 3600) / 60) });
+  return t("days", { d: Math.floor(hours / 24), n: hours % 24 });
 }
 
 /** Format a latency. */

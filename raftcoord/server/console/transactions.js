@@ -1,13 +1,13 @@
-// Transactions: decisions, acknowledgements and failing callbacks.
+// Transactions: decisions, steps, results and failing callbacks.
 
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
 import { List, example, emptyState, table, whyNot } from "./lists.js";
 import { ask, path } from "./node.js";
-import { left, state } from "./state.js";
+import { left, passed, state } from "./state.js";
 import { duration, has, number, t } from "./texts.js";
 
-const STATES = ["open", "committed", "aborted", "finished"];
+const STATES = ["open", "committed", "undoing", "aborted", "finished", "lost"];
 const MARKS = { commit: "✓", abort: "✗" };
 
 export class Transactions {
@@ -15,7 +15,10 @@ export class Transactions {
     this.changed = changed;
     this.concerns = ["transactions"];
     this.state = "open";
-    this.list = new List("transactions", changed, { query: () => ({ state: this.state }) });
+    this.list = new List("transactions", changed, {
+      named: true,
+      query: () => ({ state: this.state }),
+    });
   }
 
   load() {
@@ -25,9 +28,9 @@ export class Transactions {
   show() {
     const columns = [
       [t("transaction"), "main"],
-      [t("state")],
+      [t("state"), "brief"],
       [t("participants")],
-      [t("time-left")],
+      [t("time"), "brief"],
       [t("actions"), "acts"],
     ];
     const rows = (found) => found.map((one) => ({ key: one.id, cells: this.cells(one) }));
@@ -36,7 +39,8 @@ export class Transactions {
       timeout: 60,
     });
     return [
-      h("div", { class: "head" }, h("h1", null, t("transactions")), this.choice()),
+      h("div", { class: "head" }, h("h1", null, t("transactions")), this.choice(), this.list.filter()),
+      this.state === "lost" && h("p", { class: "quiet note" }, t("lost-text")),
       this.list.show(
         (found) => table(t("transactions"), columns, rows(found)),
         () =>
@@ -77,69 +81,93 @@ export class Transactions {
   }
 
   cells(one) {
+    const { read } = this.list;
+    const shown = stateOf(one);
     const reason =
       one.reason && (has(`reason.${one.reason}`) ? t(`reason.${one.reason}`) : one.reason);
+    const times = [
+      "age" in one && t("age", { time: duration(one.age + passed(read)) }),
+      "expires_in" in one && t("times-out", { time: duration(left(one.expires_in, read)) }),
+    ].filter(Boolean);
     return [
       [
         h("span", { class: "name" }, one.key ?? String(one.id)),
         one.key && h("small", null, t("number", { id: String(one.id) })),
+        one.ask && h("small", null, t(`ask.${one.ask}`)),
+        one.meta && json(one.meta),
       ],
       [
-        h("span", { class: `badge ${one.state}` }, t(`state.${one.state}`)),
+        h("span", { class: `badge ${shown}` }, t(`state.${shown}`)),
+        shown === "finished" && h("small", null, t(`decision.${one.decision}`)),
         reason && h("small", null, reason),
       ],
       h(
         "ul",
         { class: "participants" },
-        Object.entries(one.participants).map(([name, part]) => participant(name, part, one)),
+        Object.entries(one.participants).map(([name, part]) => participant(name, part, one, read)),
       ),
-      one.expires_in === undefined ? "" : duration(left(one.expires_in, this.list.read)),
+      times.length > 0 && times.map((text) => h("small", null, text)),
       this.actions(one),
     ];
   }
 
   actions(one) {
-    const decided = one.state === "committed" || one.state === "aborted";
-    const called = Object.values(one.participants).some(
-      ({ acked, callback }) => callback && !acked,
-    );
+    const called = Object.values(one.participants).some(({ callback }) => callback?.active);
+    const consequence = `forget-text.${stateOf(one)}`;
     return [
+      called && this.action(one, "retry", "write"),
       one.state === "open" && this.action(one, "rollback", "write"),
-      decided && called && this.action(one, "retry", "write"),
-      one.state === "committed" && this.action(one, "forget", "admin"),
+      has(consequence) && this.action(one, "forget", "admin", consequence),
     ];
   }
 
-  action({ id }, what, verb) {
-    const name = String(id);
+  action({ id, key }, what, verb, text = `${what}-text`) {
+    const name = key ?? String(id);
     return action(t(what), name, whyNot(verb, "transactions"), () => ({
       title: t(`${what}-title`, { id: name }),
-      text: t(`${what}-text`),
+      text: t(text),
       verb: t(what),
       done: this.changed,
       run: async () => {
-        await ask("POST", path("transactions", name, what));
+        await ask("POST", path("transactions", id, what));
         return t(`${what}-done`, { id: name });
       },
     }));
   }
 }
 
-function participant(name, { vote, acked, callback }, { decision }) {
+const stateOf = (one) => (one.undoing ? "undoing" : one.state);
+
+/** Render a value on at most two lines, and in full as a tooltip. */
+function json(value) {
+  const text = JSON.stringify(value);
+  return h("code", { title: text }, text);
+}
+
+function participant(name, part, { decision, step }, read) {
+  const { vote, acked, callback } = part;
   const voteText = vote ? t(`vote.${vote}`) : t("no-vote");
   const done = decision && (acked ? t("carried-out") : t("not-carried-out"));
+  const details = [
+    "result" in part && json(part.result),
+    part.result_dropped && h("small", null, t("result-dropped")),
+    callback?.active && attempts(callback, read),
+  ];
   return h(
     "li",
     { key: `_${name}`, class: acked ? "acked" : null },
     h("span", { "aria-hidden": "true" }, MARKS[vote] ?? "·"),
-    h("span", { class: "name" }, name),
+    h("span", { class: "name", title: callback?.url }, name),
     h("small", null, done ? `${voteText}, ${done}` : voteText),
-    callback?.error &&
-      !acked &&
-      h(
-        "small",
-        { class: "refusal" },
-        t("callback-failed", { n: callback.attempts, error: callback.error }),
-      ),
+    name === step && h("span", { class: "badge" }, t("current-step")),
+    h("div", null, details),
   );
+}
+
+function attempts({ attempts: n, error, next_in }, read) {
+  const wait = left(next_in, read);
+  return [
+    error && h("small", { class: "refusal name" }, t("callback-failed", { n, error })),
+    h("small", null, wait < 1 ? t("calling") : t("next-attempt", { time: duration(wait) })),
+  ];
 }

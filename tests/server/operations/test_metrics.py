@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from pathlib import Path
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftcoord.commands import BeginTransaction
@@ -13,7 +15,9 @@ from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import new_transaction
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
+from raftcoord.server.operations import metrics
 from tests.server.harness import Harness, in_loop, served, until
+from tests.server.operations.stuck_sagas import UNDOING, stuck_sagas
 
 PAGES = Path(__file__).parents[3] / "docs"
 OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
@@ -138,6 +142,37 @@ async def test_transaction_ages_are_reported_by_state() -> None:
         assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 5
         await server.post("/v1/transactions/1/acks", {"participant": "db"})
         assert server.gateway.ages.longest("committed") == 0
+
+
+@in_loop
+async def test_stuck_sagas_are_counted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(metrics, "SCAN_STEP", 2)
+    async with served() as server:
+        stuck_sagas(server)
+        object.__setattr__(server.context, "callback_attempts", {("abort", "failed"): 7})
+        found = await samples(server)
+        scrape = asyncio.create_task(metrics.render(server.context))
+        for _ in range(2):
+            await asyncio.sleep(0)
+        assert not scrape.done()
+        await scrape
+        await server.post(f"/v1/transactions/{UNDOING}/forget")
+        after = await samples(server)
+    for state, counts in {
+        "open": [1, 1],
+        "undoing": [1, 0],
+        "over": [0, 1],
+        "lost": [1, 1],
+    }.items():
+        assert [
+            value(one, "raftcoord_transactions", state=state) for one in (found, after)
+        ] == counts
+    assert [value(one, "raftcoord_callbacks_failing") for one in (found, after)] == [2, 1]
+    assert value(found, "raftcoord_transaction_age_seconds", state="undoing") > 0
+    assert value(found, "raftcoord_callback_attempts_total", phase="abort", outcome="failed") == 7
+    assert value(found, "raftcoord_callback_attempts_total", phase="vote", outcome="refused") == 0
+    size, limit = "raftcoord_transaction_bytes", "raftcoord_transaction_limit_bytes"
+    assert 0 < value(after, size) < value(found, size) < value(found, limit)
 
 
 def test_ages_of_finished_transactions_are_discarded() -> None:

@@ -1,0 +1,93 @@
+"""`raftcoord tx` with sagas that need an operator."""
+
+from collections.abc import Iterator
+
+import pytest
+from click.testing import CliRunner, _NamedTextIOWrapper
+
+from raftcoord.cli import main
+from raftcoord.commands import BeginTransaction, CallbackNote, NoteCallbacks
+from tests.cli.test_views import Cli
+from tests.client.harness import InspectedCluster
+from tests.server.operations.stuck_sagas import ERROR, LOST, OPEN, UNDOING, apply, stuck_sagas
+
+
+@pytest.fixture
+def cli() -> Iterator[Cli]:
+    with InspectedCluster() as here:
+        here.do(stuck_sagas)
+        yield Cli(here)
+
+
+@pytest.fixture
+def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let commands see a terminal of 80 columns."""
+    monkeypatch.setattr(_NamedTextIOWrapper, "isatty", lambda self: True)
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("TERM", "dumb")
+
+
+def lines(output: str) -> list[str]:
+    return [" ".join(line.split()) for line in output.splitlines()]
+
+
+def test_ls_shows_the_failing_step(cli: Cli) -> None:
+    _, opened, undoing = lines(cli.run("tx", "ls"))
+    assert opened == f"{OPEN} order/open open payment 2d0h 580 4m50s {ERROR}"
+    assert undoing == f"{UNDOING} order/undo undoing payment +1 2d0h 580 4m50s {ERROR}"
+    assert lines(cli.run("tx", "ls", "order/o"))[1:] == [opened]
+    assert lines(cli.run("tx", "ls", "--state", "undoing"))[1:] == [undoing]
+    assert lines(cli.run("tx", "ls", "--state", "lost"))[1:] == ["1 order/lost lost payment 2d0h"]
+
+
+@pytest.mark.usefixtures("terminal")
+def test_ls_fits_80_columns_without_splitting_ids_or_errors(cli: Cli) -> None:
+    output = cli.run("tx", "ls")
+    assert max(map(len, output.splitlines())) <= 80
+    assert all(text in output for text in (str(OPEN), "order/open", ERROR))
+
+
+def test_show_finds_a_saga_by_id_or_key(cli: Cli) -> None:
+    shown = lines(cli.run("tx", "show", "order/open"))
+    assert {"failed tries 580", f"last error {ERROR}", "time left 7d0h"} <= {*shown}
+    assert [line for line in shown if line.startswith("next")] == ["next try 4m50s"]
+    for number, key in ((OPEN, "order/open"), (LOST, "order/lost")):
+        output = cli.run("tx", "show", key)
+        assert output == cli.run("tx", "show", str(number))
+        assert {"step payment", 'result {"bin": "<b>7"}', 'meta {"part": "bolt"}'} <= {
+            *lines(output)
+        }
+    assert "stock: commit vote, abort not acknowledged" in cli.run("tx", "show", "order/undo")
+    assert "restored from" in cli.run("tx", "show", str(LOST + 1), code=1)
+    for words in ([""], ["order"], [str(OPEN), "--by-key"]):
+        assert "no transaction has the key" in cli.run("tx", "rollback", *words, code=1)
+
+
+def test_keys_and_errors_stay_text(cli: Cli) -> None:
+    note = CallbackNote(UNDOING, "payment", 1, 0, "\x1b[2J")
+    cli.here.do(lambda server: apply(server, NoteCallbacks((note,))))
+    cli.here.do(lambda server: apply(server, BeginTransaction(("a",), 9_000, key="[/b]:ship:")))
+    assert "[/b]:ship:" in cli.run("tx", "ls")
+    assert r"\x1b[2J" in cli.run("tx", "ls")
+    assert r"\x1b[2J" in cli.run("tx", "show", "order/undo")
+
+
+def test_a_saga_is_retried_rolled_back_and_forgotten(cli: Cli) -> None:
+    key = "order/open"
+    assert "calls payment now" in cli.run("tx", "retry", key)
+    assert "next try now" in lines(cli.run("tx", "show", key))
+    assert "rollback` first" in cli.run("tx", "forget", key, "--yes", code=1)
+    assert "must undo" in cli.run("tx", "rollback", key)
+    assert "not acknowledged by stock, payment." in cli.run("tx", "forget", key, code=64)
+    assert cli.json("tx", "show", key)["undoing"]
+    cli.run("tx", "forget", key, "--yes")
+    assert "is aborted and has no request" in cli.run("tx", "retry", key, code=1)
+    assert "needs no more" in cli.run("tx", "forget", key, code=1)
+
+
+@pytest.mark.usefixtures("terminal")
+def test_a_lost_saga_is_forgotten_only_after_confirmation(cli: Cli) -> None:
+    words = ["tx", "forget", "order/lost", "--nodes", cli.here.address]
+    for answer, left in (("\n", 1), ("y\n", 0)):
+        assert "assume an abort" in CliRunner().invoke(main, words, input=answer).output
+        assert len(cli.json("tx", "ls", "--state", "lost")) == left

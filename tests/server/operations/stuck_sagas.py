@@ -1,0 +1,57 @@
+"""Sagas in the states that need an operator, for the tests of the CLI, console and metrics."""
+
+from raftcoord.commands import (
+    LEVELS,
+    AnyCommand,
+    BeginTransaction,
+    CallbackNote,
+    Envelope,
+    NoteCallbacks,
+    RollbackTransaction,
+    VoteTransaction,
+    encode,
+)
+from raftcoord.machine.fork import LEAP, Successor
+from raftcoord.server.operations.leader_duties import features
+from raftcoord.testing.server import InMemoryServer
+
+LOST, OPEN, UNDOING = 1, LEAP + 2, LEAP + 3
+ERROR = "the response status was 503"
+DAY = 86_400_000
+
+
+def apply(server: InMemoryServer, command: AnyCommand) -> None:
+    version = LEVELS.version(command, server.machine.level)
+    server.node.append(encode(Envelope("test", 1, 0, 0, "", command, version)))
+
+
+def stuck_sagas(server: InMemoryServer) -> None:
+    """Create the sagas order/lost, order/open and order/undo, at `payment` for two days."""
+
+    def begin(number: int, key: str) -> None:
+        urls = {name: f"https://{name}.example/" for name in ("stock", "payment", "mail")}
+        saga = BeginTransaction(
+            tuple(urls),
+            9 * DAY,
+            "auto",
+            meta={"part": "bolt"},
+            callbacks=urls,
+            key=key,
+            ask="in_order",
+        )
+        apply(server, saga)
+        apply(server, VoteTransaction(number, {"stock": "commit"}, {"stock": b'{"bin":"<b>7"}'}))
+
+    server.node.append(features(LEVELS).raising(LEVELS.highest))
+    begin(LOST, "order/lost")
+    successor = Successor()
+    successor.restore(server.machine.pack())
+    server.machine.restore(successor.fork_cluster("old"))
+    begin(OPEN, "order/open")
+    begin(UNDOING, "order/undo")
+    apply(server, RollbackTransaction(UNDOING))
+    server.node.advance(2 * DAY)
+    notes = [
+        CallbackNote(one, "payment", 580, 290_000, ERROR, one == OPEN) for one in (OPEN, UNDOING)
+    ]
+    apply(server, NoteCallbacks(tuple(notes)))
