@@ -9,7 +9,8 @@ if __name__ == "__main__":
 
     from cluster import bootstrap
 
-    bootstrap.enter("runtime")
-    from cluster.main import main
+    bootstrap.prepare()
+    from cluster.main import main, package_group
 
+    bootstrap.enter(package_group(sys.argv[1:]))
     sys.exit(main(sys.argv[1:]))

@@ -12,17 +12,22 @@ OLDEST = (3, 11)
 LATEST = (3, 15)
 
 
+def prepare() -> None:
+    """Exit if this Python is too old for the project's code, and open the standard streams."""
+    if sys.version_info[:2] < OLDEST:
+        sys.exit(_too_old())
+    open_standard_streams()
+
+
 def enter(group: str) -> None:
-    """Make the pinned packages of `group` ("runtime" or "tests") importable.
+    """Make the pinned packages of `group` ("runtime", "certs" or "tests") importable.
 
     If they are missing, install them into `.venv` in the project root and re-execute the command
     there. If that fails, exit with a one-line message.
     """
-    if sys.version_info[:2] < OLDEST:
-        sys.exit(_too_old())
+    prepare()
     from cluster.environment import Environment, SetupError
 
-    open_standard_streams()
     try:
         environment = Environment.of_project()
         location = environment.locate(group)

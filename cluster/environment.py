@@ -20,8 +20,16 @@ from pathlib import Path
 from typing import Literal
 
 ROOT = Path(__file__).resolve().parent.parent
-GROUPS = {"runtime": ("runtime",), "tests": ("runtime", "tests")}
-OPTIONAL = "optional"
+GROUPS = {"runtime": ("runtime",), "certs": ("runtime", "certs"), "tests": ("runtime", "tests")}
+"""Sections of pins.txt that each group requires."""
+OPTIONAL = {"runtime": ("optional",), "certs": ("optional",), "tests": ("optional", "certs")}
+"""Sections that each group also installs if the platform has wheels for them."""
+COMMAND = """#!/bin/sh
+case " $* " in *" --help "*) ;; *" certs init "*)
+    {python} -P -c 'from cluster import bootstrap; bootstrap.enter("certs")' || exit
+esac
+exec {python} -P -m raftcoord "$@"
+"""
 Location = Literal["here", "there", "missing"]
 
 
@@ -115,13 +123,23 @@ class Environment:
     def stamp(self) -> Path:
         return self.folder / "raftcoord-stamp.json"
 
+    @property
+    def sites(self) -> list[Path]:
+        return list(self.folder.glob("lib/python*/site-packages"))
+
     def needed(self, group: str) -> list[Pin]:
         return [pin for section in GROUPS[group] for pin in self.pins.get(section, [])]
+
+    def optional(self, group: str) -> list[list[Pin]]:
+        return [self.pins.get(section, []) for section in OPTIONAL[group]]
+
+    def wanted(self, group: str) -> set[Pin]:
+        return set(self.needed(group)).union(*self.optional(group))
 
     def hash_of(self, group: str) -> str:
         import hashlib
 
-        pins = [*self.needed(group), *self.pins.get(OPTIONAL, [])]
+        pins = self.wanted(group)
         return hashlib.sha256("\n".join(sorted(map(str, pins))).encode()).hexdigest()
 
     def stamps(self) -> dict[str, str]:
@@ -151,22 +169,17 @@ class Environment:
             return "here"
         return "there" if not inside and self.complete(group) else "missing"
 
-    def damaged(self, group: str) -> list[Pin]:
-        """Return the packages that pip considers installed although their code is missing."""
-        present = installed(sys.path)
-        return [pin for pin in self.needed(group) if present.get(pin.marker) is False]
-
     def register_project(self) -> None:
         """Make the project importable in `.venv`, and install the `raftcoord` command there."""
         root = f"{self.folder.parent}\n"
-        command = f'#!/bin/sh\nexec {shlex.quote(str(self.python))} -P -m raftcoord "$@"\n'
+        command = COMMAND.format(python=shlex.quote(str(self.python)))
         script = self.folder / "bin" / "raftcoord"
         # A read-only `.venv` is still usable.
         with contextlib.suppress(OSError):
-            for site in self.folder.glob("lib/python*/site-packages"):
+            for site in self.sites:
                 write_if_changed(site / "raftcoord-project.pth", root)
             # Keep a script that the user installed with pip.
-            if not script.exists() or script.read_bytes().startswith(b"#!/bin/sh\nexec "):
+            if not script.exists() or script.read_bytes().endswith(b' -m raftcoord "$@"\n'):
                 write_if_changed(script, command)
                 script.chmod(0o755)
 

@@ -21,12 +21,8 @@ NODE_COMMANDS = {
 
 
 def main(argv: list[str]) -> int:
-    """Run a command. Return 0 on success, 1 on an error, 2 for wrong usage, 130 if interrupted."""
-    parser = _parser()
-    if not argv:
-        parser.print_help(sys.stderr)
-        return 2
-    options = parser.parse_args(argv)
+    """Run a command. Return 0 on success, 1 on an error, 130 if interrupted."""
+    options = _parse(argv)
     try:
         _check_folder(getattr(options, "places", None))
         status: int = options.run(options)
@@ -45,6 +41,21 @@ def main(argv: list[str]) -> int:
         print(f"cluster: {error}", file=sys.stderr)
         return 1
     return status
+
+
+def package_group(argv: list[str]) -> str:
+    """Return the group of pins that the command needs. Exit after help or a usage error.
+
+    This runs before the installation, so the parser may use only the standard library.
+    """
+    return "certs" if getattr(_parse(argv), "secure", False) else "runtime"
+
+
+def _parse(argv: list[str]) -> argparse.Namespace:
+    parser = _parser()
+    if not argv:
+        parser.exit(2, parser.format_help())
+    return parser.parse_args(argv)
 
 
 def _parser() -> argparse.ArgumentParser:

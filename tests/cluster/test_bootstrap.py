@@ -17,6 +17,8 @@ from pathlib import Path
 import pytest
 
 from cluster import bootstrap, environment, installation
+from cluster.main import package_group
+from cluster.pip_progress import ProgressBar
 
 PYTHON = getattr(sys, "_base_executable", None) or sys.executable
 SOURCES = Path(environment.__file__).parent
@@ -50,6 +52,7 @@ class Project:
                 if not key.startswith(("PIP_", "PYTHONPATH"))
             },
             "PIP_CONFIG_FILE": os.devnull,
+            "PYTHONDONTWRITEBYTECODE": "1",
             "PIP_NO_INDEX": "1",
             "PIP_FIND_LINKS": str(wheels),
         }
@@ -76,12 +79,12 @@ class Project:
         return process.returncode, out, err
 
 
-def make_wheel(folder: Path, version: str) -> None:
-    info = f"tinypin-{version}.dist-info"
-    metadata = f"Metadata-Version: 2.1\nName: tinypin\nVersion: {version}\n"
+def make_wheel(folder: Path, version: str, name: str = "tinypin") -> None:
+    info = f"{name}-{version}.dist-info"
+    metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
     kind = "Wheel-Version: 1.0\nGenerator: test\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
-    with zipfile.ZipFile(folder / f"tinypin-{version}-py3-none-any.whl", "w") as wheel:
-        wheel.writestr("tinypin.py", f"VERSION = {version!r}\n")
+    with zipfile.ZipFile(folder / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+        wheel.writestr(f"{name}.py", f"VERSION = {version!r}\n")
         wheel.writestr(f"{info}/METADATA", metadata)
         wheel.writestr(f"{info}/WHEEL", kind)
         wheel.writestr(f"{info}/RECORD", "")
@@ -130,8 +133,74 @@ def test_an_interrupted_first_run_is_begun_anew_and_two_at_once_agree(tmp_path: 
     assert not left_over.exists(), "a partial installation was reused"
     assert not (project.venv / installation.PARTIAL).exists()
     said = ends[0][1] + ends[1][1]
-    assert said.count("[ 1/1] tinypin 1.0") == 1, "installed once"
+    assert said.count("installing 1 package 100%") == 1, "installed once"
     assert said.count("waiting for it") == 1
+
+
+@pytest.mark.parametrize(
+    ("command", "status", "text"),
+    [
+        ("cluster --help", 0, "start the nodes"),
+        ("cluster up --help", 0, "--detach"),
+        ("cluster", 2, "start the nodes"),
+        ("cluster kill x", 2, "is not a node"),
+        ("tests --help", 0, "--slow"),
+    ],
+)
+def test_help_needs_no_installation(tmp_path: Path, command: str, status: int, text: str) -> None:
+    project = Project(tmp_path)
+    (tmp_path / "tests").symlink_to(environment.ROOT / "tests")
+    done = subprocess.run(
+        [PYTHON, "-S", "-m", *command.split()],
+        cwd=tmp_path,
+        env=project.environment,
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == status
+    assert text in (done.stderr if status else done.stdout)
+    assert not project.venv.exists()
+
+
+@pytest.mark.parametrize(("terminal", "lines"), [(True, 1), (False, 5)])
+def test_progress_is_one_bar_or_a_few_lines(
+    terminal: bool, lines: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
+    with ProgressBar(18) as bar:
+        for percent in range(100):
+            bar.show(percent)
+    shown = capsys.readouterr().err
+    assert shown.count("\n") == lines
+    assert ("[##########----------]  50%" if terminal else "18 packages  50%") in shown
+
+
+def test_the_environment_has_bytecode_and_pip(project: Project) -> None:
+    assert list(project.venv.glob("lib/python*/site-packages/__pycache__/tinypin.*.pyc"))
+    assert list(project.folder.glob("cluster/commands/__pycache__/up.*.pyc"))
+    assert (
+        subprocess.check_output([project.venv / "bin/pip", "freeze"], env=project.environment)
+        == b"tinypin==2.0\n"
+    )
+
+
+def test_only_a_secure_cluster_needs_the_certificate_packages() -> None:
+    assert package_group(["up"]) == "runtime"
+    assert package_group(["up", "--secure"]) == "certs"
+
+
+@pytest.mark.slow
+def test_certificate_packages_are_installed_on_demand(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    make_wheel(tmp_path / "wheels", "3.0", "signer")
+    project.pin("tinypin==1.0", "[optional]", "nowheel==1.0", "[certs]", "signer==3.0")
+    (tmp_path / "raftcoord.py").write_text("import signer; print(signer.VERSION)")
+    code, _, err = project.run()
+    assert code == 0
+    assert "continuing without nowheel==1.0" in err
+    assert not list(project.venv.rglob("signer.py"))
+    command = [project.venv / "bin/raftcoord", "certs", "init", "tls"]
+    assert subprocess.check_output(command, cwd="/", env=project.environment) == b"3.0\n"
 
 
 def test_later_starts_cost_under_a_fifth_of_a_second(project: Project) -> None:
@@ -228,6 +297,7 @@ def test_no_network_is_one_sentence_and_the_next_start_tries_again(project: Proj
     assert "elsewhere==1.0" in err.splitlines()[-1], "a missing package is named"
     project.pin("tinypin==2.0")
     assert project.run()[0] == 0
+    assert not (project.venv / installation.PARTIAL).exists(), "a failed download changes nothing"
 
 
 def test_an_interpreter_that_has_the_packages_needs_no_environment(project: Project) -> None:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import importlib.metadata
+import re
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -25,6 +28,7 @@ TOOLS = {
     "packaging",
     "PyYAML",
 }
+UNUSED_BY_TABLES = {"markdown_it_py", "mdurl", "pygments"}
 BROWSER = {"playwright"}
 INTEGRATIONS = {
     "psycopg",
@@ -39,11 +43,8 @@ def project() -> dict[str, list[Requirement]]:
     table = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     return {
         "runtime": [Requirement(text) for text in table["dependencies"]],
-        "optional": [
-            Requirement(text)
-            for extra in ("fast", "certs")
-            for text in table["optional-dependencies"][extra]
-        ],
+        "optional": [Requirement(text) for text in table["optional-dependencies"]["fast"]],
+        "certs": [Requirement(text) for text in table["optional-dependencies"]["certs"]],
     }
 
 
@@ -80,15 +81,31 @@ def test_pins_satisfy_the_declared_ranges() -> None:
 def test_pins_match_the_transitive_dependencies() -> None:
     declared = {requirement.name for requirement in project()["runtime"]}
     runtime = names(PINS["runtime"])
-    assert closure(declared) == runtime
+    assert closure(declared) - UNUSED_BY_TABLES == runtime
     assert closure(TOOLS | INTEGRATIONS | BROWSER) - runtime == names(PINS["tests"])
 
 
 def test_optional_pins_match_their_dependencies() -> None:
     pytest.importorskip("uvloop")
     pytest.importorskip("cryptography")
-    declared = {requirement.name for requirement in project()["optional"]}
-    assert closure(declared) == names(PINS["optional"])
+    for section in ("optional", "certs"):
+        declared = {requirement.name for requirement in project()[section]}
+        assert closure(declared) == names(PINS[section])
+
+
+def test_the_used_parts_of_rich_work_without_its_dependencies() -> None:
+    imports = {
+        module
+        for package in ("raftcoord", "cluster", "chaos", "bench")
+        for file in (ROOT / package).rglob("*.py")
+        for module in re.findall(r"from rich\S* import [\w, ]+|import rich\S*", file.read_text())
+    }
+    program = [
+        "import sys; sys.modules.update(pygments=None, markdown_it=None, mdurl=None)",
+        *imports,
+        "table = Table('title'); table.add_row('cell'); Console(force_terminal=True).print(table)",
+    ]
+    assert b"cell" in subprocess.check_output([sys.executable, "-c", "\n".join(program)])
 
 
 def test_installed_versions_match_the_pins() -> None:
