@@ -13,7 +13,7 @@ from weakref import finalize
 
 from raftcoord.client.leases import LeaseManager
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.locks.owners import OwnerNames, process_meta
+from raftcoord.client.locks.owners import OwnerNames, parse_client_name, process_meta
 from raftcoord.client.locks.registry import LockRegistry
 from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.rings.cache import RingCache
@@ -49,6 +49,7 @@ class Core:
         credential: str | None = None,
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
+        name: str | None = None,
     ):
         self.urls = parse_addresses(
             os.environ.get(NODES) or DEFAULT if addresses is None else addresses
@@ -57,11 +58,12 @@ class Core:
         self.ca, self.cert, self.key = ca, cert, key
         self._tls = ReloadingTls(ca, self.urls, cert, key)
         self.credential = check_credential(credential or os.environ.get(CREDENTIAL))
-        self.owners = OwnerNames()
+        self.name = parse_client_name(name)
+        self.owners = OwnerNames.for_client(self.name)
         self.registry = LockRegistry()
         self.background = Background()
         self.connection = self.new_connection()
-        self.leases = LeaseManager(self.background, self.connection, process_meta())
+        self.leases = LeaseManager(self.background, self.connection, process_meta(self.name))
         self.sweeper = Sweeper(self.connection, self.registry, self.background.submit)
         self.locker = self.locker_for(self.connection)
         self.leases.verify = self.locker.verify
@@ -84,7 +86,13 @@ class Core:
         process = os.getpid()
         if process not in self._in_children:
             other = Core(
-                self.urls, self.retry_timeout, self.ca, self.credential, self.cert, self.key
+                self.urls,
+                self.retry_timeout,
+                self.ca,
+                self.credential,
+                self.cert,
+                self.key,
+                self.name,
             )
             self._in_children.setdefault(process, other)
         return self._in_children[process]

@@ -66,6 +66,8 @@ class AsyncClient(Handle):
         cert: PEM file with a client certificate for https://. Defaults to RAFTCOORD_CERT.
         key: PEM file with the certificate's private key, unless `cert` contains it. If `cert` is
             not given, RAFTCOORD_KEY is used.
+        name: label of this client in holders, waiters and sessions, up to 100 bytes. It need not
+            be unique. Defaults to RAFTCOORD_CLIENT_NAME, then to the host and process id.
 
     Raises:
         Malformed: an argument is invalid, or a PEM file cannot be used.
@@ -81,9 +83,10 @@ class AsyncClient(Handle):
         credential: str | None = None,
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
+        name: str | None = None,
     ) -> None:
         retry_timeout = parse_retry_timeout(retry_timeout, patience)
-        self._binding = LoopBinding(Core(addresses, retry_timeout, ca, credential, cert, key))
+        self._binding = LoopBinding(Core(addresses, retry_timeout, ca, credential, cert, key, name))
 
     def _label(self) -> str:
         return ", ".join(self._binding.core.urls)

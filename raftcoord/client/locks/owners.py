@@ -6,10 +6,16 @@ import os
 import secrets
 import socket
 import threading
-from typing import Any
+from typing import Any, Self
 from weakref import WeakKeyDictionary
 
+from raftcoord import arguments
+from raftcoord.errors import Malformed
+
 MAX_HOSTNAME = 100
+MAX_NAME_BYTES = 100
+CLIENT_NAME = "RAFTCOORD_CLIENT_NAME"
+"""Environment variable with the default name of a client."""
 
 
 class OwnerNames:
@@ -27,6 +33,14 @@ class OwnerNames:
         self._numbers = itertools.count(1)
         self._local = threading.local()
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], str] = WeakKeyDictionary()
+
+    @classmethod
+    def for_client(cls, name: str | None) -> Self:
+        """Return owners that start with the client's name, if it has one.
+
+        Clients may share a name, so 64 random bits replace the host and the process id.
+        """
+        return cls(name and f"{name}/{secrets.token_hex(8)}")
 
     def unique_id(self) -> str:
         """Return a new unique string, for an idempotency key or the owner of a slot."""
@@ -53,6 +67,17 @@ class OwnerNames:
         return next((task for task, known in self._tasks.items() if known == name), None)
 
 
-def process_meta() -> dict[str, Any]:
+def parse_client_name(name: str | None) -> str | None:
+    """Return the given or the default name of a client; None if it is empty. Raises Malformed."""
+    name = arguments.name("name", os.environ.get(CLIENT_NAME, "") if name is None else name).strip()
+    if len(name.encode()) > MAX_NAME_BYTES or not name.isprintable():
+        allowed = f"up to {MAX_NAME_BYTES} bytes of printable characters"
+        text = f"the client name is {arguments.shown(name)}; allowed: {allowed}"
+        raise Malformed(text, field="name", allowed=allowed)
+    return name or None
+
+
+def process_meta(name: str | None) -> dict[str, Any]:
     """Return the session metadata that identifies this process to other clients."""
-    return {"host": socket.gethostname()[:MAX_HOSTNAME], "pid": os.getpid()}
+    named = {"name": name} if name else {}
+    return {**named, "host": socket.gethostname()[:MAX_HOSTNAME], "pid": os.getpid()}

@@ -13,26 +13,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 import secrets
+import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from copy import copy
-from typing import Any, Final, NoReturn
-
-import aiohttp
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.addresses import TlsProvider
-from raftcoord.client.transport.dialer import (
-    CONNECT_TIMEOUT,
-    UNREACHABLE,
-    Connected,
-    Dialer,
-    OtherCluster,
-)
-from raftcoord.client.transport.http_connection import HttpConnection
 from raftcoord.client.transport.retries import (
     Backoff,
     is_node_specific,
@@ -42,10 +34,12 @@ from raftcoord.client.transport.retries import (
     requested_delay,
 )
 from raftcoord.client.transport.stream import (
+    CONNECT_TIMEOUT,
     MAX_IN_FLIGHT,
     NodeConnection,
     NoResponse,
     OnPartial,
+    OtherCluster,
     Response,
     SentRequest,
     Stream,
@@ -66,6 +60,11 @@ from raftcoord.errors import (
     Unauthenticated,
 )
 
+if TYPE_CHECKING:
+    import aiohttp
+
+    from raftcoord.client.transport.dialer import Connected, Dialer
+
 LEADER_CHECK_INTERVAL: Final = 10.0
 """Seconds between checks for a new leader. A request to a follower takes an extra hop."""
 AVOID_FOR: Final = 5.0
@@ -79,6 +78,24 @@ _SESSIONS: Final = "/v1/sessions/"
 """Session ids are never reused, so deleting a session twice is safe."""
 _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
+_importing = threading.RLock()
+if hasattr(os, "register_at_fork"):  # not on Windows
+    # A child forked during another thread's import would wait forever for the module's lock.
+    os.register_at_fork(
+        before=_importing.acquire,
+        after_in_parent=_importing.release,
+        after_in_child=_importing.release,
+    )
+
+
+def _load_dialer() -> type[Dialer]:
+    """Import the dialer with aiohttp, which takes longer than the rest of the client.
+
+    The constructor of a process's first client does this, so no lease or timeout is running yet.
+    """
+    with _importing:
+        from raftcoord.client.transport.dialer import Dialer
+    return Dialer
 
 
 class ClusterConnection:
@@ -106,7 +123,7 @@ class ClusterConnection:
         self._failed_url: str | None = None
         self._avoided_until = 0.0
         self._left_until: dict[str, float] = {}
-        self._dialer = Dialer(connector, tls, credential)
+        self._dialer = _load_dialer()(connector, tls, credential)
         self._connections: list[NodeConnection] = []
         self._connecting = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -313,7 +330,7 @@ class ClusterConnection:
             try:
                 async with asyncio.timeout(min(CONNECT_TIMEOUT, max(until - now(), 0.1))):
                     connected = await self._open(url)
-            except (*UNREACHABLE, RaftcoordError) as error:
+            except (*self._dialer.UNREACHABLE, RaftcoordError) as error:
                 failures[url] = error
                 if isinstance(error, OtherCluster):
                     successor = error.successor or successor
@@ -370,12 +387,12 @@ class ClusterConnection:
                     self._replace(connection, leader)
                     return
             await asyncio.sleep(LEADER_CHECK_INTERVAL * random.uniform(0.8, 1.2))
-            if isinstance(connection, HttpConnection) and connection.is_fallback:
+            if connection.is_fallback:
                 again = await self._try_open(connection.url)
                 if again is not None:
                     self._replace(connection, again)
                     return
-            with suppress(*UNREACHABLE, RaftcoordError):
+            with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
                 status = await self._dialer.status(connection)
 
     async def _try_open(self, url: str) -> Connected | None:
@@ -385,7 +402,7 @@ class ClusterConnection:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 return await self._open(url)
-        except (*UNREACHABLE, RaftcoordError):
+        except (*self._dialer.UNREACHABLE, RaftcoordError):
             return None
 
     async def _switch_to_leader(self, connection: NodeConnection, rejection: NotLeader) -> None:

@@ -19,7 +19,15 @@ from raftcoord.client.transport.http_connection import (
     UpgradeRefused,
     check_upgrade,
 )
-from raftcoord.client.transport.stream import NodeConnection, NoResponse, Response, Stream, error_of
+from raftcoord.client.transport.stream import (
+    CONNECT_TIMEOUT,
+    NodeConnection,
+    NoResponse,
+    OtherCluster,
+    Response,
+    Stream,
+    error_of,
+)
 from raftcoord.errors import (
     Malformed,
     MethodNotAllowed,
@@ -29,33 +37,17 @@ from raftcoord.errors import (
     rest_wanted,
 )
 
-CONNECT_TIMEOUT: Final = 3.0
-"""Seconds allowed for connecting to one node."""
 HANDSHAKE_TIMEOUT: Final = 2.0
 """Part of CONNECT_TIMEOUT allowed for the WebSocket handshake, which some proxies never answer."""
 TOO_MANY_REQUESTS: Final = 429
 STATUS_RETRY_DELAY: Final = 0.05
 """Seconds before a rate-limited status request is retried; doubled for each retry."""
-UNREACHABLE: Final = (aiohttp.ClientError, OSError, TimeoutError, NoResponse)
-"""Exceptions that mean that no node responds at an address."""
 _UNKNOWN: Final = {"role": "unknown", "leader_http": None}
 """Placeholder status of a node that rate-limited the request; it is read again later."""
 _NO_STREAM: Final = (Malformed, MethodNotAllowed, NotFound)
 """A node's errors if a proxy removed the handshake's headers, or if the node has no /v1/stream."""
 _UNKNOWN_SIGNER: Final = frozenset((2, 18, 19, 20, 21))
 """OpenSSL's error codes for an unknown issuer (x509_vfy.h, X509_V_ERR_*)."""
-
-
-class OtherCluster(NoResponse):
-    """Raised when a node belongs to a different cluster than the client.
-
-    Attributes:
-        successor: name of that cluster if it may replace the client's; otherwise None.
-    """
-
-    def __init__(self, text: str, successor: str | None = None) -> None:
-        super().__init__(text, sent=False)
-        self.successor = successor
 
 
 class Connected(NamedTuple):
@@ -76,6 +68,9 @@ class Dialer:
     Attributes:
         cluster: name of the cluster that nodes must belong to; None until a node has responded.
     """
+
+    UNREACHABLE: Final = (aiohttp.ClientError, OSError, TimeoutError, NoResponse)
+    """Exceptions that mean that no node responds at an address."""
 
     def __init__(
         self,
@@ -120,7 +115,7 @@ class Dialer:
         except aiohttp.ServerDisconnectedError:
             text = "connection closed without a response; the node may require https://"
             failure = NoResponse(text, sent=False)
-        except UNREACHABLE as error:
+        except self.UNREACHABLE as error:
             failure = error
         # A proxy may decline WebSockets with an error page, or break the connection.
         plain = HttpConnection(url, self._http, tls, is_fallback=failure is not None)
@@ -128,7 +123,7 @@ class Dialer:
             return await self._identify(plain)
         except OtherCluster:
             raise
-        except UNREACHABLE as error:
+        except self.UNREACHABLE as error:
             raise failure or error from error
 
     async def _identify(self, connection: NodeConnection) -> Connected:

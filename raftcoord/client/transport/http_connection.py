@@ -126,11 +126,7 @@ def _retry_after(headers: Mapping[str, str]) -> float:
 
 
 class HttpConnection:
-    """A `NodeConnection` over plain HTTP.
-
-    Attributes:
-        is_fallback: whether the WebSocket failed without being declined, so it may work later.
-    """
+    """A `NodeConnection` over plain HTTP."""
 
     def __init__(
         self,

@@ -4,20 +4,26 @@ Each frame is a MessagePack array of requests or responses; see docs/api.md, "Th
 requests from one iteration of the event loop are sent together.
 """
 
+from __future__ import annotations
+
 import asyncio
 import math
 import ssl
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-import aiohttp
 import msgspec
 
 from raftcoord import __version__
 from raftcoord.errors import BodyTooLarge, RaftcoordError
 
+if TYPE_CHECKING:
+    import aiohttp
+
+CONNECT_TIMEOUT = 3.0
+"""Seconds allowed for connecting to one node."""
 HEARTBEAT = 4.0
 """Seconds between pings. The connection is closed if a pong takes more than half as long."""
 MAX_IN_FLIGHT = 1_000
@@ -63,16 +69,30 @@ class NoResponse(Exception):
         self.retry_after = retry_after
 
 
+class OtherCluster(NoResponse):
+    """Raised when a node belongs to a different cluster than the client.
+
+    Attributes:
+        successor: name of that cluster if it may replace the client's; otherwise None.
+    """
+
+    def __init__(self, text: str, successor: str | None = None) -> None:
+        super().__init__(text, sent=False)
+        self.successor = successor
+
+
 class NodeConnection(Protocol):
     """A connection to one node.
 
     Attributes:
         url: URL of the node.
         is_open: whether the connection accepts requests.
+        is_fallback: whether a WebSocket failed without being declined, so it may work later.
         load: number of requests in flight.
     """
 
     url: str
+    is_fallback: bool
 
     @property
     def is_open(self) -> bool: ...
@@ -111,7 +131,7 @@ Done = Callable[[Outcome], None]
 class SentRequest(NamedTuple):
     """A request sent with `Stream.send`, and its outcome."""
 
-    connection: "NodeConnection"
+    connection: NodeConnection
     outcome: Outcome
 
     def response(self) -> Response:
@@ -143,8 +163,13 @@ class Stream:
     """A `NodeConnection` over a WebSocket."""
 
     def __init__(self, url: str, socket: aiohttp.ClientWebSocketResponse) -> None:
+        import aiohttp  # already loaded; see `cluster._load_dialer`
+
         self.url = url
+        self.is_fallback = False
         self._socket = socket
+        self._socket_errors = (OSError, aiohttp.ClientError)
+        self._frame_types = aiohttp.WSMsgType
         self._loop = asyncio.get_running_loop()
         self._last = 0
         self._pending: dict[int, _PendingRequest] = {}
@@ -157,7 +182,7 @@ class Stream:
     @classmethod
     async def open(
         cls, http: aiohttp.ClientSession, url: str, tls: ssl.SSLContext | bool = True
-    ) -> "Stream":
+    ) -> Stream:
         """Connect. Raises aiohttp.ClientError, OSError, TimeoutError."""
         socket = await http.ws_connect(
             url + _STREAM, headers=HEADERS, heartbeat=HEARTBEAT, max_msg_size=0, ssl=tls
@@ -278,7 +303,7 @@ class Stream:
         for part in parts:
             part.cancel()
         await asyncio.gather(*parts, return_exceptions=True)
-        with suppress(OSError, aiohttp.ClientError):
+        with suppress(*self._socket_errors):
             await self._socket.close()
 
     async def _write(self) -> str:
@@ -296,20 +321,20 @@ class Stream:
                     frame = _array_header(count) + b"".join([data for _, data in rows[:count]])
                     rows = rows[count:]
                     await self._socket.send_bytes(frame)
-        except (OSError, aiohttp.ClientError) as error:
+        except self._socket_errors as error:
             return f"the connection failed: {error!r}"
 
     async def _read(self) -> str:
         """Dispatch responses until the connection ends, and return the reason."""
         try:
-            while (message := await self._socket.receive()).type is aiohttp.WSMsgType.BINARY:
+            while (message := await self._socket.receive()).type is self._frame_types.BINARY:
                 for number, row in enumerate(_decode(message.data)):
                     if number and not number % SLICE:
                         await asyncio.sleep(0)
                     self._dispatch(*row)
         except ValueError as error:
             return f"the node sent an invalid response: {error}"
-        if message.type is aiohttp.WSMsgType.CLOSE and message.extra:
+        if message.type is self._frame_types.CLOSE and message.extra:
             return f"the node closed the connection: {message.extra}"
         return f"the connection was closed ({self._socket.close_code})"
 
