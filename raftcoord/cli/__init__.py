@@ -17,19 +17,19 @@ COMMANDS = {
     "access": ("access", "Manage identities, roles and credentials."),
     "certs": ("certs", "Create certificates for development."),
     "cluster": ("members", "Show and remove members, or transfer leadership."),
-    "election": ("views", "Inspect elections."),
+    "election": ("views", "Inspect elections, or depose a leader."),
     "lock": ("locks", "Inspect and release locks, or run a command under one."),
     "recover": ("recovery", "Continue with one member after permanently losing the majority."),
-    "ring": ("views", "Inspect hash rings and look up keys."),
+    "ring": ("views", "Inspect and delete hash rings, and look up keys."),
     "serve": ("node", "Run a node until SIGTERM or Ctrl-C."),
     "session": ("views", "List and end sessions."),
     "snapshot": ("snapshots", "Save a backup, or create a new cluster from one."),
-    "status": ("views", "Show each node's role, leader, revision and problems."),
-    "tx": ("transactions", "Inspect and resolve transactions."),
+    "status": ("status", "Show each node's role, leader, revision and problems."),
+    "tx": ("transactions", "Inspect and resolve transactions, including sagas."),
     "watch": ("views", "Stream the changes under a path: raftcoord watch locks/orders"),
 }
 """Module and summary of each command."""
-COMMON_OPTIONS = ("--nodes", "--ca", "--cert", "--key")
+COMMON_OPTIONS = ("--nodes", "--ca", "--cert", "--key", "--client-name")
 """Options with a value that may precede the command."""
 WRONG_USAGE = 64
 """sysexits: EX_USAGE."""
@@ -120,7 +120,7 @@ def main() -> None:
     """A coordination server: locks, a consistent hash ring and two-phase commit.
 
     These options may come before or after a command that has them: --nodes, --ca, --cert, --key,
-    --json.
+    --client-name, --json.
 
     Exit status: 0 success; 1 conflict with the current state; 64 usage error; 69 no node responds;
     75 unknown outcome, or timeout while waiting for a lock.

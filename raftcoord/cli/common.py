@@ -6,18 +6,18 @@ import functools
 import json
 import os
 import re
+import shutil
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 from urllib.parse import urlencode
 
 import click
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+from rich.cells import cell_len, set_cell_size
 
 from raftcoord import arguments
 from raftcoord.client import Client
+from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
 from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError
@@ -83,6 +83,12 @@ def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
+CLIENT_NAME = click.option(
+    "--client-name",
+    callback=_export_as(owners.CLIENT_NAME),
+    expose_value=False,
+    help="Name shown in holders, waiters and sessions. Default: $RAFTCOORD_CLIENT_NAME.",
+)
 SINCE = click.option(
     "--after",
     "since",
@@ -145,6 +151,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
     """Decorate a command: add the connection options, pass a client, and report errors."""
 
     @NODES
+    @CLIENT_NAME
     @tls_options
     @functools.wraps(command)
     def run(nodes: str, ca: str | None, **options: Any) -> None:
@@ -178,14 +185,25 @@ def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object
         click.echo(json.dumps(value, ensure_ascii=False))
         return
     records: Sequence[Any] = value if isinstance(value, list) else [value]
-    table = Table(box=None, pad_edge=False)
-    for title in columns:
-        table.add_column(title, overflow="fold")
-    for record in records:
-        table.add_row(*[Text(printable(_text(getter(record)))) for getter in columns.values()])
-    # Do not wrap lines when writing to a pipe.
-    console = Console(width=None if sys.stdout.isatty() else 10_000, highlight=False)
-    console.print(table)
+    rows = [[printable(_text(cell(record))) for cell in columns.values()] for record in records]
+    widths = [max(map(cell_len, column)) for column in zip(columns, *rows, strict=True)]
+    header, *lines = ["  ".join(map(set_cell_size, row, widths)) for row in (columns, *rows)]
+    if sys.stdout.isatty() and len(header) > shutil.get_terminal_size().columns:
+        _show_folded(columns, rows)
+    else:
+        click.echo("\n".join([click.style(header, bold=True), *lines]))
+
+
+def _show_folded(titles: Iterable[str], rows: list[list[str]]) -> None:
+    """Print a table that is wider than the terminal. Importing rich's layout takes 0.05 s."""
+    from rich.console import Console
+    from rich.table import Column, Table
+    from rich.text import Text
+
+    table = Table(*(Column(title, overflow="fold") for title in titles), box=None, pad_edge=False)
+    for row in rows:
+        table.add_row(*map(Text, row))
+    Console(highlight=False).print(table)
 
 
 def printable(text: str) -> str:
@@ -202,6 +220,11 @@ def getter(*fields: str) -> Callable[[Any], Any]:
         return record
 
     return get_field
+
+
+def next_waiters(record: Any) -> list[str]:
+    """Return the names of the first waiters of a lock or an election."""
+    return [waiter["owner"] for waiter in record.get("waiters", ())]
 
 
 def _text(value: object) -> str:

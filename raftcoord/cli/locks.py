@@ -11,12 +11,15 @@ import click
 
 from raftcoord.cli.common import (
     AS_JSON,
+    CLIENT_NAME,
     NODES,
     duration,
     fail,
     get,
     getter,
+    next_waiters,
     pages,
+    printable,
     show,
     tls_options,
     with_client,
@@ -47,12 +50,14 @@ def list_locks(client: Client, prefix: str, as_json: bool) -> None:
 @AS_JSON
 @with_client
 def get_lock(client: Client, name: str, as_json: bool) -> None:
-    """Show the holders of a lock and the number of waiters."""
+    """Show the holders of a lock and its first waiters."""
     found = get(client, f"/v1/locks/{quote(name, safe='')}")
     if as_json or not found["holders"]:
         show(found, as_json, _COLUMNS)
     else:
         show(found["holders"], as_json, _HOLDER)
+        if waiters := next_waiters(found):
+            click.echo(printable(f"{found['queue']} waiting; next: {', '.join(waiters)}"))
 
 
 @lock.command("release")
@@ -114,6 +119,7 @@ def _has_value(parameter: click.Parameter) -> bool:
 @click.option("--for-ever", is_flag=True, help="Wait without a time limit.")
 @click.option("--at-least", type=duration(), help="Minimum time before others can get the lock.")
 @NODES
+@CLIENT_NAME
 @tls_options
 def run(
     name: str,
@@ -156,6 +162,7 @@ _COLUMNS = {
     "holders": lambda record: [holder["owner"] for holder in record["holders"]],
     "tokens": lambda record: [holder["token"] for holder in record["holders"]],
     "waiting": getter("queue"),
+    "next": next_waiters,
 }
 _HOLDER = {
     "owner": getter("owner"),

@@ -1,89 +1,27 @@
-"""`raftcoord status`, `election`, `ring`, `session` and `watch`."""
+"""`raftcoord election`, `ring`, `session` and `watch`."""
 
 from __future__ import annotations
 
 import json
-import os
-from contextlib import suppress
-from typing import Any
 from urllib.parse import quote
 
 import click
 
 from raftcoord.cli.common import (
     AS_JSON,
-    NODES,
-    fail,
     get,
     getter,
+    next_waiters,
     pages,
     show,
-    tls_options,
     with_client,
 )
 from raftcoord.client import Client
-from raftcoord.client.transport.addresses import (
-    CREDENTIAL,
-    check_credential,
-    create_tls_context,
-    parse_addresses,
-)
-from raftcoord.errors import CallerError, RaftcoordError
-
-
-@click.command()
-@NODES
-@tls_options
-@AS_JSON
-def status(nodes: str, ca: str | None, as_json: bool) -> None:
-    """Show each node's role, leader, revision and problems."""
-    found, code = [], 69
-    problems: dict[str, None] = {}
-    try:
-        urls = parse_addresses(nodes)
-        create_tls_context(ca, urls)
-        check_credential(os.environ.get(CREDENTIAL))
-    except RaftcoordError as error:
-        fail(error)
-    for url in urls:
-        with Client(url, retry_timeout=1.0, ca=ca) as client:
-            try:
-                found.append(get(client, "/v1/status"))
-                code = 0
-                with suppress(RaftcoordError):  # the caller may lack the permission
-                    problems |= dict.fromkeys(get(client, "/v1/cluster")["problems"])
-            except RaftcoordError as error:
-                refused = isinstance(error, CallerError)  # the node itself is up
-                role = "refuses" if refused else "does not answer"
-                found.append({"node": url, "role": role, "problem": error.detail})
-                if refused and code:
-                    code = error.exit_code
-    columns = {
-        "node": getter("node"),
-        "role": getter("role"),
-        "leader": getter("leader"),
-        "term": getter("term"),
-        "revision": getter("revision"),
-        "ready": getter("ready"),
-        "alarms": lambda record: len(record.get("alarms", ())),
-        "problem": _problem,
-    }
-    show(found, as_json, columns)
-    for problem in () if as_json else problems:
-        click.echo(f"! {problem}")
-    if code:
-        raise SystemExit(code)
-
-
-def _problem(record: dict[str, Any]) -> str | None:
-    if record.get("cut_off"):
-        return "cannot reach a majority: this may be out of date"
-    return record.get("problem")
 
 
 @click.group()
 def election() -> None:
-    """Inspect elections."""
+    """Inspect elections, or depose a leader."""
 
 
 _ELECTION = {
@@ -91,6 +29,7 @@ _ELECTION = {
     "leader": getter("leader", "owner"),
     "token": getter("leader", "token"),
     "waiting": getter("queue"),
+    "next": next_waiters,
     "value": getter("value"),
 }
 
@@ -113,9 +52,28 @@ def get_election(client: Client, name: str, as_json: bool) -> None:
     show(get(client, f"/v1/elections/{quote(name, safe='')}"), as_json, _ELECTION)
 
 
+@election.command()
+@click.argument("name")
+@click.option("--token", type=int, help="Depose only the leader with this token.")
+@AS_JSON
+@with_client
+def depose(client: Client, name: str, token: int | None, as_json: bool) -> None:
+    """End the leader's term by force; the next candidate takes over.
+
+    The leader notices at its next renewal, and may act as the leader until then.
+    """
+    query = "" if token is None else f"?token={token}"
+    found = client._core.request("DELETE", f"/v1/elections/{quote(name, safe='')}{query}").value
+    show(found, as_json, {"name": getter("name"), "ended token": getter("token")})
+    if found["token"] is None:
+        which = " with that token" if token else ""
+        click.echo(f"raftcoord: {name} has no leader{which}", err=True)
+        raise SystemExit(1)
+
+
 @click.group()
 def ring() -> None:
-    """Inspect hash rings and look up keys."""
+    """Inspect and delete hash rings, and look up keys."""
 
 
 @ring.command("ls")
@@ -164,6 +122,16 @@ def plan(client: Client, name: str, before: int, after: int | None, as_json: boo
     found = get(client, f"/v1/rings/{quote(name, safe='')}/plan?from={before}{to}&limit=1000")
     columns = {"from": getter("from"), "to": getter("to"), "share": lambda r: f"{r['share']:.3%}"}
     show(found if as_json else found["ranges"], as_json, columns)
+
+
+@ring.command("delete")
+@click.argument("name")
+@AS_JSON
+@with_client
+def delete_ring(client: Client, name: str, as_json: bool) -> None:
+    """Delete a ring with its members. A handoff ring must be empty."""
+    found = client._core.request("DELETE", f"/v1/rings/{quote(name, safe='')}").value
+    show(found, as_json, {"name": getter("name"), "version": getter("version")})
 
 
 @click.group()

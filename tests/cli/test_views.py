@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from click import unstyle
 from click.testing import CliRunner
 
-from raftcoord.cli import main
+from cluster.data.layout import free_port
+from raftcoord.cli import common, main
 from raftcoord.client import Client
 from tests.client.harness import InspectedCluster
+from tests.cluster.harness import wait_for
 
 
 class Cli:
@@ -108,3 +113,61 @@ def test_errors_are_one_sentence_with_the_exit_status_of_their_kind(cli: Cli) ->
     assert cli.run("ring", "members", "none", code=1).startswith("raftcoord: ")
     done = CliRunner().invoke(main, ["lock", "ls", "--nodes", "a/b"])
     assert (done.exit_code, done.output.count("\n")) == (64, 1)
+
+
+def test_status_lists_a_node_that_is_down(cli: Cli) -> None:
+    down = f"127.0.0.1:{free_port(1)}"
+    for nodes, code in ((down, 69), (f"{down},{cli.here.address}", 0)):
+        done = CliRunner().invoke(main, ["status", "--json", "--nodes", nodes])
+        assert (done.exit_code, json.loads(done.output)[0]["role"]) == (code, "does not answer")
+
+
+def test_common_options_may_precede_the_command(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAFTCOORD_NODES", "not/used")
+    for line, code, expected in (
+        ("--nodes {} --json lock ls", 0, '"orders/42"'),
+        ("--json lock --nodes={} get orders/42", 0, '"orders/42"'),
+        ("--nodes not/used lock ls --nodes {}", 0, "orders/42"),
+        ("--nodes {} --ca none.pem lock ls", 64, "ca is given"),
+        ("--nodes {} lock --help", 0, "Commands:"),
+        ("--nodes {} lok ls", 64, "Did you mean 'lock'?"),
+        ("--nodes {} certs init", 64, "No such option"),
+        ("lock --nodes", 64, "requires an argument"),
+    ):
+        done = CliRunner().invoke(main, line.format(cli.here.address))
+        assert (done.exit_code, expected in done.output) == (code, True), done.output
+
+
+def test_depose_a_leader_and_delete_a_ring(cli: Cli) -> None:
+    token = cli.json("election", "get", "mailer")["leader"]["token"]
+    assert "that token" in cli.run("election", "depose", "mailer", f"--token={token + 1}", code=1)
+    assert cli.json("election", "depose", "mailer")["token"] == token
+    assert "has no leader" in cli.run("election", "depose", "mailer", code=1)
+    cli.run("ring", "delete", "cache")
+    assert cli.json("ring", "ls") == []
+    assert "cache" in cli.run("ring", "delete", "cache", code=1)
+
+
+def test_a_waiter_is_shown_by_name(cli: Cli) -> None:
+    with ThreadPoolExecutor() as pool, cli.here.client(name="packer") as client:
+        pool.submit(client.lock("orders/42").acquire)
+        wait_for(lambda: "packer/" in cli.run("lock", "ls"), "the client waits")
+        assert "1 waiting; next: packer/" in cli.run("lock", "get", "orders/42")
+        assert "packer" in cli.run("session", "ls")
+
+
+@pytest.mark.parametrize(
+    ("width", "expected"),
+    [(80, ["a     b", "订单  [b]45678"]), (11, ["a     b", "订单  [b]45", "      678"])],
+)
+def test_tables_fit_the_terminal(
+    width: int,
+    expected: list[str],
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    common.show({}, False, {"a": lambda _: "订单", "b": lambda _: "[b]45678"})
+    assert [line.rstrip() for line in unstyle(capsys.readouterr().out).splitlines()] == expected

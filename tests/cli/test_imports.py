@@ -1,0 +1,49 @@
+"""Each command imports only what it needs: imports take most of its run time."""
+
+import subprocess
+import sys
+
+import click
+
+from raftcoord.cli import COMMANDS, main
+from raftcoord.testing import MemoryCluster
+from tests.project.runner import ROOT
+
+PROGRAM = """
+import sys
+from raftcoord.cli import main
+main(standalone_mode=False)
+print(*sys.modules)
+"""
+
+
+def imported_by(*words: str) -> set[str]:
+    """Run a command in a new process and return the names of its modules."""
+    command = [sys.executable, "-c", PROGRAM, *words]
+    output = subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)
+    return set(output.splitlines()[-1].split())
+
+
+def test_help_imports_no_command() -> None:
+    found = {name for name in imported_by("--help") if name.startswith(("raftcoord.", "rich"))}
+    assert found == {"raftcoord.cli", "raftcoord.errors"}
+
+
+def test_serve_imports_neither_the_client_nor_other_commands() -> None:
+    packages = ("raftcoord.cli.", "raftcoord.client", "rich")
+    found = {name for name in imported_by("serve", "--help") if name.startswith(packages)}
+    assert found == {"raftcoord.cli.node"}
+
+
+def test_status_and_the_client_package_import_no_large_library() -> None:
+    with MemoryCluster() as cluster:
+        found = imported_by("status", "--nodes", cluster.address)
+    assert "raftcoord.client" in found
+    assert not found & {"aiohttp", "yarl", "rich.console", "raftcoord.server", "raftcoord.commands"}
+
+
+def test_help_lists_each_command_with_its_own_summary() -> None:
+    for name, (_, summary) in COMMANDS.items():
+        command = main.get_command(click.Context(main), name)
+        assert command is not None
+        assert command.get_short_help_str(100) == summary
