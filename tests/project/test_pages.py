@@ -31,6 +31,7 @@ def test_quick_start_runs(cluster: LocalCluster) -> None:
     data = f"--data {cluster.folder}"
     for language, written in re.findall(r"^```(\w+)\n(.*?)^```", page, re.M | re.S):
         code = re.sub(r":808(\d)", lambda port: f":{cluster.port + int(port[1])}", written)
+        code = code.replace("time.sleep(10)", "pass")
         code = code.replace("cluster up", f"cluster up --port {cluster.port}")
         code = re.sub(r"(python3 -m cluster .*)", rf"\1 {data}", code)
         command = ["bash", "-uc"] if language == "sh" else [sys.executable, "-c"]
@@ -71,6 +72,13 @@ def test_repository_paths_exist(page: Path) -> None:
     paths = {path.rstrip(".") for path in PATH.findall(text)} - NOT_PATHS
     paths.update(re.findall(r"`([\w/]+/\w+\.py)`", text))
     assert sorted(path for path in paths if not (ROOT / path).exists()) == []
+
+
+def test_curl_examples_show_errors() -> None:
+    """With `-s` alone, curl prints nothing if the node is down."""
+    silent = re.compile(r"\bcurl\b(?!.* (-[a-zA-Z]*S|--show-error)).* (-[a-zA-Z]*s|--silent)")
+    files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]
+    assert [file for file in files if silent.search(file.read_text())] == []
 
 
 def anchors(page: Path) -> set[str]:

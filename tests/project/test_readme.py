@@ -13,6 +13,7 @@ import pytest
 
 from cluster.data.layout import free_port
 from cluster.http import NoResponse, request
+from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
@@ -68,7 +69,8 @@ def examples(page: str) -> list[str]:
 
 def test_readme_examples_run(node: int) -> None:
     client, simple = examples("README.md")
-    assert run_example(client, node) == [
+    assert run_example(client.replace("time.sleep(10)", "pass"), node) == [
+        "waiting for the lock",
         "lock acquired; token 1",
         "only this process makes the report",
         "this process is the leader",
@@ -78,6 +80,19 @@ def test_readme_examples_run(node: int) -> None:
         "lock acquired",
         "committed",
     ]
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/index.md"])
+def test_first_example_pauses_while_it_holds_the_lock(page: str) -> None:
+    with MemoryCluster() as cluster, cluster.client() as second:
+        code = re.sub(r"localhost:808\d", cluster.address, examples(page)[0])
+        seen = []
+
+        def pause(seconds: float) -> None:
+            seen.append((seconds, second.lock("orders/42").try_lock()))
+
+        exec(code.replace("time.sleep", "pause"), {"pause": pause})
+        assert seen == [(10, None)]
 
 
 def test_client_examples_run(node: int) -> None:
