@@ -32,6 +32,7 @@ COUNTERS = {
     "transaction id": {
         "transaction.begin": "id",
         "simple.prepare": "transaction",
+        "saga.begin": "id",
         "keyed.begin": "id",
     },
     "session id": {"session.open": "id", "keyed.open": "id"},

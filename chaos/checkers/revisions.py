@@ -23,6 +23,7 @@ ENTRIES_OF_THEIR_OWN = frozenset(
 """Writes that always create a log entry, as do acquires without a wait."""
 VOLATILE = frozenset(
     (
+        "age",
         "expires_in",
         "next_in",
         "retry_after",

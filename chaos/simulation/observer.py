@@ -86,9 +86,14 @@ class Observer:
         """Called when a read barrier completes. `index` is None if it failed."""
 
     def notified(
-        self, time: float, member: str, message: dict[str, Any], status: int | None
+        self,
+        time: float,
+        member: str,
+        message: dict[str, Any],
+        status: int | None,
+        body: bytes = b"",
     ) -> None:
-        """Called when a participant receives a decision (`status` None) and when it responds."""
+        """Called when a member sends a callback (`status` None) and when the receiver responds."""
 
     def fault(self, time: float, name: str, detail: str) -> None:
         """Called when a fault starts or ends."""

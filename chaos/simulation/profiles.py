@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from chaos.workloads import WORKLOADS
 
+SAGAS = "chaos.workloads.sagas:Sagas"
 SLOWEST_SYNC = 0.001
 ClientMode = Literal["direct", "http", "stream"]
 """The clients' protocol: direct (bypassing HTTP), HTTP, or the client library's stream."""
@@ -60,10 +61,11 @@ PROFILES = {
     "upgrade": Profile(
         "upgrade",
         spares=1,
-        workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades"),
+        workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades", SAGAS),
         extra_faults={"upgrade": 20, "downgrade": 6, "move": 6, "move_all": 2},
         old=True,
     ),
+    "sagas": Profile("sagas", workloads=(SAGAS,), sizes={"tracked": 100_000, "results": 60}),
     "access": Profile(
         "access",
         workloads=("locks", "sessions", "transactions", "chaos.workloads.rights:Rights"),

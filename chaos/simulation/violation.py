@@ -26,6 +26,7 @@ JUDGES = (
     "tokens",
     "leases",
     "decisions",
+    "sagas",
     "applied once",
     "answers",
     "access",

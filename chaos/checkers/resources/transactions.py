@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Set
 from dataclasses import dataclass, field
+from itertools import product
 
 from chaos.checkers.common.cache import per_history
 from chaos.checkers.common.order import Observation, decreases, repeats
@@ -100,6 +101,9 @@ def check(history: History) -> Iterator[Violation]:
         if item.may_have_run and not item.ok
         for name, vote in (item.arguments.get("votes") or {}).items()
     }
+    # The history lacks the votes that the leader requests. The simulation's judges check those.
+    for item in history.of("saga.begin"):
+        unacked.update(product(item.arguments["participants"], ("commit", "abort")))
     for txn in transactions_of(history).values():
         yield from _one_decision(txn)
         yield from _votes_kept(txn, frozenset() if txn.begun else unacked)

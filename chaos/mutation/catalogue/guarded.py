@@ -82,9 +82,9 @@ MUTATIONS = (
         "Any HTTP status from a callback counts as an acknowledgement.",
         (
             Edit(
-                "server.callbacks.notifier:DecisionNotifier._try",
-                "if not 200 <= status < 300:",
-                "if False:",
+                "server.callbacks.messages:NativeDialect.verdict",
+                "200 <= status < 300",
+                "True",
             ),
         ),
         focus=TOLD,

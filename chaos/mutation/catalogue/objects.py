@@ -282,9 +282,9 @@ MUTATIONS = (
         "Each acknowledgement erases the earlier ones.",
         (
             Edit(
-                "machine.transactions.transactions:Transactions._acked",
-                "item.acked or item.name == name",
-                "item.name == name",
+                "machine.transactions.records:Transaction.with_acks",
+                "item.acked or item.name in names",
+                "item.name in names",
             ),
         ),
         within=10,

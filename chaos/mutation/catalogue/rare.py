@@ -197,8 +197,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.transactions.transactions:Transactions._decided",
-                'forget = decision == "abort" or finished',
-                "forget = True",
+                "self._awaits_acks(number, record)",
+                'decision == "abort" and self._awaits_acks(number, record)',
             ),
         ),
         focus=FORGETFUL,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
@@ -17,10 +18,15 @@ SECRET = b"known to the receivers"
 
 
 class Participants:
-    """Shared state of all participants. While `calm` is set, they always succeed."""
+    """Shared state of all participants. While `calm` is set, they always succeed.
+
+    Attributes:
+        routes: URL prefix → handler of a message and its timeout, replacing the default behaviour.
+    """
 
     def __init__(self, loop: VirtualLoop, seed: int) -> None:
         self.calm = False
+        self.routes: dict[str, Callable[[dict[str, Any], float], Awaitable[HttpResponse]]] = {}
         self.loop = loop
         self.random = Random(f"{seed}/receivers")
 
@@ -42,6 +48,11 @@ class SimSender:
         participants, message = self._participants, msgspec.json.decode(request.body)
         random = participants.random
         self._report(message, None)
+        for prefix, serve in participants.routes.items():
+            if request.url.startswith(prefix):
+                response = await serve(message, request.timeout)
+                self._report(message, response.status, response.body)
+                return response
         await asyncio.sleep(random.uniform(0.001, 0.05))
         draw = 1.0 if participants.calm else random.random()
         if draw < 0.1:
@@ -54,8 +65,10 @@ class SimSender:
             raise NotDelivered("the answer was lost")
         return HttpResponse(status)
 
-    def _report(self, message: dict[str, Any], status: int | None) -> None:
-        self._observers.notified(self._participants.loop.time(), self._member, message, status)
+    def _report(self, message: dict[str, Any], status: int | None, body: bytes = b"") -> None:
+        self._observers.notified(
+            self._participants.loop.time(), self._member, message, status, body
+        )
 
     async def close(self) -> None:
         """Do nothing; there are no connections to close."""

@@ -4,7 +4,7 @@ The checks, in order:
 
 1. All members are voters.
 2. The cluster accepts writes with one member down.
-3. All client operations complete.
+3. All client operations complete, and so do all sagas.
 4. All members converge and become quiescent.
 5. Everything can be read through every node, as at the end of a run on a real cluster.
 """
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 from chaos.workloads.driver.final_reads import read_everything
+from chaos.workloads.sagas import SERVICE_URL
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
@@ -25,6 +26,8 @@ RECOVERY = 15.0
 """Virtual seconds within which a majority must accept a write after faults stop."""
 LONGEST_LEASE = 30.0
 """Upper bound in seconds on the workloads' leases, waits and timeouts, including fault delays."""
+LONGEST_SAGA = 360.0
+"""Upper bound in seconds on a hanging request, the longest backoff and the remaining steps."""
 REST = 0.5
 """Virtual seconds without a new revision after which the cluster is quiescent."""
 SOON = 60_000
@@ -49,6 +52,7 @@ def settle(world: World) -> None:
         lambda: world.clients.done, REQUEST_TIMEOUT + RECOVERY, "all client operations complete"
     )
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state")
+    world.until(lambda: _services_idle(world), LONGEST_SAGA, "all sagas finish")
     rest = _Quiescence(world)
     world.until(rest.reached, LONGEST_LEASE, "the cluster becomes quiescent")
     _final_reads(world)
@@ -129,6 +133,13 @@ def _agree(world: World) -> bool:
     members = _running(world)
     seen = {(m.node.applied, m.machine.digest()) for m in members if m.node and m.machine}
     return len(members) == len(world.members) and len(seen) == 1
+
+
+def _services_idle(world: World) -> bool:
+    """Return whether no request to a service is pending or delayed."""
+    tables = [m.machine.transactions.callbacks.table for m in _running(world) if m.machine]
+    urls = (callback.url for table in tables for callback in table.rows.values())
+    return not world.services.pending and not any(url.startswith(SERVICE_URL) for url in urls)
 
 
 class _Quiescence:

@@ -33,6 +33,8 @@ class Sizes(Struct, frozen=True):
         queue: queued proposals per member and priority.
         window: request numbers that a gateway may use above its lowest open one.
         retention: milliseconds for which a decided transaction is kept.
+        tracked: bytes for all transactions with `ask` or callbacks.
+        results: bytes for the results of one transaction.
     """
 
     segment: int = 1 << 14
@@ -45,6 +47,8 @@ class Sizes(Struct, frozen=True):
     queue: int = 20_000
     window: int = pending_commands.WINDOW
     retention: int = bounds.RETENTION
+    tracked: int = bounds.TRACKED_BYTES
+    results: int = bounds.RESULTS_BYTES
 
     @property
     def crowded(self) -> bool:
@@ -66,6 +70,8 @@ class Sizes(Struct, frozen=True):
             _patched(bounds, "STORED_ANSWERS", stored),
             _patched(pending_commands, "WINDOW", self.window),
             _patched(bounds, "RETENTION", self.retention),
+            _patched(bounds, "TRACKED_BYTES", self.tracked),
+            _patched(bounds, "RESULTS_BYTES", self.results),
         ):
             yield
 

@@ -18,11 +18,13 @@ from chaos.simulation.clients.agents import Clients
 from chaos.simulation.cluster.builds import OLD
 from chaos.simulation.cluster.members import CLUSTER_SECRET, DIRECT_PORT, HTTP_PORT, Member
 from chaos.simulation.cluster.processes import Processes
+from chaos.simulation.cluster.services import Services
 from chaos.simulation.cluster.sizes import sizes_of
 from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import ClientMode, Profile
 from chaos.simulation.violation import Violation
 from chaos.workloads.rights import ADMIN
+from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Configuration
@@ -84,6 +86,8 @@ class World(Processes):
             way=way,
             credential=operator_credential(CLUSTER_SECRET) if profile.auth else None,
         )
+        self.services = Services(self)
+        self.participants.routes[SERVICE_URL] = self.services.serve
         self.observers.began(self)
 
     # Membership.

@@ -9,6 +9,7 @@ from chaos.simulation.judges.models.deadlines import DeadlineModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.retention import RetentionModel
 from chaos.simulation.judges.models.rings import RingModel
+from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.judges.models.transactions import TransactionModel
 from chaos.simulation.judges.safety.check_quorum import CheckQuorum
@@ -29,6 +30,7 @@ from chaos.simulation.judges.service.limits import Limits
 from chaos.simulation.judges.service.liveness import Liveness
 from chaos.simulation.judges.service.peer_identity import PeerIdentity
 from chaos.simulation.judges.service.responses import Responses
+from chaos.simulation.judges.service.sagas import SagaRequests
 from chaos.simulation.observer import Observer
 
 
@@ -39,15 +41,17 @@ def all_judges() -> tuple[Observer, ...]:
     locks, rings = LockModel(deadlines, sessions), RingModel(sessions)
     transactions = TransactionModel(deadlines, sessions, locks, rings)
     callbacks = Callbacks(transactions)
-    access = AccessModel()
-    readers = (access, sessions, locks, rings, transactions, callbacks, deadlines)
+    access, sagas = AccessModel(), SagaModel()
+    readers = (access, sessions, locks, rings, transactions, sagas, callbacks, deadlines)
     applied_log = AppliedLog(dedup, readers)
     logs = Logs(applied_log)
     journals = DurableJournals(logs)
     applied_log.add(Durability(logs, journals))
     liveness = Liveness(applied_log, deadlines)
     applied_log.add(liveness)
-    applied_log.add(RetentionModel())
+    applied_log.add(RetentionModel(sagas))
+    requests = SagaRequests(sagas, liveness)
+    applied_log.add(requests)
     return (
         ElectionSafety(),
         logs,
@@ -68,6 +72,8 @@ def all_judges() -> tuple[Observer, ...]:
         Membership(logs),
         PeerIdentity(),
         callbacks,
+        sagas,
+        requests,
         FullDisks(),
         FeatureLevels(),
         access,

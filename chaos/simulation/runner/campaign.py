@@ -22,6 +22,8 @@ FIVE_EVERY = 4
 """In the `mixed` profile, every Nth seed runs with five members."""
 UPGRADE_EVERY = 20
 """In the `mixed` profile, every Nth seed runs a rolling upgrade."""
+SAGAS_EVERY = 10
+"""In the `mixed` profile, every Nth seed runs sagas."""
 PROGRESS = 0.5
 CHOICES = ("mixed", *PROFILES, "both")
 
@@ -67,6 +69,8 @@ def profile_of(seed: int, choice: str) -> tuple[str, ...]:
         return ("three", "five")
     if choice == "mixed" and seed % UPGRADE_EVERY == UPGRADE_EVERY - 1:
         return ("upgrade",)
+    if choice == "mixed" and seed % SAGAS_EVERY == SAGAS_EVERY // 2:
+        return ("sagas",)
     if choice == "mixed":
         return ("five",) if seed % FIVE_EVERY == 0 else ("three",)
     return (choice,)

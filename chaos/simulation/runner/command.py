@@ -59,7 +59,7 @@ def register(
         "--profile",
         choices=campaign.CHOICES,
         default="mixed",
-        help="mixed (default) picks three, five or upgrade by seed; both runs three and five",
+        help="mixed (default) picks a profile by seed; both runs three and five",
     )
     parser.add_argument("--jobs", type=int, help=f"processes (default {cores()})")
     parser.add_argument(

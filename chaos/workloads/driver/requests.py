@@ -23,9 +23,10 @@ Arguments are named as in the API; durations are seconds.
 | ring.read; ring.lookup; rings.list | ring; ring, key, n; limit |
 | lock.peek; ring.peek | name; ring: as read, with consistency=stale; min_revision? |
 | transaction.begin | participants, timeout, decide, session?, votes?, guards?, callbacks? |
-| transaction.vote | id, participant, vote |
-| transaction.commit, .rollback, .retry; .ack | id; id, participant |
-| transaction.read; transactions.list | id, wait?; limit, after? |
+| saga.begin | as transaction.begin; ask?, key?, meta?, retention? |
+| transaction.vote | id, participant, vote, result? |
+| transaction.commit, .rollback, .retry, .forget; .ack | id; id, participant |
+| transaction.read; transactions.list | id, wait?; limit, after?, state? |
 | watch.listen | prefix, since? |
 | simple.lock, simple.prepare | key, expire, value |
 | simple.unlock, simple.commit | key, value |
@@ -168,10 +169,12 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "ring.lookup": _without_body("GET", "/v1/rings/{}/lookup", "ring"),
     "rings.list": _without_body("GET", "/v1/rings"),
     "transaction.begin": _post("/v1/transactions"),
+    "saga.begin": _post("/v1/transactions"),
     "transaction.vote": _post("/v1/transactions/{}/votes", "id"),
     "transaction.commit": _post("/v1/transactions/{}/commit", "id"),
     "transaction.rollback": _post("/v1/transactions/{}/rollback", "id"),
     "transaction.retry": _post("/v1/transactions/{}/retry", "id"),
+    "transaction.forget": _post("/v1/transactions/{}/forget", "id"),
     "transaction.ack": _post("/v1/transactions/{}/acks", "id"),
     "transaction.read": _without_body("GET", "/v1/transactions/{}", "id"),
     "transactions.list": _without_body("GET", "/v1/transactions"),

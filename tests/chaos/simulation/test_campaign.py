@@ -246,9 +246,9 @@ def test_results_must_be_a_regular_file() -> None:
         run_campaign([1], Path("/dev/null"))
 
 
-def test_of_two_hundred_seeds_fifty_have_five_members_and_ten_are_upgraded() -> None:
+def test_mixed_seeds_are_spread_over_the_profiles() -> None:
     names = [name for seed in parse_seeds("1..200") for name in profile_of(seed, "mixed")]
-    assert Counter(names) == {"three": 140, "five": 50, "upgrade": 10}
+    assert Counter(names) == {"three": 120, "sagas": 20, "five": 50, "upgrade": 10}
     assert profile_of(3, "both") == ("three", "five")
     assert profile_of(3, "five") == ("five",)
 

@@ -1,11 +1,13 @@
 """Decided transactions are kept for their retention period.
 
-The period starts at the decision for an abort, and at the last acknowledgement for a commit.
+The period starts at the decision for an abort, and at the last acknowledgement for a commit. For a
+tracked transaction, it starts when `SagaModel` awaits no more acknowledgements.
 """
 
 from __future__ import annotations
 
 from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcknowledgeTransaction,
@@ -31,7 +33,8 @@ class _Retained:
 class RetentionModel:
     """Model of transactions with participants. `forgotten` counts the deleted ones."""
 
-    def __init__(self) -> None:
+    def __init__(self, sagas: SagaModel) -> None:
+        self._sagas = sagas
         self.forgotten = 0
         self._all: dict[int, _Retained] = {}
 
@@ -58,6 +61,16 @@ class RetentionModel:
                 known.waits_for.discard(command.participant)
                 if known.committed and not known.waits_for:
                     known.since = entry.clock
+        self._follow_tracked(entry)
+
+    def _follow_tracked(self, entry: Entry) -> None:
+        for number, saga in self._sagas.changed.items():
+            known = self._all[number]
+            known.waits_for = set(saga.awaited)
+            if known.waits_for:
+                known.since = None
+            elif known.since is None:
+                known.since = entry.clock
 
     def _forget(self, entry: Entry, number: int) -> None:
         known = self._all.pop(number, None)

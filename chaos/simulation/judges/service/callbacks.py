@@ -46,18 +46,23 @@ class Callbacks(Observer):
                 raise Violation(DECISIONS, f"{text} {command.participant} without a 2xx response")
 
     def notified(
-        self, time: float, member: str, message: dict[str, Any], status: int | None
+        self,
+        time: float,
+        member: str,
+        message: dict[str, Any],
+        status: int | None,
+        body: bytes = b"",
     ) -> None:
         number, decision = message["transaction"], message["decision"]
         if status is not None:
-            if 200 <= status < 300:
+            if decision is not None and 200 <= status < 300:
                 self._answered.add((number, message["participant"]))
             return
-        if decision != self._decisions.decided(number):
+        if decision not in (None, self._decisions.decided(number)):
             text = f"{member} sends {decision} for transaction {number}; the decision is"
             raise Violation(DECISIONS, f"{text} {self._decisions.decided(number)}")
         if self._world.hosts[member].node.core.role != LEADER:
-            text = f"{member} sends the decision of transaction {number} but is not the leader"
+            text = f"{member} sends a callback of transaction {number} but is not the leader"
             raise Violation(DECISIONS, text)
 
     def ended(self, time: float, world: Any) -> None:

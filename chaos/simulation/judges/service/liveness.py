@@ -34,7 +34,7 @@ class Liveness(Observer):
     def __init__(self, applied_log: AppliedLog, due: DeadlineModel) -> None:
         self._applied_log = applied_log
         self._due = due
-        self._since: float | None = None
+        self.healthy_since: float | None = None
         self._open: dict[str, tuple[float, Invoke]] = {}
         self._entry: tuple[float, int] | None = None
 
@@ -49,31 +49,31 @@ class Liveness(Observer):
         self._open.pop(line.id, None)
 
     def started(self, time: float, member: str, life: int) -> None:
-        self._since = None
+        self.healthy_since = None
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        self._since = None
+        self.healthy_since = None
 
     def fault(self, time: float, name: str, detail: str) -> None:
-        self._since = None
+        self.healthy_since = None
 
     def tick(self, time: float, world: Any) -> None:
         if not is_healthy(world):
-            self._since = None
-        elif self._since is None:
-            self._since = time
-        if self._since is None or time - self._since < SETTLED:
+            self.healthy_since = None
+        elif self.healthy_since is None:
+            self.healthy_since = time
+        if self.healthy_since is None or time - self.healthy_since < SETTLED:
             return
-        calm = f"the cluster has been healthy since {self._since:.3f}"
+        calm = f"the cluster has been healthy since {self.healthy_since:.3f}"
         leader = world.leader()
         if leader is None:
             raise Violation(LIVENESS, f"{calm} and has no leader; {world.describe()}")
         for begun, line in self._open.values():
-            waits = time - max(begun, self._since + SETTLED)
+            waits = time - max(begun, self.healthy_since + SETTLED)
             if waits > RESPONSE_TIME + float(line.arguments.get("wait", 0)):
                 text = f"{calm}, and {line.kind} of {line.client} at {line.node} has waited since"
                 raise Violation(LIVENESS, f"{text} {begun:.3f}")
-        self._check_leases(time, self._since, world)
+        self._check_leases(time, self.healthy_since, world)
 
     def _check_leases(self, time: float, since: float, world: Any) -> None:
         """Check that deadlines fire on time under a stable leader."""

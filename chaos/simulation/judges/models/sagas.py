@@ -1,0 +1,190 @@
+"""Reference model of tracked transactions: sagas, TCC and others with callbacks.
+
+It derives from the log alone whose turn it is and which acknowledgements are missing, by the rules
+in docs/callbacks.md. `TransactionModel` checks the decisions, and `service.sagas` compares requests
+and reads with this model.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+
+import msgspec
+
+from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.commands import (
+    AcknowledgeTransaction,
+    BeginTransaction,
+    ForgetTransaction,
+    NoteCallbacks,
+    TransactionAnswer,
+    VoteTransaction,
+    bounds,
+)
+from raftcoord.machine.machine import Machine
+
+SAGAS = "sagas"
+LEVEL = 3
+
+
+@dataclass(frozen=True)
+class Saga:
+    """State of a tracked transaction at one revision.
+
+    Args:
+        results: participant → JSON; empty bytes if the result was dropped.
+        attempts: participant → recorded failures of its current request.
+        given_up: an operator has stopped waiting for acknowledgements.
+    """
+
+    begin: BeginTransaction
+    votes: dict[str, str]
+    results: dict[str, bytes] = field(default_factory=dict)
+    attempts: dict[str, int] = field(default_factory=dict)
+    decision: str | None = None
+    acked: frozenset[str] = frozenset()
+    given_up: bool = False
+
+    @property
+    def remaining(self) -> list[str]:
+        """The participants without a commit vote. In a saga, the first is the current step."""
+        return [name for name in self.begin.participants if self.votes.get(name) != "commit"]
+
+    @property
+    def awaited(self) -> list[str]:
+        """The participants for whose acknowledgement the record must be kept."""
+        everyone = self.begin.ask is not None or self.decision != "abort"
+        names = [name for name in self.begin.participants if everyone or self._has_url(name)]
+        return [] if self.given_up else [name for name in names if name not in self.acked]
+
+    @property
+    def undoing(self) -> bool:
+        return self.decision == "abort" and bool(self.awaited)
+
+    @property
+    def active(self) -> list[str]:
+        """The participants to which the leader may and must send a request."""
+        ask = self.begin.ask
+        if self.decision is None:
+            names = {"in_order": self.remaining[:1], "at_once": self.remaining, None: []}[ask]
+            return list(filter(self._has_url, names))
+        names = list(filter(self._has_url, self.awaited))
+        if ask != "in_order":
+            return names
+        return [name for at, name in enumerate(names, 1) if all(map(self.attempts.get, names[at:]))]
+
+    def _has_url(self, name: str) -> bool:
+        return name in self.begin.callbacks
+
+    def after_vote(self, command: VoteTransaction) -> Saga:
+        new = {name: vote for name, vote in command.votes.items() if name not in self.votes}
+        results = {name: data for name, data in (command.results or {}).items() if name in new}
+        return replace(
+            self,
+            votes={**self.votes, **new},
+            results=self.results | results,
+            attempts=self.attempts | dict.fromkeys(new, 0),
+        )
+
+    def after_decision(self, decision: str) -> Saga:
+        acked: set[str] = set()
+        if self.begin.ask == "in_order":
+            unstarted = set(self.remaining[1:]) - set(self.votes)
+            acked = set(self.begin.callbacks) if decision == "commit" else unstarted
+        return replace(self, decision=decision, acked=frozenset(acked), attempts={})
+
+
+class SagaModel(Observer):
+    """All tracked transactions of the run.
+
+    Attributes:
+        latest: id → newest state, also of deleted transactions.
+        stored: ids of those that are not deleted.
+        changed: id → state, for those that the last command changed.
+    """
+
+    def __init__(self) -> None:
+        self.latest: dict[int, Saga] = {}
+        self.stored: set[int] = set()
+        self.changed: dict[int, Saga] = {}
+        self._history: dict[int, list[tuple[int, Saga]]] = {}
+
+    def at(self, number: int, revision: int) -> Saga | None:
+        """Return the state at a revision, or None if there was no such tracked transaction."""
+        states = reversed(self._history.get(number, ()))
+        return next((saga for since, saga in states if since <= revision), None)
+
+    def read(self, entry: Entry) -> None:
+        self.changed = {}
+        command = entry.envelope.command if entry.envelope and entry.fresh else None
+        number = entry.reply.id if isinstance(entry.reply, TransactionAnswer) else 0
+        if isinstance(command, BeginTransaction) and number:
+            self._begin(entry, number, command)
+        elif isinstance(command, VoteTransaction) and number in self.stored:
+            self._put(entry, number, self.latest[number].after_vote(command))
+        for event in entry.events:
+            if event.kind == "transaction.decided" and (decided := int(event.key)) in self.stored:
+                self._put(entry, decided, self.latest[decided].after_decision(event.data.decision))
+            elif event.kind == "transaction.forgotten":
+                self.stored.discard(int(event.key))
+        saga = self.latest.get(number)
+        if isinstance(command, AcknowledgeTransaction) and saga:
+            self._put(entry, number, replace(saga, acked=saga.acked | {command.participant}))
+        elif isinstance(command, ForgetTransaction) and saga and saga.awaited:
+            self._put(entry, number, replace(saga, given_up=True))
+        elif isinstance(command, NoteCallbacks) and not isinstance(entry.reply, Exception):
+            self._note(entry, command)
+        if entry.last:
+            self._check_rows(entry)
+
+    def _put(self, entry: Entry, number: int, saga: Saga) -> None:
+        self.latest[number] = self.changed[number] = saga
+        self._history.setdefault(number, []).append((entry.revision, saga))
+
+    def _begin(self, entry: Entry, number: int, command: BeginTransaction) -> None:
+        assert entry.envelope is not None
+        if command.ask is None and not (command.callbacks and entry.envelope.v > 1):
+            return
+        if entry.machine.level < LEVEL:
+            text = f"entry {entry.number} begins tracked transaction {number} at level"
+            raise Violation("feature levels", f"{text} {entry.machine.level}")
+        self.stored.add(number)
+        self._put(entry, number, Saga(command, dict(command.votes)))
+
+    def _note(self, entry: Entry, command: NoteCallbacks) -> None:
+        for note in command.notes:
+            saga, name = self.latest.get(note.id), note.participant
+            if saga and name in saga.active and note.voting == (saga.decision is None):
+                attempts = saga.attempts | {name: note.attempts}
+                self._put(entry, note.id, replace(saga, attempts=attempts))
+
+    # Byte accounting.
+
+    def _check_rows(self, entry: Entry) -> None:
+        """Check that exactly the stored transactions are charged, at least for their data."""
+        rows = entry.machine.transactions.progress.table.rows
+        if rows.keys() != self.stored:
+            text = f"after entry {entry.number} the progress rows are wrong for transactions"
+            raise Violation("bounds", f"{text} {sorted(rows.keys() ^ self.stored)}")
+        for number, saga in self.changed.items():
+            results = sum(map(len, saga.results.values()))
+            if results > bounds.RESULTS_BYTES:
+                raise Violation("bounds", f"transaction {number} has {results} bytes of results")
+            data = results + len(msgspec.json.encode([saga.begin.meta, saga.begin.callbacks]))
+            if saga.awaited and number in rows and rows[number].size < data:
+                text = f"transaction {number} holds {data} bytes but is charged {rows[number].size}"
+                raise Violation("bounds", text)
+        _check_total(entry.member, entry.machine)
+
+    def restored(self, time: float, member: str, machine: Machine) -> None:
+        _check_total(member, machine)
+
+
+def _check_total(member: str, machine: Machine) -> None:
+    progress = machine.transactions.progress
+    total = sum([row.size for row in progress.table.rows.values()])
+    if not progress.bytes == total <= bounds.TRACKED_BYTES:
+        text = f"{member} counts {progress.bytes} bytes for tracked transactions that have {total};"
+        raise Violation("bounds", f"{text} the limit is {bounds.TRACKED_BYTES}")

@@ -1,0 +1,226 @@
+"""Sagas, TCC and reliable messages as participants and clients observe them.
+
+- A request goes to a participant whose turn it is, and carries all results so far. It is compared
+  with the model at the sender's revision, because a deposed leader may be behind.
+- Each vote and result in the log comes from a response or from the API.
+- A healthy cluster sends every pending request, after a backoff.
+- A read shows the model's state at its revision.
+- In the end, the services have done all steps of a commit and undone all steps of an abort.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Any
+
+from msgspec import DecodeError, json
+
+from chaos.history import Invoke, Result
+from chaos.simulation.cluster.services import HOST
+from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.judges.models.sagas import SAGAS, Saga, SagaModel
+from chaos.simulation.judges.service.liveness import LIVENESS, MARGIN, SETTLED, Liveness
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from chaos.workloads.sagas import SERVICE_URL
+from raftcoord.commands import DROPPED_RESULT, RetryCallbacks, bounds
+
+REQUEST_TIMEOUT = 10.0
+MAX_BACKOFF = 300.0
+JITTER = 0.25
+VOTES = {200: "commit", 204: "commit", 409: "abort"}
+
+Key = tuple[int, str]
+Request = tuple[int, str, str | None]
+"""Transaction, participant and decision."""
+
+
+class SagaRequests(Observer):
+    """Record of the requests to participants, and of the votes that they gave."""
+
+    def __init__(self, model: SagaModel, liveness: Liveness) -> None:
+        self._model = model
+        self._liveness = liveness
+        self._world: Any = None
+        self._sent = Counter[Request]()
+        self._last_sent: dict[Request, tuple[float, int]] = {}
+        self._waiting_since: dict[Request, float] = {}
+        self._retried: set[int] = set()
+        self._uids: dict[int, str] = {}
+        self._given: dict[Key, set[tuple[str, bytes | None]]] = defaultdict(set)
+        self._client_votes: set[Key] = set()
+        self._reads: dict[str, Invoke] = {}
+
+    def began(self, world: Any) -> None:
+        self._world = world
+
+    # Requests.
+
+    def notified(
+        self,
+        time: float,
+        member: str,
+        message: dict[str, Any],
+        status: int | None,
+        body: bytes = b"",
+    ) -> None:
+        number, name, decision = message["transaction"], message["participant"], message["decision"]
+        if status is not None:
+            if decision is None and status in VOTES:
+                self._given[number, name].add((VOTES[status], _result(body)))
+            return
+        host = self._world.hosts[member]
+        saga = self._model.at(number, host.machine.revision)
+        text = f"{member} sends {decision or 'the step'} of transaction {number} to {name}"
+        if saga is None:
+            _compare(text, message, {"uid": None, "decision": decision or "a decision"})
+            return
+        if name not in saga.active:
+            raise Violation(SAGAS, f"{text}; it is the turn of {saga.active}")
+        expected = {
+            "decision": saga.decision,
+            "vote": saga.votes.get(name),
+            "results": _results(saga),
+            **self._constants(number, saga, message),
+        }
+        _compare(text, {"results": {}, **message}, expected)
+        request, term = (number, name, decision), host.node.core.term
+        before, same_term = self._last_sent.get(request, (0.0, 0))
+        if term == same_term and time - before < 1 - JITTER and number not in self._retried:
+            raise Violation(SAGAS, f"{text} again after {time - before:.3f} s")
+        self._sent[request] += 1
+        self._last_sent[request], self._waiting_since[request] = (time, term), time
+
+    def _constants(self, number: int, saga: Saga, shown: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields that are the same in all requests and reads of a transaction."""
+        uid = self._uids.setdefault(number, shown.get("uid", "a uid"))
+        return {"ask": saga.begin.ask, "key": saga.begin.key, "meta": saga.begin.meta, "uid": uid}
+
+    def tick(self, time: float, world: Any) -> None:
+        healthy = self._liveness.healthy_since
+        if healthy is None:
+            return
+        for number in sorted(self._model.stored):
+            saga = self._model.latest[number]
+            for name in saga.active:
+                request = (number, name, saga.decision)
+                since = max(self._waiting_since.setdefault(request, time), healthy + SETTLED)
+                if time > since + self._allowed_delay(request):
+                    text = f"{name} has waited for {saga.decision or 'the step'} of transaction"
+                    raise Violation(LIVENESS, f"{text} {number} for {time - since:.1f} s")
+
+    def _allowed_delay(self, request: Request) -> float:
+        """Return the seconds that a request may wait. An earlier one to its receiver may hang."""
+        number, name, _ = request
+        sent = self._sent[request]
+        backoff = min((1 + JITTER) * 2.0 ** (sent - 1), MAX_BACKOFF) if sent else 0.0
+        hang = REQUEST_TIMEOUT if sent or self._sent[number, name, None] else 0.0
+        return hang + backoff + MARGIN
+
+    # The log.
+
+    def read(self, entry: Entry) -> None:
+        if entry.envelope is not None and isinstance(entry.envelope.command, RetryCallbacks):
+            self._retried.add(entry.envelope.command.id)
+        for number, saga in self._model.changed.items():
+            text = f"after entry {entry.number} transaction {number} has"
+            for name, attempts in saga.attempts.items():
+                if attempts > (sent := self._sent[number, name, saga.decision]):
+                    raise Violation(SAGAS, f"{text} {attempts} failures of {name} in {sent} tries")
+            for name, vote in saga.votes.items():
+                if saga.begin.ask and not self._was_given(number, saga, name):
+                    text += f" the vote {vote} with result {saga.results.get(name)!r}"
+                    raise Violation(SAGAS, f"{text}, which {name} did not give")
+
+    def _was_given(self, number: int, saga: Saga, name: str) -> bool:
+        """Return whether a vote and its result have a source. Only a limit may drop a result."""
+        room = min(bounds.RESULT_BYTES, bounds.RESULTS_BYTES - sum(map(len, saga.results.values())))
+        kept = saga.results.get(name)
+        return name in saga.begin.votes or any(
+            len(result or b"") > room if kept == DROPPED_RESULT else result == kept
+            for vote, result in self._given[number, name]
+            if vote == saga.votes[name]
+        )
+
+    # Clients.
+
+    def invoked(self, time: float, line: Invoke) -> None:
+        arguments = line.arguments
+        if line.kind == "transaction.vote":
+            key = (arguments["id"], arguments["participant"])
+            result = json.encode(arguments["result"]) if "result" in arguments else None
+            self._given[key].add((arguments["vote"], result))
+            if not line.client.startswith(HOST):
+                self._client_votes.add(key)
+        elif line.kind in ("transaction.read", "transactions.list"):
+            self._reads[line.id] = line
+
+    def completed(self, time: float, line: Result) -> None:
+        read, revision = self._reads.pop(line.id, None), line.revision
+        if read is None or line.outcome != "ok" or revision is None:
+            return
+        views = line.answer.get("transactions", [line.answer])
+        for view in views:
+            saga = self._model.at(view["id"], revision)
+            if saga is not None and view.get("reason") != "forgotten":
+                self._check_view(f"{read.id} shows transaction {view['id']}", view, saga)
+        if read.arguments.get("state") == "undoing" and line.answer["next"] is None:
+            states = {number: self._model.at(number, revision) for number in self._model.latest}
+            undoing = [number for number, saga in states.items() if saga and saga.undoing]
+            listed = [view["id"] for view in views]
+            if listed != undoing:
+                raise Violation(SAGAS, f"{read.id} lists {listed} as undoing; expected {undoing}")
+
+    def _check_view(self, text: str, view: dict[str, Any], saga: Saga) -> None:
+        expected: dict[str, Any] = {"decision": saga.decision, "undoing": saga.undoing or None}
+        if saga.begin.ask == "in_order" and saga.decision is None:
+            expected["step"] = next(iter(saga.remaining), None)
+        _compare(text, view, expected | self._constants(view["id"], saga, view))
+        for name in saga.begin.participants:
+            shown = view["participants"][name]
+            pending = name in saga.begin.callbacks and name in saga.awaited
+            expected = {
+                "vote": saga.votes.get(name),
+                "acked": name in saga.acked,
+                "result": _results(saga).get(name),
+                "result_dropped": saga.results.get(name) == DROPPED_RESULT or None,
+                "active": name in saga.active if pending else None,
+                "attempts": saga.attempts.get(name, 0) if pending else None,
+            }
+            _compare(f"{text} and {name}", shown | shown.get("callback", {}), expected)
+
+    # The services' data.
+
+    def ended(self, time: float, world: Any) -> None:
+        for number, saga in self._model.latest.items():
+            for name, url in saga.begin.callbacks.items():
+                if url.startswith(SERVICE_URL) and not saga.given_up:
+                    effect = world.services.effects.get((number, name))
+                    if not self._is_final(number, saga, name, effect):
+                        text = f"transaction {number} ends with {saga.decision or 'no decision'},"
+                        raise Violation(SAGAS, f"{text} but {name} is {effect or 'untouched'}")
+
+    def _is_final(self, number: int, saga: Saga, name: str, effect: str | None) -> bool:
+        if saga.decision != "commit":
+            return saga.decision == "abort" and effect in (None, "undone")
+        if saga.begin.ask != "in_order":
+            return effect == "confirmed"
+        # A client that votes in place of a service takes responsibility for the step.
+        return effect == "done" or name in saga.begin.votes or (number, name) in self._client_votes
+
+
+def _result(body: bytes) -> bytes | None:
+    try:
+        return json.encode(json.decode(body))
+    except DecodeError:
+        return None
+
+
+def _results(saga: Saga) -> dict[str, Any]:
+    return {name: json.decode(data) for name, data in saga.results.items() if data}
+
+
+def _compare(text: str, shown: dict[str, Any], expected: dict[str, Any]) -> None:
+    for field, value in expected.items():
+        if shown.get(field) != value:
+            raise Violation(SAGAS, f"{text} with {field} {shown.get(field)!r}; expected {value!r}")

@@ -1,0 +1,61 @@
+"""The saga workload reaches the hard cases, and its judges notice wrong outcomes."""
+
+from typing import Any
+
+import pytest
+
+from chaos.history import Result
+from chaos.mutation.search import Attempt, play
+from chaos.simulation.observer import Observer
+from chaos.simulation.profiles import PROFILES, replace
+from chaos.simulation.simulate import simulate
+
+SAGAS = replace(PROFILES["sagas"], seconds=12.0, faults={"kill_leader": 1}, pause=4.0)
+
+
+class Recorder(Observer):
+    """Collector of the services and of the errors that clients received."""
+
+    def began(self, world: Any) -> None:
+        self.services = world.services
+        self.slugs: set[str | None] = set()
+
+    def completed(self, time: float, line: Result) -> None:
+        self.slugs.add(line.slug)
+
+
+def test_every_misbehaviour_and_outcome_occurs() -> None:
+    run = Recorder()
+    assert simulate(1, SAGAS, observers=[run]).broken is None
+    assert all(run.services.seen.values()), run.services.seen
+    assert {"own vote", "step after undo", "undo without step"} <= set(run.services.seen)
+    assert {"done", "confirmed", "undone"} <= set(run.services.effects.values())
+
+
+@pytest.mark.slow
+def test_sagas_are_rejected_until_the_upgrade_is_finished() -> None:
+    run, profile = Recorder(), replace(SAGAS, old=True, faults={"upgrade": 1}, pause=1.5)
+    assert simulate(1, profile, observers=[run]).broken is None
+    assert "upgrade-unfinished" in run.slugs
+    assert "done" in run.services.effects.values()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("real", "wrong"), [("undone", "done"), ("done", "undone"), ("confirmed", "done")]
+)
+def test_wrong_final_effect_is_a_violation(real: str, wrong: str) -> None:
+    class Tamperer(Observer):
+        def ended(self, time: float, world: Any) -> None:
+            effects = world.services.effects
+            effects.update({key: wrong for key, effect in effects.items() if effect == real})
+
+    broken = simulate(1, replace(SAGAS, seconds=4.0), observers=[Tamperer()]).broken
+    assert broken is not None
+    assert broken.text.endswith(f"is {wrong}")
+
+
+def test_request_out_of_turn_is_a_violation() -> None:
+    broken = play(Attempt("steps-overlap", 1)).broken
+    assert broken is not None
+    assert broken.judge == "sagas"
