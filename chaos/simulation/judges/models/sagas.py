@@ -1,7 +1,7 @@
 """Reference model of tracked transactions: sagas, TCC and others with callbacks.
 
 It derives from the log alone whose turn it is and which acknowledgements are missing, by the rules
-in docs/callbacks.md. `TransactionModel` checks the decisions, and `service.sagas` compares requests
+of the manual. `TransactionModel` checks the decisions, and `service.sagas` compares requests
 and reads with this model.
 """
 

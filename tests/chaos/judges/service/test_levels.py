@@ -61,14 +61,14 @@ def test_command_above_the_level_is_a_violation() -> None:
     judge = judge_of(world())
     judge.appended(1.0, "n2", 9, 4, NEWS)  # a follower only copies
     judge.appended(1.0, "n1", 9, 3, NEWS)  # an entry of another term is also only a copy
-    with pytest.raises(Violation, match="appends entry 9, which needs 2"):
+    with pytest.raises(Violation, match=f"appends entry 9, which needs {HIGH}"):
         judge.appended(1.0, "n1", 9, 4, NEWS)
 
 
 def test_level_rises_when_all_know_it() -> None:
     judge_of(world()).appended(1.0, "n1", 9, 4, RAISE)
     for lacks in (world(old="n3"), world(down="n3")):
-        with pytest.raises(Violation, match="raises it to 2: n3 lacks support"):
+        with pytest.raises(Violation, match=f"raises it to {HIGH}: n3 lacks support"):
             judge_of(lacks).appended(1.0, "n1", 9, 4, RAISE)
 
 
@@ -99,7 +99,7 @@ def test_node_exits_as_too_old_only_below_the_log_level() -> None:
     seen = world(old="n3")
     judge, why = judge_of(seen), "n3 stops: … upgrade this node"
     judge.stopped(1.0, "n3", 1, "kill")
-    with pytest.raises(Violation, match="n3 supports feature level 1"):
+    with pytest.raises(Violation, match=f"n3 supports feature level {LOW}"):
         judge.stopped(1.0, "n3", 1, why)
     seen.hosts["n3"].runs = NEW
     judge.appended(2.0, "n1", 9, 4, RAISE)
@@ -110,5 +110,5 @@ def test_node_exits_as_too_old_only_below_the_log_level() -> None:
 def test_final_level_is_the_highest_common_one() -> None:
     judge_of(world(level=HIGH)).ended(1.0, world(level=HIGH))
     judge_of(world()).ended(1.0, world(old="n2"))
-    with pytest.raises(Violation, match="every member supports feature level 2"):
+    with pytest.raises(Violation, match=f"every member supports feature level {HIGH}"):
         judge_of(world()).ended(1.0, world())

@@ -13,6 +13,7 @@ from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.judges.service.callbacks import Callbacks
+from chaos.simulation.judges.service.sagas import SagaRequests
 from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.runtime.determinism import deterministic
@@ -51,7 +52,9 @@ class AppliedEntries(Observer):
 def judges() -> list[Observer]:
     """Return the judges that do not need a cluster's log from its very first entry."""
     found = [
-        one for one in all_judges() if not isinstance(one, AppliedLog | DedupModel | Callbacks)
+        one
+        for one in all_judges()
+        if not isinstance(one, AppliedLog | DedupModel | Callbacks | SagaRequests)
     ]
     entries = AppliedEntries()
     next(one for one in found if isinstance(one, Logs)).is_applied = entries.contains
