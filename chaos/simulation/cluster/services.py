@@ -11,14 +11,12 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from chaos.simulation.observer import World
 from raftcoord.server.callbacks.sender import HttpResponse, NotDelivered
-
-if TYPE_CHECKING:
-    from chaos.simulation.cluster.world import World
 
 HOST = "services"
 Message = dict[str, Any]
