@@ -7,11 +7,12 @@ from typing import Any, TypeVar
 
 import click
 
+from raftcoord.consensus.settings import Start
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.server.config.config import Config, development, load
-from raftcoord.server.config.keys import ACCEPTED_KEYS, KEYS
+from raftcoord.server.config.keys import ACCEPTED_KEYS, KEYS, Key
 from raftcoord.server.config.sources import PREFIX
-from raftcoord.server.process import Start, run
+from raftcoord.server.process import run
 
 DEVELOPMENT_DATA = ".raftcoord-dev"
 
@@ -19,6 +20,13 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
 _SHORT = {"http.port": "--port", "node.data": "--data", "node.allow_plaintext": "--allow-plaintext"}
+
+
+def _help(key: Key) -> str:
+    """Return a key's help with its default. Click's own default would override the file."""
+    if key.default in (None, ()):
+        return key.help
+    return f"{key.help}  [default: {str(key.default).lower()}]"
 
 
 def _with_keys(command: _Command) -> _Command:
@@ -29,10 +37,10 @@ def _with_keys(command: _Command) -> _Command:
         is_alias = name not in KEYS
         if key.kind == "switch":
             names[1] = f"{key.flag}/--no-{key.flag.removeprefix('--')}"
-            option = click.option(*names, default=None, help=key.help, hidden=is_alias)
+            option = click.option(*names, default=None, help=_help(key), hidden=is_alias)
         else:
             option = click.option(
-                *names, default=None, metavar=key.kind.upper(), help=key.help, hidden=is_alias
+                *names, default=None, metavar=key.kind.upper(), help=_help(key), hidden=is_alias
             )
         command = option(command)
     return command
@@ -47,14 +55,21 @@ def _with_keys(command: _Command) -> _Command:
     help="Create a new cluster; use on the first start of every member.",
 )
 @click.option("--join", is_flag=True, help="Join an existing cluster with an empty data folder.")
+@click.option(
+    "--auto",
+    is_flag=True,
+    help="Create the cluster if all initial members are new, otherwise join; safe on every start.",
+)
 @click.option("--dev", is_flag=True, help="Run a local single-node cluster without a file.")
 @_with_keys
-def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) -> None:
+def serve(config: str | None, init: bool, join: bool, auto: bool, dev: bool, **keys: Any) -> None:
     """Run a node until SIGTERM or Ctrl-C."""
     given = {name.replace("__", "."): value for name, value in keys.items() if value is not None}
     try:
         if init and join:
             raise ConfigInvalid("--init and --join are mutually exclusive", field="init")
+        if auto and (init or join or dev):
+            raise ConfigInvalid("--auto cannot be used with --init, --join or --dev", field="auto")
         if dev:
             settings = _development(config, given)
         else:
@@ -63,7 +78,7 @@ def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) ->
         click.echo(f"raftcoord: {error.detail}", err=True)
         sys.exit(error.exit_code)
     # --dev creates its single-node cluster if it does not exist yet.
-    start: Start = "init" if init or dev else "join" if join else "normal"
+    start: Start = "init" if init or dev else "join" if join else "auto" if auto else "normal"
     sys.exit(run(settings, start))
 
 

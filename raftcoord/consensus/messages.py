@@ -196,6 +196,10 @@ class Join(Message, frozen=True, tag="join"):
     level: Number = 1
 
 
+class Rejoin(Join, frozen=True, tag="rejoin"):
+    """Request of a restarted node to be added again if it was removed. Older builds ignore it."""
+
+
 class Moved(Message, frozen=True, tag="moved"):
     """Announcement of addresses that differ from those in the log. Older builds ignore it."""
 
@@ -232,6 +236,7 @@ AnyMessage = (
     | ReadRequest
     | ReadAnswer
     | Join
+    | Rejoin
     | Moved
     | TooOld
     | Diverged

@@ -17,19 +17,20 @@ the disk thread wait for the GIL, and the leader for the follower.
 """
 
 import asyncio
-import errno
 import logging
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import msgspec
 
-from raftcoord.consensus import messages as msg
 from raftcoord.consensus.addresses import AddressMonitor
+from raftcoord.consensus.bootstrap import startup
 from raftcoord.consensus.bootstrap.backups import Download
-from raftcoord.consensus.bootstrap.startup import open_journal, require_data
+from raftcoord.consensus.bootstrap.founding import Founding
+from raftcoord.consensus.bootstrap.joining import JoinRequests
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.raft.core import LEADER, Core
 from raftcoord.consensus.raft.interfaces import StateMachine
@@ -41,15 +42,12 @@ from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.slowness import RECORD_THRESHOLD
 from raftcoord.consensus.stall_log import LeaderlessLog, StalledCommitLog
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role, node_status, role_of
-from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.timing import Timing
-from raftcoord.consensus.transport.peers import PeerAddress, peer_node
 from raftcoord.consensus.transport.tls import Contexts
-from raftcoord.consensus.transport.transport import PeerTransport
-from raftcoord.errors import CannotListen, DataLocked, DataMissing, PortReserved, StorageFull
+from raftcoord.errors import DataMissing, StorageFull
 
 __all__ = [
     "MemberAddress",
@@ -97,7 +95,8 @@ class Node:
         self._environment = environment
         self._scheduled = False
         self._stopped = False
-        self._joined = False
+        self._prepared = False
+        self._join_requests = JoinRequests(settings)
         self._syncing = False
         self._sync_began = 0.0
         self._syncs = Timing()
@@ -117,6 +116,17 @@ class Node:
 
     # Starting and stopping.
 
+    async def prepare(self) -> None:
+        """Lock the data folder; with "auto" and no data, wait to found or join a cluster.
+
+        This first part of `start` may take indefinitely long, and may be cancelled.
+        """
+        settings, environment = self.settings, self._environment
+        startup.lock_folder(settings, environment)
+        if settings.start == "auto" and not startup.has_journal(settings, environment):
+            await Founding(settings, environment, self._tls).run()
+        self._prepared = True
+
     async def start(self) -> None:
         """Open the data folder, listen for peers and start taking part in the cluster.
 
@@ -129,30 +139,20 @@ class Node:
             CannotListen: the port is in use, or the address is not available yet.
         """
         self._loop = asyncio.get_running_loop()
-        settings, disk = self.settings, self._environment.disk
-        # Check before creating the folder, so that the operator can move the old one back.
-        require_data(settings, self._environment)
-        make_folder(disk, settings.data)
-        if not disk.lock(f"{settings.data}/lock"):
-            raise DataLocked.of(settings.data)
-        journal = open_journal(settings, self._environment)
+        settings = self.settings
+        if not self._prepared:
+            await self.prepare()
+        journal = startup.open_journal(settings, self._environment)
         snapshots = Snapshots(
             self._environment, f"{settings.data}/snapshots", cluster=settings.cluster
         )
-        self._net = PeerTransport(
+        self._net = startup.peer_transport(
+            settings,
             self._environment,
-            cluster=settings.cluster,
-            node=settings.id,
+            self._tls,
             incarnation=journal.incarnation,
             boot=journal.boot,
-            secret=settings.secret,
             on_wake=self._on_input,
-            shape=msg.AnyMessage,
-            level=self.settings.core.supported_level,
-            configured={
-                name: PeerAddress.read(member.peer) for name, member in settings.members.items()
-            },
-            tls=self._tls,
         )
         self.boot = journal.boot
         self.incarnation = journal.incarnation
@@ -172,26 +172,12 @@ class Node:
         snapshots.sweep(marked, newer=True)
         self._net.set_origin(self.core.history.current.origin)
         if not self.core.voters:
-            self._dial_known_members()
-        try:
-            await self._net.listen(settings.host, settings.port)
-        except OSError as error:
-            if error.errno == errno.EACCES:
-                raise PortReserved.of(settings.host, settings.port) from error
-            text = f"cannot listen for peers on {settings.host}:{settings.port}: "
-            text += error.strerror or str(error)
-            if error.errno == errno.EADDRINUSE:
-                text += "; is another node running there?"
-            raise CannotListen(text, host=settings.host, port=settings.port) from error
+            startup.dial_configured(settings, self._net)
+        await startup.listen(settings, self._net)
         if self.core.voters == {settings.id} and self.core.is_voter():
             self.core.deadline = self.core.now()
         self._run_periodic()
         self.wake()
-
-    def _dial_known_members(self) -> None:
-        for name, address in sorted(self.settings.members.items()):
-            if name != self.settings.id:
-                self._net.add_peer(name, PeerAddress.read(address.peer))
 
     async def stop(self) -> None:
         """Close all connections and stop writing. Waits only for a sync in progress."""
@@ -350,7 +336,11 @@ class Node:
     def status(self) -> NodeStatus:
         """Return this node's view of itself and the cluster."""
         configured = self._addresses.lasting(self.raft)
-        return node_status(self.raft, self.settings.cluster, self._syncs, configured)
+        status = node_status(self.raft, self.settings.cluster, self._syncs, configured)
+        if self.settings.start == "auto" and status.role == "learner":
+            # An orchestrator stops the next voter as soon as this node is ready.
+            return replace(status, ready=False)
+        return status
 
     # Callbacks from Raft (the `Host` protocol).
 
@@ -489,23 +479,5 @@ class Node:
         self._stalled_commits.check(self.raft)
         self._leaderless.check(self.raft)
         self._addresses.check(self.raft)
-        # Repeat the join request until it commits: an uncommitted configuration can be truncated,
-        # and the cluster would forget this node.
-        core = self.core
-        self._net.set_origin(core.history.current.origin)
-        self._joined = self._joined or core.is_in(core.history.at(core.commit))
-        if self.settings.start == "join" and not self._joined:
-            mine = self.settings.members[self.settings.id]
-            index = core.history.index if core.is_in(core.history.current) else 0
-            join = msg.Join(
-                term=core.term,
-                incarnation=self.incarnation,
-                peer=mine.peer,
-                http=mine.http,
-                index=index,
-                entry_term=(core.term_at(index) or 0) if index else 0,
-                level=self.settings.core.supported_level,
-            )
-            for name in sorted(self._net.connected):
-                core.send(peer_node(name), join)
-            self.wake()
+        self._net.set_origin(self.core.history.current.origin)
+        self._join_requests.check(self.raft)

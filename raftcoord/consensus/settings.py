@@ -6,6 +6,8 @@ from typing import Literal
 
 from raftcoord.consensus.rules.levels import Features
 
+Start = Literal["normal", "init", "join", "auto"]
+
 
 @dataclass(frozen=True)
 class MemberAddress:
@@ -81,8 +83,10 @@ class NodeSettings:
         host: address on which to listen for peers.
         port: port on which to listen for peers.
         secret: key shared by all members.
-        start: "normal" requires existing data, "init" creates the data of a new cluster, and "join"
-            starts empty and requests membership. All three use existing data if there is any.
+        start: "normal" requires existing data, "init" creates the data of a new cluster, "join"
+            starts empty and requests membership, and "auto" founds or joins by `rules.founding`.
+            All use existing data if there is any.
+        is_initial: whether a new cluster includes this node, like the rest of `members`.
     """
 
     id: str
@@ -92,6 +96,7 @@ class NodeSettings:
     port: int
     secret: bytes
     members: dict[str, MemberAddress]
-    start: Literal["normal", "init", "join"] = "normal"
+    start: Start = "normal"
     segment_bytes: int = 16 << 20
     core: CoreSettings = field(default_factory=CoreSettings)
+    is_initial: bool = True

@@ -11,12 +11,11 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Literal
 
 from raftcoord.commands import LEVELS, Levels
 from raftcoord.consensus.environment import Environment, RealEnvironment
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
-from raftcoord.consensus.settings import CoreSettings
+from raftcoord.consensus.settings import CoreSettings, Start
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.api.auth import Auth
@@ -46,8 +45,6 @@ from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.traces import Traces, open_traces
 
 _log = logging.getLogger("raftcoord.process")
-
-Start = Literal["normal", "init", "join"]
 
 CERTIFICATE_POLL, WARNING_INTERVAL = 1.0, 60.0
 """Seconds between checks of a certificate that is not valid yet, and between warnings about it."""
@@ -127,6 +124,7 @@ def node_settings(
         secret=config.peers.secret,
         members={name: MemberAddress(*both) for name, both in config.members.items()},
         start=start,
+        is_initial=config.is_initial,
         segment_bytes=config.raft.segment_bytes,
         core=CoreSettings(
             heartbeat=heartbeat,
@@ -157,7 +155,7 @@ async def _serve(config: Config, start: Start) -> None:
     # Bind first: a node that cannot get its port should not touch the data.
     with _bind(config.http.host, config.http.port) as listener:
         process = await _create_process(config, start, stop)
-        if process is None:
+        if process is None or not await _prepare(process.node, stop):
             return
         with loading():
             await process.start(listener)
@@ -165,6 +163,17 @@ async def _serve(config: Config, start: Start) -> None:
         _log.info("%s: stopping", config.id)
         await process.stop()
     _log.info("%s: stopped", config.id)
+
+
+async def _prepare(node: Node, stop: asyncio.Event) -> bool:
+    """Run `Node.prepare`; return False if the node is stopped first."""
+    prepared, stopped = asyncio.create_task(node.prepare()), asyncio.create_task(stop.wait())
+    await asyncio.wait((prepared, stopped), return_when=asyncio.FIRST_COMPLETED)
+    stopped.cancel()
+    if prepared.cancel():
+        return False
+    prepared.result()
+    return True
 
 
 @contextmanager

@@ -36,6 +36,7 @@ def serve(*arguments: str) -> Any:
         (["--dev", "--cluster-name", "x"], "cluster.name"),
         (["--dev", "--config", "x.toml"], "config"),
         (["--init", "--join"], "mutually exclusive"),
+        (["--init", "--auto"], "--auto cannot be used"),
         (["--dev", "--limits-patience", "1", "--limits-target-latency", "2"], "its alias"),
         ([], "cluster.members"),
     ],
@@ -115,3 +116,10 @@ def test_help_names_every_key() -> None:
     message = serve("--help").output
     for flag in ("--config", "--init", "--join", "--dev", "--http-port", "--raft-heartbeat"):
         assert flag in message
+
+
+def test_help_shows_defaults() -> None:
+    text = " ".join(serve("--help").output.split())
+    assert "listen port for clients [default: 8080]" in text
+    assert "serve /lock and /transaction [default: true]" in text
+    assert "disables the limit [default: 0]" in text

@@ -43,6 +43,8 @@ OPTIONAL = {
     "tls.key_file": "tls/n1.key",
     "tls.ca_file": "tls/ca.pem",
     "tls.clients_ca_file": "tls/clients.pem",
+    "cluster.domain": "raft.example.com",
+    "cluster.initial": ("n1", "n2", "n3"),
     "audit.file": "audit.log",
     "callbacks.secret_file": "callbacks.secret",
     "telemetry.endpoint": "http://127.0.0.1:4318",

@@ -106,7 +106,7 @@ MUTATIONS = (
         "A member that lost its data directory returns as the same voter.",
         (
             Edit(
-                "consensus.bootstrap.startup:_create",
+                "consensus.bootstrap.startup:new_incarnation",
                 'int.from_bytes(environment.random_bytes(6), "big") + 1',
                 "0",
             ),

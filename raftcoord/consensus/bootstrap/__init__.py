@@ -1,1 +1,1 @@
-"""A node's initial data: first start (`startup`), `backups`, and recovery (`stopped_node`)."""
+"""A node's initial data: first start, founding and joining, backups, and recovery."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from raftcoord.consensus.bootstrap.startup import require_initial
 from raftcoord.consensus.environment import Environment, File, RealFile
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
@@ -149,10 +150,11 @@ def make_data(
         birth: a number from 1 to 2^48 that only the members of this cluster share.
 
     Raises:
-        ConfigInvalid: the folder already contains data.
+        ConfigInvalid: the folder already contains data, or the node is not an initial member.
         DataLocked: another process is using the folder.
         OSError: the disk is full or has failed.
     """
+    require_initial(settings)
     disk, data = environment.disk, settings.data
     make_folder(disk, data)
     if not disk.lock(f"{data}/lock"):

@@ -1,77 +1,173 @@
-"""Opening or creating the journal when a node starts.
+"""Opening a node's folder, journal and peer port when it starts.
 
-A member that may have voted or acknowledged entries never starts empty on its own.
+A member that may have voted or acknowledged entries never starts empty under its old identity.
 """
 
+import errno
+from collections.abc import Callable
+from typing import Any
+
 from raftcoord.consensus.environment import Environment
+from raftcoord.consensus.messages import AnyMessage
 from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP, stamp
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
+from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.opening import create_first_file
 from raftcoord.consensus.storage.records import Entry
-from raftcoord.errors import DataMissing
+from raftcoord.consensus.storage.segments import Owner
+from raftcoord.consensus.transport.peers import PeerAddress
+from raftcoord.consensus.transport.tls import Contexts
+from raftcoord.consensus.transport.transport import PeerTransport
+from raftcoord.errors import CannotListen, ConfigInvalid, DataLocked, DataMissing, PortReserved
 
 
-def require_data(settings: NodeSettings, environment: Environment) -> None:
-    """Raise DataMissing if a normal start finds no journal."""
-    if settings.start == "normal" and not Journal.exists(environment, _path(settings)):
+def lock_folder(settings: NodeSettings, environment: Environment) -> None:
+    """Create and lock the data folder. Raises DataMissing or DataLocked."""
+    # Check before creating the folder, so that the operator can move the old one back.
+    _require_data(settings, environment)
+    make_folder(environment.disk, settings.data)
+    if not environment.disk.lock(f"{settings.data}/lock"):
+        raise DataLocked.of(settings.data)
+    _require_data(settings, environment)  # check again now that the folder is locked
+
+
+def has_journal(settings: NodeSettings, environment: Environment) -> bool:
+    """Return whether the data folder contains a journal, even a damaged one."""
+    return Journal.exists(environment, _journal_path(settings))
+
+
+def _require_data(settings: NodeSettings, environment: Environment) -> None:
+    if has_journal(settings, environment):
+        return
+    if settings.start == "normal":
         raise DataMissing(
             f"{settings.data} holds no data, and {settings.id} may have voted before: bring it"
             " back as a learner with `serve --join` (in the local cluster: `python3 -m cluster"
             f" rejoin {settings.id}`); --init is for a new cluster",
             path=settings.data,
         )
+    if settings.start != "join" and environment.disk.exists(f"{settings.data}/snapshots"):
+        # The snapshot folder is created after the journal, so a journal once existed.
+        raise DataMissing(
+            f"{settings.data} had data, and its journal is gone: put it back; or move the"
+            f" folder away, and then bring {settings.id} back as a learner (serve --join),"
+            " or start a new cluster",
+            path=settings.data,
+        )
 
 
 def open_journal(settings: NodeSettings, environment: Environment) -> Journal:
-    """Open the journal, or create it on the first start. The caller must hold the folder's lock.
+    """Open the journal, or create it for "init" and "join". Call `lock_folder` first.
 
-    Raises DataMissing and the errors of `Journal.open` and `Journal.create`.
+    Raises the errors of `Journal.open`.
     """
-    path = _path(settings)
-    require_data(settings, environment)  # check again now that the folder is locked
-    if not Journal.exists(environment, path):
-        if settings.start == "init" and environment.disk.exists(f"{settings.data}/snapshots"):
-            # The snapshot folder is created after the journal, so a journal once existed.
-            raise DataMissing(
-                f"{settings.data} had data, and its journal is gone: put it back; or move the"
-                f" folder away, and then bring {settings.id} back as a learner (serve --join),"
-                " or start a new cluster",
-                path=settings.data,
-            )
-        return _create(settings, environment)
-    return Journal.open(
+    if not has_journal(settings, environment):
+        if settings.start == "init":
+            require_initial(settings)
+            create_journal(settings, environment, 0, Configuration(initial_members(settings)))
+        else:
+            create_journal(settings, environment, new_incarnation(environment), None)
+    journal = Journal.open(
         environment,
-        path,
+        _journal_path(settings),
         cluster=settings.cluster,
         node=settings.id,
         segment_bytes=settings.segment_bytes,
     )
+    # The incarnation must not outlive the journal that records its votes.
+    if environment.disk.exists(founding_path(settings)):
+        environment.disk.remove(founding_path(settings))
+        environment.disk.sync_dir(settings.data)
+    return journal
 
 
-def _create(settings: NodeSettings, environment: Environment) -> Journal:
+def create_journal(
+    settings: NodeSettings, environment: Environment, incarnation: int, first: Configuration | None
+) -> None:
+    """Write a journal that starts with the configuration `first`; None for a joining node."""
     base: list[Entry] = [(NO_OP, 0, 0)]
-    incarnation = 0
-    if settings.start == "init":
-        members = {
-            name: Member(address.peer, address.http)
-            for name, address in sorted(settings.members.items())
-        }
-        first = stamp(CONFIGURATION, 0, encode_configuration(Configuration(members)))
-        base.append((first, 1, 0))
-    else:
-        incarnation = int.from_bytes(environment.random_bytes(6), "big") + 1
-    return Journal.create(
+    if first is not None:
+        base.append((stamp(CONFIGURATION, 0, encode_configuration(first)), 1, 0))
+    owner, path = Owner(settings.cluster, settings.id, incarnation), _journal_path(settings)
+    create_first_file(environment.disk, path, owner, base, base[-1][1], settings.segment_bytes)
+
+
+def new_incarnation(environment: Environment) -> int:
+    """Return a random incarnation other than 0."""
+    return int.from_bytes(environment.random_bytes(6), "big") + 1
+
+
+def initial_members(settings: NodeSettings) -> dict[str, Member]:
+    """Return the members of a new cluster, sorted by id."""
+    return {
+        name: Member(address.peer, address.http)
+        for name, address in sorted(settings.members.items())
+        if settings.is_initial or name != settings.id
+    }
+
+
+def require_initial(settings: NodeSettings) -> None:
+    """Raise ConfigInvalid unless this node may create the data of a new cluster."""
+    if not settings.is_initial:
+        raise ConfigInvalid(
+            f"{settings.id} is not in cluster.initial: start it empty, with --auto or --join",
+            field="cluster.initial",
+        )
+
+
+def founding_path(settings: NodeSettings) -> str:
+    """Return the file in which `founding` keeps its state until there is a journal."""
+    return f"{settings.data}/founding"
+
+
+def _journal_path(settings: NodeSettings) -> str:
+    return f"{settings.data}/journal"
+
+
+def peer_transport(
+    settings: NodeSettings,
+    environment: Environment,
+    tls: Contexts | None,
+    *,
+    incarnation: int,
+    boot: int,
+    on_wake: Callable[[], None],
+    shape: Any = AnyMessage,
+) -> PeerTransport:
+    """Create this node's transport. See `PeerTransport` for the arguments."""
+    return PeerTransport(
         environment,
-        _path(settings),
         cluster=settings.cluster,
         node=settings.id,
         incarnation=incarnation,
-        base=base,
-        commit=base[-1][1],
-        segment_bytes=settings.segment_bytes,
+        boot=boot,
+        secret=settings.secret,
+        on_wake=on_wake,
+        shape=shape,
+        level=settings.core.supported_level,
+        configured={name: PeerAddress.read(one.peer) for name, one in settings.members.items()},
+        tls=tls,
     )
 
 
-def _path(settings: NodeSettings) -> str:
-    return f"{settings.data}/journal"
+def dial_configured(settings: NodeSettings, transport: PeerTransport) -> None:
+    """Dial the members in the settings, for a node whose log names none."""
+    for name, address in sorted(settings.members.items()):
+        if name != settings.id:
+            transport.add_peer(name, PeerAddress.read(address.peer))
+
+
+async def listen(settings: NodeSettings, transport: PeerTransport) -> None:
+    """Open the peer port. Raises CannotListen."""
+    try:
+        await transport.listen(settings.host, settings.port)
+    except OSError as error:
+        if error.errno == errno.EACCES:
+            raise PortReserved.of(settings.host, settings.port) from error
+        text = f"cannot listen for peers on {settings.host}:{settings.port}: "
+        text += error.strerror or str(error)
+        if error.errno == errno.EADDRINUSE:
+            text += "; is another node running there?"
+        raise CannotListen(text, host=settings.host, port=settings.port) from error

@@ -117,6 +117,7 @@ class Raft:
             msg.ReadRequest: self.reads.on_read_request,
             msg.ReadAnswer: self.reads.on_read_answer,
             msg.Join: self.on_join,
+            msg.Rejoin: self.on_join,
             msg.Moved: self.on_moved,
             msg.TooOld: self.on_too_old,
             msg.Diverged: self.replication.on_diverged,
@@ -356,9 +357,12 @@ class Raft:
                 core.host.wake()
             return
         name = m.node or node.id
-        if core.history.had(name, m.incarnation):
+        if isinstance(m, msg.Rejoin):
+            if name in core.history.current.members:
+                return  # not removed, or replaced by another incarnation
+        elif core.history.had(name, m.incarnation):
             return  # already a member, or removed and unaware of it
-        if 0 < m.index <= core.commit and core.term_at(m.index) == m.entry_term:
+        elif 0 < m.index <= core.commit and core.term_at(m.index) == m.entry_term:
             return  # was a member before the retained history begins
         learner = Member(m.peer, m.http, incarnation=m.incarnation, voter=False, promote=True)
         new = core.history.current.with_member(name, learner)

@@ -19,7 +19,7 @@ class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     Attributes:
         peer: address for members, as "host:port".
         http: address for clients, as "host:port".
-        incarnation: identifies the node's data folder; 0 for an initial member. Votes and
+        incarnation: identifies the node's data folder; 0 if `--init` created it. Votes and
             acknowledgements from another incarnation do not count.
         voter: whether it counts towards quorums. A learner only replicates the log.
         promote: whether this learner is promoted automatically once it has caught up.
@@ -36,7 +36,7 @@ class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     """The members, sorted by id.
 
     Attributes:
-        origin: unique number of a cluster created from a backup; 0 for other clusters.
+        origin: unique number of a cluster created from a backup or by `--auto`; otherwise 0.
     """
 
     members: dict[str, Member]

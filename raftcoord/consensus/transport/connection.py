@@ -55,8 +55,8 @@ class PeerConnection(asyncio.BufferedProtocol):
         tls: TLS context, or None for plain text. The peer's certificate must name its id.
 
     Attributes:
-        id, incarnation, boot, level: the peer's authenticated identity. During the handshake, `id`
-            is the dialed id, or empty for an incoming connection.
+        id, incarnation, boot, level, origin: the peer's authenticated identity. During the
+            handshake, `id` is the dialed id, or empty for an incoming connection.
         order: the transport's sequence number when the socket opened.
         linked_order: the transport's sequence number when the handshake ended.
         problem: explanation of a rejection, if there is one.
@@ -77,6 +77,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self.incarnation = 0
         self.boot = 0
         self.level = 0
+        self.origin = 0
         self.order = 0
         self.linked_order = 0
         self.linked_at = 0.0
@@ -195,7 +196,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         if handshake.peer is not None:
             peer = handshake.peer
             self.id, self.incarnation, self.boot = peer.node, peer.incarnation, peer.boot
-            self.level = peer.level
+            self.level, self.origin = peer.level, peer.origin
             self.node = peer_node(peer.node)
             if self._tls_layer is not None and peer.node not in self._tls_layer.names:
                 names = ", ".join(sorted(self._tls_layer.names)) or "no name"

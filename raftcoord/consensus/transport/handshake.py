@@ -44,7 +44,10 @@ _PROOF = 32
 
 EXPLANATIONS: Final = {
     "cluster": "it belongs to another cluster; see cluster.name",
-    "origin": "its origin differs; restore all nodes from one backup with the same --after",
+    "origin": (
+        "its origin differs; restore all nodes from one backup with the same --after, or delete"
+        " the data that remains from an earlier cluster of this name"
+    ),
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",
     "target": "an address in cluster.members leads to another member",

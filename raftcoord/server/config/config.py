@@ -15,6 +15,7 @@ from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.keys import (
     KEYS,
     is_loopback,
+    name_problem,
 )
 from raftcoord.server.config.sources import (
     PREFIX,
@@ -161,6 +162,7 @@ class Config:
         tls: None if traffic is not encrypted.
         audit: None if there is no audit log.
         spans: the `endpoint` argument of `operations.traces.open_traces`.
+        is_initial: False if `cluster.initial` leaves this node out.
     """
 
     id: str
@@ -176,6 +178,7 @@ class Config:
     audit: AuditConfig | None = None
     log: LogConfig = field(default_factory=LogConfig)
     spans: str | None = None
+    is_initial: bool = True
 
 
 def load(
@@ -216,7 +219,10 @@ def _spans(endpoint: str | None, environment: Mapping[str, str]) -> str | None:
     return "" if wanted else None
 
 
-_CLUSTER_ONLY = ("node.id", "cluster.name", "peers.host", "peers.port", "peers.secret_file")
+_CLUSTER_ONLY = (
+    *("node.id", "cluster.name", "cluster.domain", "cluster.initial"),
+    *("peers.host", "peers.port", "peers.secret_file"),
+)
 """Keys that do not apply to `serve --dev`."""
 
 
@@ -239,6 +245,7 @@ def development(
             raise ConfigInvalid(f"{name} cannot be used with --dev", field=name)
     found = {"node.data": Setting(data, "--dev"), "http.port": Setting(port, "--dev")}
     found |= {**from_environment(environment or {}), **from_flags(flags or {})}
+    found = {name: one for name, one in found.items() if name not in _CLUSTER_ONLY}
     own = {"node.id": "dev", "cluster.name": "dev", "peers.host": "127.0.0.1", "peers.port": 0}
     found |= {name: Setting(value, "--dev") for name, value in own.items()}
     members = {"dev": ("127.0.0.1:0", f"127.0.0.1:{found['http.port'].value}")}
@@ -248,13 +255,14 @@ def development(
 
 def _build(
     found: dict[str, Setting],
-    members: dict[str, tuple[str, str]],
+    members: dict[str, tuple[str, str]] | None,
     path: str | None,
     secret: bytes | None = None,
 ) -> Config:
     """Apply defaults, check the rules between keys, and return the configuration.
 
     Args:
+        members: the table `cluster.members`; None if there is none.
         secret: the members' shared secret; None to read it from `peers.secret_file`.
     """
 
@@ -269,6 +277,7 @@ def _build(
             )
         return key.default
 
+    members = _members(members, found, get, path)
     me = get("node.id")
     if me not in members:
         raise invalid(
@@ -319,7 +328,37 @@ def _build(
         audit=_audit(found, get),
         log=LogConfig(get("log.format"), get("log.level"), get("log.slow")),
         spans=found[SPANS].value if SPANS in found else None,
+        is_initial="cluster.initial" not in found or me in get("cluster.initial"),
     )
+
+
+def _members(
+    table: dict[str, tuple[str, str]] | None,
+    found: dict[str, Setting],
+    get: Callable[[str], Any],
+    path: str | None,
+) -> dict[str, tuple[str, str]]:
+    """Return `cluster.members`, or else the initial members and this node in `cluster.domain`."""
+    given = [name for name in ("cluster.domain", "cluster.initial") if name in found]
+    if table is not None:
+        for name in given:
+            raise invalid(name, found[name].source, "conflicts with cluster.members", "one of them")
+        return table
+    if not given:
+        raise invalid(
+            "cluster.members",
+            path or "no configuration file",
+            "is missing",
+            'a table for each member with "peer" and "http" as "host:port"'
+            + ("" if path else "; pass --config FILE, or --dev for a single node"),
+        )
+    domain, initial = get("cluster.domain"), get("cluster.initial")
+    for problem in filter(None, map(name_problem, initial) if initial else ["is empty"]):
+        raise invalid("cluster.initial", found["cluster.initial"].source, problem, "node ids")
+    return {
+        name: (f"{name}.{domain}:{get('peers.port')}", f"{name}.{domain}:{get('http.port')}")
+        for name in (*initial, get("node.id"))
+    }
 
 
 def _heartbeat(found: dict[str, Setting], election_timeout: float) -> float:

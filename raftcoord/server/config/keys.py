@@ -286,6 +286,13 @@ KEYS = _table(
     Key("tls", "clients_ca_file", "path", "CA certificates for verifying clients"),
     Key("cluster", "name", "name", "the cluster's name"),
     Key(
+        "cluster",
+        "domain",
+        "host",
+        "replaces cluster.members: each member is at ID.DOMAIN, with this node's ports",
+    ),
+    Key("cluster", "initial", "names", "with cluster.domain, the ids of a new cluster's members"),
+    Key(
         "audit",
         "file",
         "path",

@@ -72,17 +72,11 @@ def _text(data: bytes) -> str:
     return data.decode("utf-16" if is_utf16 else "utf-8-sig").replace("\r\n", "\n")
 
 
-def pop_members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]]:
-    """Remove `cluster.members` from the document and return it, validated."""
+def pop_members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]] | None:
+    """Remove `cluster.members` from the document and return it, validated; None if it is absent."""
     cluster = document.get("cluster")
     if not isinstance(cluster, dict) or "members" not in cluster:
-        raise invalid(
-            "cluster.members",
-            path or "no configuration file",
-            "is missing",
-            'a table for each member with "peer" and "http" as "host:port"'
-            + ("" if path else "; pass --config FILE, or --dev for a single node"),
-        )
+        return None
     table = cluster.pop("members")
     if not isinstance(table, dict):
         raise invalid("cluster.members", path, "is not a table", "a table for each member")

@@ -469,3 +469,20 @@ def test_client_cas_require_a_node_certificate(folder: Path) -> None:
     added = '[tls]\nclients_ca_file = "c"\n[http]'
     with pytest.raises(ConfigInvalid, match=r"tls.cert_file .* is missing"):
         loaded(folder, GOOD.replace("[http]", added))
+
+
+def test_a_domain_replaces_the_member_table(folder: Path) -> None:
+    text = GOOD.partition("[cluster.members")[0] + 'domain = "raft.example"\n'
+    config = loaded(folder, text, {"RAFTCOORD_CLUSTER_INITIAL": "n2,n3"})
+    assert (sorted(config.members), config.is_initial) == (["n1", "n2", "n3"], False)
+    assert config.members["n2"] == ("n2.raft.example:18080", "n2.raft.example:8080")
+    assert loaded(folder, text + 'initial = ["n1", "n2"]').is_initial
+    for line, problem in {
+        "": "missing",
+        "initial = []": "empty",
+        'initial = ["::1"]': "name",
+    }.items():
+        with pytest.raises(ConfigInvalid, match=f"cluster.initial .*{problem};"):
+            loaded(folder, text + line)
+    with pytest.raises(ConfigInvalid, match=r"conflicts with cluster\.members"):
+        loaded(folder, flags={"cluster.domain": "raft.example"})
