@@ -43,6 +43,7 @@ nav:
       - reference.md
   - Operations:
       - deploy.md
+      - kubernetes.md
       - configuration.md
       - operate.md
       - monitoring.md

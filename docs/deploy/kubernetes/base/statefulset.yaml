@@ -1,0 +1,123 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: raftcoord
+spec:
+  replicas: 3
+  serviceName: raftcoord-members
+  # No pod becomes ready alone. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  # DNS caches a pod's old address for up to 30 s. Two replaced pods could not find each other.
+  minReadySeconds: 30
+  selector:
+    matchLabels: {app.kubernetes.io/name: raftcoord}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: raftcoord}
+    spec:
+      # Covers preStop (5 s), the leadership transfer (1 s) and requests in flight (2.5 s).
+      terminationGracePeriodSeconds: 30
+      # The variables for Services would start with RAFTCOORD_, like the configuration.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: raftcoord}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: raftcoord}
+      containers:
+        - name: raftcoord
+          image: raftcoord
+          args: [serve, --auto]
+          env:
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: RAFTCOORD_NODE_ID
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: RAFTCOORD_NODE_DATA
+              value: /var/lib/raftcoord/data # the volume's root belongs to root and has lost+found
+            - name: RAFTCOORD_NODE_ALLOW_PLAINTEXT
+              value: "true"
+            - name: RAFTCOORD_CLUSTER_NAME
+              value: raftcoord
+            - name: RAFTCOORD_CLUSTER_INITIAL
+              value: raftcoord-0,raftcoord-1,raftcoord-2 # stays the same when you scale
+            - name: RAFTCOORD_CLUSTER_DOMAIN
+              value: raftcoord-members.$(NAMESPACE).svc
+            - name: RAFTCOORD_HTTP_HOSTS
+              value: >-
+                raftcoord
+                raftcoord.$(NAMESPACE)
+                raftcoord.$(NAMESPACE).svc
+                raftcoord.$(NAMESPACE).svc.cluster.local
+                $(RAFTCOORD_NODE_ID).raftcoord-members
+                $(RAFTCOORD_NODE_ID).raftcoord-members.$(NAMESPACE)
+                $(RAFTCOORD_NODE_ID).raftcoord-members.$(NAMESPACE).svc.cluster.local
+            - name: RAFTCOORD_HTTP_HOST
+              value: 0.0.0.0 # "::" for IPv6, here and below
+            - name: RAFTCOORD_PEERS_HOST
+              value: 0.0.0.0
+            - name: RAFTCOORD_PEERS_SECRET_FILE
+              value: /etc/raftcoord/members/secret
+            - name: RAFTCOORD_LOG_FORMAT
+              value: json
+          ports:
+            - {name: api, containerPort: 8080}
+            - {name: peers, containerPort: 18080}
+          # The port opens once the node has found its cluster and loaded its data.
+          startupProbe:
+            httpGet: {path: /livez, port: api}
+            periodSeconds: 1
+            failureThreshold: 900
+          # Independent of the quorum, which a restart would not bring back.
+          livenessProbe:
+            httpGet: {path: /livez, port: api}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Outlasts an election, during which no node is ready.
+          readinessProbe:
+            httpGet: {path: /readyz, port: api}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+          lifecycle:
+            # Keep serving until every machine has removed this pod from the Service.
+            preStop:
+              exec: {command: [sleep, "5"]}
+          resources:
+            # No CPU limit: a throttled leader misses heartbeats.
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/raftcoord}
+            - {name: members, mountPath: /etc/raftcoord/members, readOnly: true}
+      volumes:
+        - name: members
+          secret: {secretName: raftcoord, defaultMode: 288} # 0440: readable through fsGroup
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 4Gi}

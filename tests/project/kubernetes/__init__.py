@@ -1,0 +1,1 @@
+"""Tests of the manifests in docs/deploy/kubernetes."""
