@@ -207,10 +207,10 @@ def welcome(supervisor: Supervisor) -> str:
     # The leader's console shows the most, and can transfer leadership.
     console = next((one.url for one in nodes if leader and one.id == leader[0]), url[0])
     json_type = "-H 'Content-Type: application/json'"
-    curl = "curl -s"
+    curl = "curl -sS"
     if nodes[0].secure:
         authority = shlex.quote(str(supervisor.folder.places.authority))
-        curl = f"curl -s --cacert {authority}"
+        curl = f"curl -sS --cacert {authority}"
         lines.append(f"\nClients trust them with\n  export RAFTCOORD_CA={authority}")
     if (secret := supervisor.folder.places.callback_secret).exists():
         lines.append(f"\nCallbacks to this machine are allowed, and signed with {secret}")

@@ -23,7 +23,7 @@ from cluster.supervision.monitor import Monitor, Say
 
 GRACE = 10.0
 """Seconds a node has for a clean stop."""
-FIRST_DELAY, LONGEST_DELAY = 1.0, 30.0
+FIRST_DELAY, LONGEST_DELAY = 0.25, 30.0
 """Seconds before a restart. The delay doubles with each consecutive failure."""
 STABLE_AFTER = 5.0
 """Seconds that a node must stay ready to reset its restart delay."""
@@ -184,7 +184,7 @@ class Supervisor:
         member.failures += 1
         member.phase = "waiting"
         member.timer = asyncio.get_running_loop().call_later(delay, self.start, member)
-        self.say(f"{text}; starting it again in {delay:.0f} s")
+        self.say(f"{text}; starting it again in {delay:g} s")
 
     def _refuse(self, member: Member, reason: str) -> None:
         member.phase, member.reason = "refused", reason

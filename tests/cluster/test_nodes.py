@@ -15,7 +15,7 @@ def test_a_killed_leader_is_followed_and_comes_back(cluster: LocalCluster) -> No
     leader = cluster.status()["leader"]
     pid = cluster.node(leader)["pid"]
     assert f"killed {leader} (process {pid})" in cluster.run("kill", leader).stdout
-    screen.shows(f"{leader} died (SIGKILL); starting it again in 1 s")
+    screen.shows(f"{leader} died (SIGKILL); starting it again in 0.25 s")
     screen.shows("s without a leader)")
     screen.shows(f"{leader} is back")
     now = cluster.status()
@@ -79,8 +79,8 @@ def test_one_that_dies_again_and_again_waits_longer_each_time(cluster: LocalClus
     cluster.folder.mkdir()
     (cluster.folder / "n1.exit").write_text("1 boom")
     screen = cluster.start("--port", str(cluster.port))
-    screen.shows("n1 died (exit 1: boom); starting it again in 1 s")
-    screen.shows("n1 died (exit 1: boom); starting it again in 2 s")
+    screen.shows("n1 died (exit 1: boom); starting it again in 0.25 s")
+    screen.shows("n1 died (exit 1: boom); starting it again in 0.5 s")
     (cluster.folder / "n1.exit").unlink()
     cluster.run("start", "1")
     screen.shows("3 of 3 nodes are ready")

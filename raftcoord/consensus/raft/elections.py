@@ -152,6 +152,17 @@ class Elections:
             self.follow(term, node)
         return True
 
+    def peer_connected(self) -> None:
+        """Bring the first campaign after a start forward, once all voters are connected.
+
+        This saves a starting cluster an election timeout. If a leader exists, the pre-vote fails.
+        """
+        core = self._core
+        present = {core.me, *(node.id for node in core.peers())}
+        if self._leaderless_since is None and present >= core.voters:
+            wait = stagger(core.me, core.voters, "", core.settings.stagger)
+            core.deadline = min(core.deadline, core.now() + wait)
+
     def leader_disconnected(self, node: PeerNode) -> None:
         """Schedule a prompt, staggered campaign after the leader's connection has closed."""
         core = self._core

@@ -192,6 +192,7 @@ class Raft:
         with core.stop_on_error():
             if core.role == LEADER:
                 self.replication.restart_peer(node)
+            self.elections.peer_connected()
             link = core.net.connection(node.id)
             if link is not None:
                 self._is_new_enough(node, link.level)

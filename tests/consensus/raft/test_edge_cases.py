@@ -328,3 +328,20 @@ def test_an_older_copy_of_a_folder_is_noticed(caplog: pytest.LogCaptureFixture) 
     world.join("C", 4242)
     world.pump(rounds=30)
     assert caplog.text.count("older copy") == 1, "it is known to come back empty"
+
+
+def test_a_starting_cluster_elects_a_leader_before_the_election_timeout() -> None:
+    world = World("ABC")
+    world.pump(rounds=10, dt=world.settings.election_min / 50)
+    assert (world.leaders, world["A"].core.term) == ("A", 1)
+
+
+def test_the_early_campaign_of_a_restarted_member_deposes_no_leader() -> None:
+    world = led_by_a()
+    term = world["A"].core.term
+    world.restart("B")
+    world.tick("B", dt=1.5 * world.settings.stagger)
+    assert any(isinstance(message, msg.PreVoteRequest) for message in world.in_flight("B", "C"))
+    world.exchange("BC")
+    world.pump()
+    assert (world.leaders, world["B"].core.term) == ("A", term)

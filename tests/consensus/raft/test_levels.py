@@ -121,9 +121,11 @@ def test_a_committed_level_counts_before_it_is_applied() -> None:
     world = upgraded()
     leader = world.leaders
     machine = world.members[leader].machine
-    raised = next(i for command, i, _ in world[leader].core.log[:] if command[9:10] == b"\2")
+    raised = next(
+        i for command, i, _ in world[leader].core.log[:] if command[9:10] == bytes([NEW_LEVEL])
+    )
     assert world[leader].proposals.raised == (raised, NEW_LEVEL)
-    machine._store.counters.clear()
+    machine._store.counters["level"] = OLD_LEVEL
     assert machine.level == OLD_LEVEL
     results: list[Outcome] = []
     payload = encode(Envelope("x", 1, 0, 0, "", ADVANCED, 2), NEW)
