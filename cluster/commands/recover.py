@@ -7,7 +7,7 @@ same command has completed the recovery.
 from __future__ import annotations
 
 from cluster.commands.manage import confirm, nodes_of
-from cluster.commands.up import run_raftcoord
+from cluster.commands.up import LOST_TRANSACTIONS, run_raftcoord
 from cluster.data.folder import DataFolder, held
 from cluster.data.layout import ClusterLayout, NodeLayout
 from cluster.data.lock import is_held
@@ -46,6 +46,7 @@ def recover(places: ClusterLayout, number: int, *, yes: bool) -> int:
         state.stages[node.id] = "made"
         state.recovering = None
         folder.save()
+    print(LOST_TRANSACTIONS)
     print(f"a new cluster begins with {node.id}; start it with `{places.command('up')}`")
     return 0
 

@@ -27,6 +27,7 @@ from cluster.supervision.supervisor import Supervisor
 
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 LIFE = "--days=3650"
+LOST_TRANSACTIONS = "open transactions are not continued; see `raftcoord tx ls --state lost`"
 
 
 @dataclass(frozen=True)
@@ -144,6 +145,7 @@ def _restore(folder: DataFolder, output: EventOutput) -> None:
                 )
             output.say(f"{node.id} begins with the backup")
     folder.note_restored()
+    output.say(LOST_TRANSACTIONS)
 
 
 async def _supervise(folder: DataFolder, restart: bool, output: EventOutput) -> None:
