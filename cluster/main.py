@@ -11,7 +11,7 @@ from cluster.data.layout import DEFAULT_FOLDER, LAST_PORT, MOST_NODES, ClusterLa
 from cluster.errors import ClusterError
 
 NODE_COMMANDS = {
-    "kill": "kill a node with SIGKILL; the supervisor starts it again after a second",
+    "kill": "kill a node with SIGKILL; the supervisor starts it again",
     "stop": "stop a node cleanly and leave it down",
     "start": "start a node that is down",
     "pause": "freeze a node (SIGSTOP)",

@@ -261,8 +261,9 @@ def detach(options: UpOptions) -> int:
 
 def _follow(child: subprocess.Popen[bytes], read: int, down: str) -> int:
     def show(text: str) -> None:
-        # Flush, so that progress is visible through a pipe too.
-        print(text, flush=True)
+        # Flush, so that progress is visible through a pipe. Its reader may leave, as `head` does.
+        with contextlib.suppress(BrokenPipeError):
+            print(text, flush=True)
 
     with os.fdopen(read, encoding="utf-8") as report:
         for line in report:

@@ -126,6 +126,14 @@ def test_detached_it_gives_the_prompt_back_when_all_are_ready(cluster: LocalClus
     assert "n1 stopped" in (cluster.folder / "cluster.log").read_text()
 
 
+def test_detached_it_survives_a_reader_that_leaves(cluster: LocalCluster) -> None:
+    words = ["up", "--detach", "--port", str(cluster.port), "--data", str(cluster.folder)]
+    command = shlex.join([sys.executable, "-m", "cluster", *words])
+    subprocess.run(["sh", "-c", f"{command} | true"], cwd=ROOT, env=cluster.environment, check=True)
+    assert [node["phase"] for node in cluster.status()["nodes"]] == ["ready"] * 3
+    cluster.run("down")
+
+
 def test_a_command_that_is_named_works_on_this_cluster(cluster: LocalCluster) -> None:
     cluster.folder = cluster.folder.with_name("it's mine")
     done = cluster.run("up", "--detach", "--port", str(cluster.port))
