@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from raftcoord.server.gateway.gateway import Gateway
     from raftcoord.server.gateway.in_flight import Submission
 
-OLD = Levels(*LEVELS.steps[:-1])
-NEW = Levels(*OLD.steps, {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
+OLD = Levels(LEVELS.steps[0])
+NEW = Levels(*LEVELS.steps[:-1], {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
 
 ORDINARY = OpenSession(5_000)
 ADVANCED = OpenSession(5_000, {"host": "a"})
