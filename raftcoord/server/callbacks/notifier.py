@@ -99,6 +99,7 @@ class _Plan:
         when: event-loop time of the next attempt.
         number: identifies the valid entry in the `_due` heap; 0 while an attempt is queued or in
             progress.
+        retry: a caller requested a retry during the attempt, so a failure skips the backoff.
     """
 
     voting: bool
@@ -106,6 +107,7 @@ class _Plan:
     error: str = ""
     when: float = 0.0
     number: int = 0
+    retry: bool = False
 
 
 class DecisionNotifier:
@@ -222,6 +224,7 @@ class DecisionNotifier:
         callback, plan = transactions.callbacks.table[key], self._plans.get(key)
         voting = transactions.table[key[0]].decision is None
         if plan is not None and plan.number == 0:
+            plan.retry |= again
             return  # `_deliver` schedules the next request
         if plan is None or plan.voting != voting:
             plan = self._plans[key] = _Plan(voting, callback.attempts)
@@ -339,7 +342,8 @@ class DecisionNotifier:
         plan.error = problem[: bounds.CALLBACK_ERROR].encode(errors="replace").decode()
         first = self._dialect(key[0]).min_backoff
         pause = first if in_progress else backoff(plan.attempts, self._random(), first)
-        self._plan_in(pause, key, plan)
+        self._plan_in(0 if plan.retry else pause, key, plan)
+        plan.retry = False
         self._queue_note(key)
 
     def _queue_note(self, key: Key) -> None:

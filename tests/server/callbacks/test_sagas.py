@@ -150,6 +150,18 @@ async def test_an_operator_retries_rolls_back_and_forgets() -> None:
 
 
 @in_skipped_time
+async def test_a_retry_during_a_failing_request_skips_the_next_backoff() -> None:
+    leader = SagaLeader()
+    leader.respond("a", 503)
+    await leader.begin("a")
+    await asyncio.sleep(0.005)
+    assert leader.sender.open
+    await leader.submit(RetryCallbacks(1))
+    await leader.after(0)
+    assert leader.requests() == ["do a", "do a"]
+
+
+@in_skipped_time
 async def test_a_slow_participant_responds_202_and_votes_itself() -> None:
     leader = SagaLeader()
     leader.respond("a", 202)
