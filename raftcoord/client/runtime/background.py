@@ -222,6 +222,7 @@ class Background:
         self._thread: threading.Thread | None = None
         self._jobs: deque[Job[Any]] = deque()
         self._woken_at = -math.inf
+        self._woken_by = 0
         self._closed = self._is_exiting = self._is_over = False
 
     @property
@@ -319,10 +320,12 @@ class Background:
             job.error = error
             raise
         self._jobs.append(job)
-        time = monotonic()
+        time, thread = monotonic(), threading.get_ident()
         # Not a plain flag: a signal handler may raise between these lines, and the loop would
-        # never be woken again.
-        if time - self._woken_at > WAKE_AGAIN:
+        # never be woken again. A handler may also send its own job here and wait for it, so a
+        # thread never relies on its own earlier wake-up.
+        if time - self._woken_at > WAKE_AGAIN or thread == self._woken_by:
+            self._woken_by = thread
             self._woken_at = time
             self._wake(loop, self._start_all)
         if self._is_over:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -109,3 +109,22 @@ def test_stop_cancels_tasks_created_during_shutdown(background: Background) -> N
     assert background._thread is not None
     background._thread.join(TIMEOUT)
     assert later[0].cancelled()
+
+
+def test_a_signal_handler_is_served_if_it_interrupts_a_wake_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    background = Background()
+    served = []
+
+    def interrupted(loop: asyncio.AbstractEventLoop, call: Callable[[], None]) -> None:
+        monkeypatch.undo()
+        served.append(background.submit(asyncio.sleep(0, "handler")).result(5))
+        background._wake(loop, call)
+
+    monkeypatch.setattr(background, "_wake", interrupted)
+    try:
+        served.append(background.run(asyncio.sleep(0, "program")))
+    finally:
+        background.stop()
+    assert served == ["handler", "program"]
