@@ -8,7 +8,7 @@ from random import Random
 import msgspec
 from hypothesis import strategies as st
 
-from raftcoord.commands import Envelope, decode, encode
+from raftcoord.commands import Envelope, RaiseLevel, decode, encode, level_of
 from raftcoord.consensus.storage.snapshot_file import Reader, SnapshotMeta, write_all
 from raftcoord.errors import (
     CannotApply,
@@ -57,6 +57,9 @@ def entry(payload: bytes) -> None:
         return  # a future version of the command
     machine = Machine()
     machine.restore(furnished(len(payload) % 8))
+    # The leader appends no entry above the cluster's feature level.
+    raised = encode(Envelope("", 0, 0, 0, "", RaiseLevel(level_of(again))))
+    machine.apply(machine.applied + 1, 9, machine.clock, raised)
     try:
         applied = machine.apply(machine.applied + 1, 9, machine.clock + 1, again)
     except CannotApply:
