@@ -201,7 +201,7 @@ CASES: list[tuple[str, Any, str]] = [
     ("GET /v1/transactions/1?wait=3601", None, "wait"),
     ("GET /v1/transactions/1?wait=1_0", None, "wait"),
     ("GET /v1/transactions/1?wait=-1", None, "wait"),
-    ("GET /v1/transactions?state=lost", None, "state"),
+    ("GET /v1/transactions?state=gone", None, "state"),
     # Queries.
     ("GET /v1/locks?limit=0", None, "limit"),
     ("GET /v1/locks?limit=1001", None, "limit"),
