@@ -108,5 +108,6 @@ class TransactionTable:
             index.load({number: True for number, record in rows if selection_of(record) == state})
         lost = {item.key: number for number, item in self.lost.rows.items() if item.key is not None}
         known = {record.key: number for number, record in rows if record.key is not None}
-        self.keys = lost | known
+        # An expired record may share its key with a newer transaction, even a lost one.
+        self.keys = known | {key: max(number, known.get(key, 0)) for key, number in lost.items()}
         self._ranges = [first for first, lost in self.lost.rows.items() if lost.last != first]

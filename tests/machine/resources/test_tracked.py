@@ -1,0 +1,175 @@
+"""Random native and dtm transactions survive snapshots and restores, and leave nothing behind."""
+
+from random import Random
+from typing import Any, get_args
+
+import pytest
+
+from raftcoord import commands as c
+from raftcoord.commands.cluster import RaiseLevel
+from raftcoord.machine import Applied, execution
+from raftcoord.machine.fork import Successor
+from raftcoord.machine.transactions import listing
+from raftcoord.machine.transactions.table import Selection
+from tests.machine.helpers import Driver, check_indexes, copy_of, packed
+
+URL = "http://service.example/"
+NAMES = ("01", "02", "03")
+VOTES: tuple[c.Vote, ...] = ("commit", "commit", "commit", "abort")
+KINDS: tuple[c.DtmType, ...] = ("saga", "tcc", "msg")
+
+
+class Replicas(Driver):
+    """Machine that replays the whole log, and a second one that starts from its snapshots."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.restored = copy_of(self.machine)
+        self.send(RaiseLevel(c.TRACKED))
+
+    def send(self, command: c.AnyCommand) -> Applied:
+        seq, version = self.machine.applied + 1, c.LEVELS.version(command, c.TRACKED)
+        return self.apply(c.encode(c.Envelope("n1", 1, seq, seq, "", command, version)))
+
+    def apply(self, payload: bytes) -> Applied:
+        applied = super().apply(payload)
+        other = self.restored.apply(self.machine.applied, 1, self.time, payload)
+        assert not self.machine.alarms, applied
+        assert (repr(other.reply), other.events) == (repr(applied.reply), applied.events)
+        assert self.restored.digest() == self.machine.digest()
+        return applied
+
+    def check(self) -> None:
+        """Compare the replicas, run every listing, and install a new snapshot."""
+        assert packed(self.restored) == packed(self.machine)
+        check_indexes(self.machine)
+        for state in get_args(Selection):
+            page = listing.page(self.machine.transactions, state)
+            assert listing.page(self.restored.transactions, state) == page
+        self.restored = copy_of(self.machine)
+
+    def restore_backup(self) -> None:
+        successor = Successor()
+        successor.restore(self.machine.pack())
+        self.machine.restore(successor.fork_cluster("former"))
+        self.restored = copy_of(self.machine)
+
+    def advance(self, milliseconds: int) -> None:
+        """Advance the time and run all expiries."""
+        self.time += milliseconds
+        while (deadline := self.machine.next_deadline()) is not None and deadline <= self.time:
+            self.tick()
+
+
+def random_begin(random: Random, session: int | None) -> c.BeginTransaction:
+    names = NAMES[: random.randint(1, 3)]
+    return c.BeginTransaction(
+        names,
+        random.choice((2_000, 60_000)),
+        random.choice(("auto", "auto", "on_request")),
+        session=random.choice((None, None, session)),
+        votes={name: random.choice(VOTES) for name in names if random.random() < 0.3},
+        retention=random.choice((1, 2_000, None)),
+        guards=(c.Guard(session=session),) if session and random.random() < 0.3 else (),
+        callbacks={name: URL for name in names if random.random() < 0.7},
+        key=random.choice((None, None, "order", "dtm/saga0")),
+        ask=random.choice((None, "in_order", "at_once")),
+    )
+
+
+def random_dtm(random: Random) -> c.AnyCommand:
+    kind, urls = random.choice(KINDS), (URL, URL, "")
+    gid = f"{kind}{random.randrange(4)}"
+    branches = tuple(
+        c.DtmBranch(name, random.choice(urls), random.choice(urls), after=NAMES[: position // 2])
+        for position, name in enumerate(NAMES)
+    )
+    if kind == "tcc" and random.random() < 0.4:
+        return c.RegisterDtmBranch(gid, random.choice(branches))
+    if kind != "saga" and random.random() < 0.2:
+        return c.AbortDtm(gid, kind, "reason")
+    return c.BeginDtm(
+        gid,
+        kind,
+        kind == "saga" or random.random() < 0.4,
+        () if kind == "tcc" else branches[: random.randint(0, 3)],
+        c.DtmOptions(kind != "tcc" and random.random() < 0.5, random.choice((0, 500))),
+        random.choice((0, 2_000)),
+        URL if kind == "msg" else "",
+    )
+
+
+def random_command(random: Random, driver: Driver) -> c.AnyCommand:
+    rows = driver.machine.transactions.table.rows
+    number = random.choice(list(rows)[-5:] or [1])
+    name = random.choice((rows[number].names() if rows else None) or NAMES)
+    session = max(driver.machine.sessions.table.rows, default=None)
+    results = random.choice((None, None, {name: b"1"}))
+    note = c.CallbackNote(number, name, 1, 1_000, "failed", random.random() < 0.5)
+    weighted: list[tuple[Any, int]] = [
+        (random_begin(random, session), 4),
+        (random_dtm(random), 8),
+        (c.VoteTransaction(number, {name: random.choice(VOTES)}, results), 8),
+        (c.AcknowledgeTransaction(number, name), 5),
+        (c.NoteCallbacks((note,)), 2),
+        (c.CommitTransaction(number), 1),
+        (c.RollbackTransaction(number), 1),
+        (c.RetryCallbacks(number), 1),
+        (c.ForgetTransaction(number), 1),
+        (c.CloseSession(session) if session else c.OpenSession(5_000), 2),
+    ]
+    command: c.AnyCommand = random.choices(*zip(*weighted, strict=True))[0]
+    return command
+
+
+def drain(replicas: Replicas) -> None:
+    """Finish every transaction. A callback is acknowledged only if the leader would send it."""
+    transactions = replicas.machine.transactions
+    replicas.advance(60_000)
+    for number, record in list(transactions.table.rows.items()):
+        replicas.send(c.RollbackTransaction(number))
+        while active := transactions.active(number):
+            reply = replicas.do(c.AcknowledgeTransaction(number, active[0]))
+            assert isinstance(reply, c.TransactionAnswer)
+        assert not transactions.callbacks.pending(number, record.names())
+        if transactions.progress.plans.get(number) is None:
+            for name in record.names():
+                replicas.send(c.AcknowledgeTransaction(number, name))
+    for number in list(transactions.lost.rows):
+        replicas.send(c.ForgetTransaction(number))
+    replicas.advance(c.bounds.RETENTION)
+
+
+@pytest.mark.parametrize("seed", [0, 3, 5, 6])
+def test_random_transactions_drain(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed & 1:  # commands then meet records that have expired but are not collected
+        monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 1)
+    if seed & 2:
+        monkeypatch.setattr(c.bounds, "TRACKED_BYTES", 40_000)
+    random, replicas = Random(seed), Replicas()
+    for step in range(300):
+        replicas.time += random.choices((10, 1_500, 40_000, c.bounds.RETENTION), (90, 6, 2, 2))[0]
+        replicas.send(random_command(random, replicas))
+        if step % 30 == 0:
+            replicas.check()
+        if step == 200 and seed & 4:
+            replicas.restore_backup()
+    drain(replicas)
+    replicas.check()
+    transactions = replicas.machine.transactions
+    assert {table.name for table in transactions.tables if len(table)} <= {"transactions", "lost"}
+    assert all(record.mark for record in transactions.table.rows.values()), "markers are permanent"
+    assert (transactions.count_of("lost"), transactions.progress.bytes) == (0, 0)
+
+
+def test_a_lost_transaction_keeps_a_key_that_an_expired_record_also_has() -> None:
+    replicas = Replicas()
+    for number in range(2 * execution.EXPIRIES_PER_ENTRY):
+        key = f"order/{number}"
+        replicas.do(c.BeginTransaction(("a",), 1, votes={"a": "abort"}, retention=1, key=key))
+    replicas.time = 5_000
+    saga = c.BeginTransaction(("a",), 60_000, key=key, ask="in_order")
+    assert replicas.do(saga).state == "open"
+    replicas.restore_backup()
+    replicas.advance(0)
+    assert replicas.do(saga).slug == "outcome-lost"
