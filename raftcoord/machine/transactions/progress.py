@@ -38,6 +38,11 @@ class ProgressTable:
         self.require_space(size)
         return Progress(command.ask, self._store.time, command.nonce, size)
 
+    def delayed_until(self, number: int) -> int:
+        """Return the cluster time before which a transaction's decision must not be sent."""
+        plan = self.plans.get(number)
+        return 0 if plan is None else self.table[number].begun + plan.options.delay
+
     def require_space(self, size: int) -> None:
         """Raise LimitReached unless `size` more bytes fit."""
         limit = bounds.TRACKED_BYTES

@@ -269,7 +269,8 @@ class Transactions:
         number, record = command.id, self.require(command.id)
         if record.decision is None and self._ask(number) is None:
             raise errors.undecided(number, "retry")
-        self.callbacks.retry(number, record.names())
+        if record.decision is None or self.progress.delayed_until(number) <= self._store.time:
+            self.callbacks.retry(number, record.names())
         return _answer(number, record)
 
     @handles(NoteCallbacks)
@@ -427,7 +428,7 @@ class Transactions:
             self.callbacks.drop(number, [item.name for item in decided.participants if item.acked])
             self.callbacks.reset(number, decided.names())
             if (plan := self.progress.plans.get(number)) is not None:
-                due = self.progress.table[number].begun + plan.options.delay
+                due = self.progress.delayed_until(number)
                 self.callbacks.add(number, plan.receivers(decided), due)
             if decided.state == "finished":
                 self._emit("transaction.finished", number, decided)

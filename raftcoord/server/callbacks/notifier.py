@@ -19,7 +19,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Protocol
 
@@ -60,6 +60,8 @@ NOTE_DELAY = 1.0
 """Seconds for which failures are collected into one log entry."""
 PLAN_CHUNK = 200
 """Callbacks that a new leader schedules per event-loop iteration."""
+SLACK = 64
+"""Obsolete entries that the schedule may hold in addition to one per pending callback."""
 
 _ADVANCES = frozenset(("transaction.begun", "transaction.progress", "transaction.decided"))
 
@@ -99,6 +101,8 @@ class _Plan:
         when: event-loop time of the next attempt.
         number: identifies the valid entry in the `_due` heap; 0 while an attempt is queued or in
             progress.
+        sending: an attempt is in progress.
+        ongoing: attempts to which the participant responded that it is still working.
         retry: a caller requested a retry during the attempt, so a failure skips the backoff.
     """
 
@@ -107,6 +111,8 @@ class _Plan:
     error: str = ""
     when: float = 0.0
     number: int = 0
+    sending: bool = False
+    ongoing: int = 0
     retry: bool = False
 
 
@@ -223,12 +229,12 @@ class DecisionNotifier:
         transactions = self._machine.transactions
         callback, plan = transactions.callbacks.table[key], self._plans.get(key)
         voting = transactions.table[key[0]].decision is None
-        if plan is not None and plan.number == 0:
+        if plan is not None and plan.sending:
             plan.retry |= again
             return  # `_deliver` schedules the next request
         if plan is None or plan.voting != voting:
             plan = self._plans[key] = _Plan(voting, callback.attempts)
-        elif not again:
+        elif not again or plan.number == 0:
             return
         self._plan_in(max(callback.due - self._node.cluster_time, 0) / 1000, key, plan)
 
@@ -236,8 +242,23 @@ class DecisionNotifier:
         self._count += 1
         plan.number, plan.when = self._count, self._loop.time() + seconds
         heappush(self._due, (plan.when, self._count, key))
-        if self._due[0][1] == self._count:
+        if len(self._due) > 2 * len(self._machine.transactions.callbacks.table) + SLACK:
+            # An obsolete entry would stay until its time, which can be days away.
+            self._due = [entry for entry in self._due if self._current(*entry[1:]) is not None]
+            heapify(self._due)
             self._arm()
+        elif self._due[0][1] == self._count:
+            self._arm()
+
+    def _current(self, number: int, key: Key) -> _Plan | None:
+        """Return the plan of a heap entry, or None if it is obsolete. Drop a finished plan."""
+        plan = self._plans.get(key)
+        if plan is None or plan.number != number:
+            return None
+        if self._machine.transactions.callbacks.table.get(key) is None:
+            del self._plans[key]  # acknowledged through the API, or forgotten
+            return None
+        return plan
 
     def _arm(self) -> None:
         timer = self._timers.pop("due", None)
@@ -251,19 +272,14 @@ class DecisionNotifier:
         now = max(self._loop.time(), self._due[0][0])
         while self._due and self._due[0][0] <= now:
             _, number, key = heappop(self._due)
-            plan = self._plans.get(key)
-            callback = self._machine.transactions.callbacks.table.get(key)
-            if plan is None or plan.number != number:
-                continue
-            if callback is None:  # acknowledged through the API, or forgotten
-                del self._plans[key]
-                continue
-            plan.number = 0
-            self._slots.acquire(key, callback.url)
+            if (plan := self._current(number, key)) is not None:
+                plan.number = 0
+                url = self._machine.transactions.callbacks.table[key].url
+                self._slots.acquire((key, plan), url)
         self._arm()
 
-    def _start(self, key: Key, url: str) -> None:
-        task = self._loop.create_task(self._deliver(key))
+    def _start(self, queued: tuple[Key, _Plan], url: str) -> None:
+        task = self._loop.create_task(self._deliver(*queued))
         self._in_flight[task] = url
         task.add_done_callback(self._on_task_done)
 
@@ -288,7 +304,10 @@ class DecisionNotifier:
         plan = self._machine.transactions.progress.plans.get(number)
         return self._native if plan is None else DtmDialect(plan)
 
-    async def _deliver(self, key: Key) -> None:
+    async def _deliver(self, key: Key, plan: _Plan) -> None:
+        if self._plans.get(key) is not plan:
+            return  # the decision has replaced it in the queue
+        plan.sending = True
         attempt = self._attempt(key)
         if attempt is not None:
             outcome, problem = "failed", "delivered, but the response was not recorded"
@@ -338,12 +357,15 @@ class DecisionNotifier:
     def _failed(self, key: Key, problem: str, in_progress: bool) -> None:
         plan = self._plans[key]
         plan.attempts += 1
+        plan.ongoing += in_progress
         # The message may quote bytes of a malformed response, which the log could not encode.
         plan.error = problem[: bounds.CALLBACK_ERROR].encode(errors="replace").decode()
         first = self._dialect(key[0]).min_backoff
-        pause = first if in_progress else backoff(plan.attempts, self._random(), first)
+        pause = (
+            first if in_progress else backoff(plan.attempts - plan.ongoing, self._random(), first)
+        )
         self._plan_in(0 if plan.retry else pause, key, plan)
-        plan.retry = False
+        plan.retry = plan.sending = False
         self._queue_note(key)
 
     def _queue_note(self, key: Key) -> None:

@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from raftcoord.commands import LEVELS, bounds, level_of
+from raftcoord.commands import LEVELS, RetryCallbacks, RollbackTransaction, bounds, level_of
 from raftcoord.machine.fork import Successor
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
+from raftcoord.server.callbacks import limits, notifier
 from raftcoord.server.callbacks.sender import HttpRequest, HttpResponse
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import HttpConfig
@@ -358,3 +359,54 @@ async def test_it_needs_the_configuration_key_and_feature_level() -> None:
     assert await dtm.call("prepare", "tcc") == await dtm.call("abort", "tcc") == 200
     assert await dtm.register(1) == 409
     assert [level_of(entry) for entry in dtm.node.entries[-3:]] == [3, 3, 3]
+
+
+@in_skipped_time
+async def test_ongoing_does_not_lengthen_the_backoff() -> None:
+    dtm = Dtm()
+    dtm.responses["do1"] = (425,)
+    await dtm.call("submit", "saga", 1)
+    await dtm.after(55)
+    dtm.responses["do1"] = (502,)
+    await dtm.after(7)
+    assert "502" in dtm.callback(1, "01").error
+    assert dtm.callback(1, "01").next_in <= 12_500
+
+
+@in_skipped_time
+async def test_a_retry_keeps_the_delay_of_a_message() -> None:
+    dtm = Dtm()
+    await dtm.call("submit", "msg", 1, custom_data='{"delay": 600}')
+    await dtm.submit(RetryCallbacks(1))
+    assert await dtm.after(590) == "submitted"
+    assert await dtm.after(20) == "do1 succeed"
+
+
+@in_skipped_time
+async def test_a_compensation_does_not_queue_behind_hanging_actions() -> None:
+    dtm, last = Dtm(), limits.MAX_PER_ENDPOINT + 1
+
+    async def send(request: HttpRequest) -> HttpResponse:
+        await asyncio.sleep(60 if "/do1" in request.url else 0)
+        return HttpResponse(200)
+
+    dtm.sender.send = send
+    for number in range(last):
+        await dtm.call("submit", "saga", 1, gid=f"g{number}")
+    await dtm.after(1)
+    await dtm.submit(RollbackTransaction(last))
+    await dtm.after(1)
+    assert dtm.machine.transactions.get(last).state == "finished"
+    await dtm.after(200)
+    assert dtm.notifier.attempts == {("vote", "ok"): last - 1, ("abort", "ok"): 1}
+
+
+@in_skipped_time
+async def test_the_check_backs_of_submitted_messages_do_not_pile_up() -> None:
+    dtm, options = Dtm(), {"timeout_to_fail": 86_400, "query_prepared": "http://r/check"}
+    for number in range(2 * notifier.SLACK):
+        for route in ("prepare", "submit"):
+            await dtm.call(route, "msg", 1, gid=f"g{number}", **options)
+    await dtm.after(1)
+    assert dtm.notifier.attempts == {("commit", "ok"): 2 * notifier.SLACK}
+    assert len(dtm.notifier._plans) <= len(dtm.notifier._due) < 1.5 * notifier.SLACK
