@@ -1,5 +1,6 @@
 """The context that every handler receives, and the helpers for its writes and reads."""
 
+import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -9,7 +10,14 @@ from raftcoord.commands import AnyCommand
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.consensus.bootstrap.backups import Download
 from raftcoord.consensus.status import NodeStatus
-from raftcoord.errors import Forbidden, Malformed, RaftcoordError, Unauthenticated
+from raftcoord.errors import (
+    Forbidden,
+    Malformed,
+    RaftcoordError,
+    RevisionNotReached,
+    Unauthenticated,
+    UpgradeUnfinished,
+)
 from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Auth
@@ -35,6 +43,8 @@ READ_PARAMS = ("consistency", "min_revision")
 """Query parameters of every read."""
 LIST_PARAMS = ("prefix", "limit", "after", *READ_PARAMS)
 """Query parameters of `list_by_name`."""
+LEVEL_WAIT = 1.0
+"""Seconds that a request waits for its feature level. Even a new cluster starts at level 1."""
 
 NO_URLS = AllowList(())
 
@@ -105,7 +115,12 @@ async def submit(
     """
     key = idempotency_key(request)
     await authorize(context, request, command)
-    result = await _send(context, request, command, key, timeout)
+    try:
+        result = await _send(context, request, command, key, timeout)
+    except UpgradeUnfinished as error:
+        if not await _level_rises(context, error.fields["level"]):
+            raise
+        result = await _send(context, request, command, key, timeout)
     if isinstance(result.reply, Unauthenticated) and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.
         context.auth.identify(context.machine.access, request)
@@ -114,6 +129,19 @@ async def submit(
     request.submitted = True
     authorize_rejection(context, request, command, request.caller, result)
     return result
+
+
+async def _level_rises(context: AppContext, above: int) -> bool:
+    """Return whether the feature level exceeds `above` within `LEVEL_WAIT`."""
+    try:
+        async with asyncio.timeout(LEVEL_WAIT):
+            while context.machine.level <= above:
+                await context.gateway.reads.wait_for_revision(
+                    context.machine.revision + 1, LEVEL_WAIT
+                )
+    except (TimeoutError, RevisionNotReached):
+        return False
+    return True
 
 
 async def _send(

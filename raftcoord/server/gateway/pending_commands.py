@@ -203,6 +203,8 @@ class PendingCommands:
         version = levels.version(command, level)
         named = None if key is None else keyed(key, command)
         encoded: EncodedPart | bytes
+        if level < levels.highest and levels.since(command, version) > level:
+            alone = True  # the leader would reject the whole batch
         if level >= BATCHED and not alone:
             part = Part(seq, command, caller.identity, version, named, caller.credential)
             encoded = encode_part(part, levels)

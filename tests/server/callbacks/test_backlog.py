@@ -10,8 +10,6 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import RawTestServer
 
-from raftcoord.commands import LEVELS
-from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
 from tests.server.harness import in_loop
 
@@ -56,7 +54,6 @@ async def test_a_backlog_is_small_and_ends_soon_after_the_receiver_returns(tmp_p
             nodes.start(*NAMES, flags=("--init",))
             nodes.ready(*NAMES)
             leader = nodes.leader()
-            wait_for(lambda: nodes.status(leader)["level"] == LEVELS.highest, "the level to rise")
             api = f"http://127.0.0.1:{nodes.ports[leader][1]}/v1/transactions"
             before = {name: megabytes(nodes, name) for name in NAMES}
             groups = [
