@@ -37,13 +37,15 @@ def test_undo_log_allows_enough_throughput(context: FaultContext) -> None:
 def test_a_power_cut_takes_nothing_that_was_acknowledged(context: FaultContext) -> None:
     lost = 0
     with verified_load(context) as load:
-        for kind, pick in ((PowerCut, 0.1), (PowerCutAll, 0.5)):
+        for kind, pick in ((PowerCut, 0.1), *((PowerCutAll, n / 20) for n in range(10, 20))):
             fault = kind(context, pick)
             fault.start()
             lost += sum(int(words.split()[2]) for words in fault.detail.split(", "))
             fault.stop()
             context.until_ready()
             load.more()
+            if kind is PowerCutAll and lost:  # a disk may keep all unsynced pages by chance
+                break
     assert lost > 0
 
 
