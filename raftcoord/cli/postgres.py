@@ -1,4 +1,4 @@
-"""`raftcoord tx recover`: finish what clients have left in a PostgreSQL database."""
+"""`raftcoord tx recover`: finish prepared parts and deliver the outbox of a database."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def recover(client: Client, dsn: str, every: float | None, follow: bool, as_json
 
 
 def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list[Part]]:
-    """Connect, and yield the news of each recovery. Without `follow_every`, there is only one."""
+    """Connect, and yield the new results of each recovery. Without `follow_every`, run once."""
     import psycopg
 
     from raftcoord.contrib import postgres

@@ -247,7 +247,7 @@ def _outcome(record: Record) -> str | None:
 
 
 def _awaited(record: Record) -> list[str]:
-    """Return the participants whose vote or acknowledgement is due, most failures first."""
+    """Return the participants that must still vote or acknowledge, most failures first."""
     step = record.get("step")
     failures = {}
     for name, part in record["participants"].items():
