@@ -98,14 +98,14 @@ TRACKED: Final = 3
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
-    {  # level 2
+    {  # level 2: commit 44adf4c
         "ring.put": Change(2, ("if_exists",)),
         "ring.join": Change(2, ("if_exists",)),
         "role.put": Change(2, ("if_exists",)),
         "identity.put": Change(2, ("if_exists",)),
         "batch": Change(1),
     },
-    {  # level 3: may still grow until a commit with it is named as released
+    {  # level 3: commit 44adf4c
         "transaction.begin": Change(2, ("ask", "nonce")),
         "transaction.vote": Change(2, ("results",)),
         "transaction.callbacks": Change(2),
@@ -113,5 +113,6 @@ LEVELS: Final = Levels(
         "transaction.dtm-register": Change(1),
         "transaction.dtm-abort": Change(1),
     },
+    {},  # level 4: may still grow until a commit with it is named as released
 )
 """The feature levels that this build knows."""
