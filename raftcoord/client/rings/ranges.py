@@ -1,0 +1,65 @@
+"""Intervals of ring positions, and set operations on sorted sequences of them."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from typing import NamedTuple
+
+
+class Range(NamedTuple):
+    """An interval of ring positions that belongs to one member.
+
+    Attributes:
+        first: first position, inclusive.
+        last: last position, inclusive.
+        token: fencing token, greater than that of every earlier owner; None without `handoff`.
+    """
+
+    first: int
+    last: int
+    token: int | None
+
+
+Ranges = tuple[Range, ...]
+
+
+def find(ranges: Ranges, point: int) -> Range | None:
+    """Return the range that contains a position, or None. `ranges` must be sorted."""
+    at = bisect_right(ranges, point, key=_first)
+    return ranges[at - 1] if at and point <= ranges[at - 1].last else None
+
+
+def _first(each: Range) -> int:
+    return each.first
+
+
+def subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
+    """Return the parts of `ranges` not in `others` with the same token. Both must be sorted."""
+    found, kept = [], iter(intersect(ranges, others))
+    piece = next(kept, None)
+    for each in ranges:
+        first = each.first
+        while piece is not None and piece.first <= each.last:
+            if piece.first > first:
+                found.append(Range(first, piece.first - 1, each.token))
+            first, piece = piece.last + 1, next(kept, None)
+        if first <= each.last:
+            found.append(Range(first, each.last, each.token))
+    return tuple(found)
+
+
+def intersect(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
+    """Return the parts that both sequences contain with the same token."""
+    mine, theirs = list(ranges), list(others)
+    found, i, j = [], 0, 0
+    while i < len(mine) and j < len(theirs):
+        one, other = mine[i], theirs[j]
+        first, last = max(one.first, other.first), min(one.last, other.last)
+        if first <= last and one.token == other.token:
+            found.append(Range(first, last, one.token))
+        if one.last < other.last:
+            i += 1
+        else:
+            j += 1
+    return tuple(found)
