@@ -34,7 +34,7 @@ from raftcoord.client.options import (
     RingOptions,
     TrackedOptions,
 )
-from raftcoord.client.rings.membership import Range
+from raftcoord.client.rings.ranges import Range
 from raftcoord.client.sagas.messages import Message, receive
 from raftcoord.client.sagas.steps import Saga
 from raftcoord.client.sagas.worker import SagaStep, StepRefused
