@@ -51,6 +51,7 @@ class JoinRing(Command, frozen=True, tag="ring.join"):
         zone: failure domain; lookups prefer members in different zones.
         state: a draining member stays in the ring but gets no keys.
         if_exists: True only updates, False only adds.
+        if_session: only update a member that has this session.
 
     Errors: session-gone, session-needed, limit-reached, malformed, version-conflict,
     unknown-member, precondition-failed.
@@ -66,6 +67,7 @@ class JoinRing(Command, frozen=True, tag="ring.join"):
     state: MemberState = "active"
     if_version: int | None = None
     if_exists: bool | None = None
+    if_session: int | None = None
 
     def needs(self) -> Iterable[Need]:
         return (Need("write", "rings", self.ring),)
@@ -74,12 +76,17 @@ class JoinRing(Command, frozen=True, tag="ring.join"):
 class LeaveRing(Command, frozen=True, tag="ring.leave"):
     """Command to remove a member. It has no effect if the member is not in the ring.
 
+    Args:
+        if_session: a member with another session counts as absent, so a replaced process cannot
+            remove its successor.
+
     Errors: unknown-ring, version-conflict.
     """
 
     ring: str
     member: str
     if_version: int | None = None
+    if_session: int | None = None
 
     def needs(self) -> Iterable[Need]:
         return (Need("write", "rings", self.ring),)

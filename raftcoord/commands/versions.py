@@ -113,6 +113,9 @@ LEVELS: Final = Levels(
         "transaction.dtm-register": Change(1),
         "transaction.dtm-abort": Change(1),
     },
-    {},  # level 4: may still grow until a commit with it is named as released
+    {  # level 4: may still grow until a commit with it is named as released
+        "ring.join": Change(3, ("if_session",)),
+        "ring.leave": Change(2, ("if_session",)),
+    },
 )
 """The feature levels that this build knows."""

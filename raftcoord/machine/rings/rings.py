@@ -102,7 +102,8 @@ class Rings(RingReads):
         ring = self.table.get(name)
         self._check_version(name, ring, command.if_version)
         before = None if ring is None else self._members_by_ring[name].get(member_id)
-        if command.if_exists is True and before is None:
+        must_exist = command.if_exists is True or command.if_session is not None
+        if must_exist and not _matches(before, command.if_session):
             raise refuse(UnknownMember, ring=name, member=member_id)
         if command.if_exists is False and before is not None:
             raise refuse(PreconditionFailed, name=member_id, reason="member", ring=name)
@@ -157,7 +158,8 @@ class Rings(RingReads):
         """Remove a member."""
         ring = self._require(command.ring)
         self._check_version(command.ring, ring, command.if_version)
-        if self._members_by_ring[command.ring].get(command.member) is None:
+        member = self._members_by_ring[command.ring].get(command.member)
+        if not _matches(member, command.if_session):
             return RingChanged(command.ring, ring.version, False)
         return RingChanged(command.ring, self._remove(command.ring, command.member), True)
 
@@ -403,6 +405,11 @@ class Rings(RingReads):
 
         names = [name for name, ring in self.table.rows.items() if ring.settings.handoff]
         self.handoff.rebuild(self._members_by_ring, names)
+
+
+def _matches(member: Member | None, session: int | None) -> bool:
+    """Return whether the member exists with this session; None accepts any session."""
+    return member is not None and session in (None, member.session)
 
 
 def _resets_handoff(before: Settings, settings: Settings) -> bool:

@@ -10,7 +10,8 @@ from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
 
 NAME_ALLOWED = "1-256 bytes of UTF-8 without control characters, not . or .."
-Id = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+MAX_ID = (1 << 63) - 1
+Id = Annotated[int, Meta(ge=0, le=MAX_ID)]
 """An id or token in a request body, limited to the range that the log can store."""
 MAX_QUOTED = 40
 """Maximum number of characters of an invalid value that an error quotes."""

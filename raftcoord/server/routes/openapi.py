@@ -30,6 +30,7 @@ _QUERY: Final[dict[str, tuple[dict[str, Any], str]]] = {
     "consistency": ({"enum": ["linearizable", "stale"]}, "stale: read local state, however old"),
     "expire": (_TEXT, "seconds; 0 releases the lock"),
     "from": (_INTEGER, "a version of the ring"),
+    "if_session": (_INTEGER, "a member with another session counts as absent"),
     "key": (_TEXT, "the ring key, transaction key or lock name"),
     "limit": ({"type": "integer", "minimum": 1, "maximum": MAX_PAGE_SIZE}, "page size"),
     "member": (_TEXT, "a member of the ring"),

@@ -126,7 +126,7 @@ async def delete_ring(context: AppContext, request: Request) -> Response:
 
 async def put_member(context: AppContext, request: Request) -> Response:
     """Add a member to a ring, or update it."""
-    request.query()
+    if_session = _if_session(request)
     condition = Condition.of(request.http)
     ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
     body = await request.body(_JOIN)
@@ -143,19 +143,26 @@ async def put_member(context: AppContext, request: Request) -> Response:
         zone,
         body.state,
         if_exists=condition.exists,
+        if_session=if_session,
     )
     return _changed(await _submit(context, request, command, ring, condition))
 
 
 async def delete_member(context: AppContext, request: Request) -> Response:
     """Remove a member from a ring."""
-    request.query()
+    if_session = _if_session(request)
     condition = Condition.of(request.http)
     ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
-    result = await _submit(context, request, LeaveRing(ring, member), ring, condition)
+    command = LeaveRing(ring, member, if_session=if_session)
+    result = await _submit(context, request, command, ring, condition)
     if condition.exists and isinstance(result.reply, RingChanged) and not result.reply.changed:
         raise refuse(UnknownMember, ring=ring, member=member)
     return _changed(result)
+
+
+def _if_session(request: Request) -> int | None:
+    """Parse the query of a member's route. Raises Malformed."""
+    return parse_int(request.query("if_session"), "if_session", None, 0, fields.MAX_ID)
 
 
 async def _submit(
@@ -308,8 +315,23 @@ ROUTES = (
     ),
     Route("PUT", "/v1/rings/{name}", put_ring, schemas.RingChanged, _PUT, conditional=True),
     Route("DELETE", "/v1/rings/{name}", delete_ring, schemas.RingVersion, conditional=True),
-    Route("PUT", _MEMBER, put_member, schemas.RingChanged, _JOIN, conditional=True),
-    Route("DELETE", _MEMBER, delete_member, schemas.RingChanged, conditional=True),
+    Route(
+        "PUT",
+        _MEMBER,
+        put_member,
+        schemas.RingChanged,
+        _JOIN,
+        query=("if_session",),
+        conditional=True,
+    ),
+    Route(
+        "DELETE",
+        _MEMBER,
+        delete_member,
+        schemas.RingChanged,
+        query=("if_session",),
+        conditional=True,
+    ),
     Route("POST", _MEMBER + "/ack", acknowledge, schemas.RingChanged, _ACKNOWLEDGE),
     *ring_lookups.ROUTES,
 )
