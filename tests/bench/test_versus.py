@@ -15,13 +15,13 @@ from bench.report.results import OURS, read
 from bench.systems.processes import ROOT, BenchError
 from bench.versus import check_import, commit_of, comparison, extract
 from tests.bench.samples import figure, results
-from tests.released import COMMIT
+from tests.released import FIRST
 
 
 @pytest.fixture
 def commit() -> str:
     try:
-        return commit_of(COMMIT)
+        return commit_of(FIRST.commit)
     except BenchError as error:
         pytest.skip(str(error))
 

@@ -1,4 +1,4 @@
-"""Programs written for the released build find every name, method and argument they use."""
+"""Programs written for a released build find every name, method and argument they use."""
 
 import os
 import subprocess
@@ -10,7 +10,7 @@ import pytest
 
 import raftcoord.client
 from tests.client import public_api
-from tests.released import ROOT, released_build
+from tests.released import ROOT, Release, each_release, released_build
 
 
 def api_of(tree: Path) -> set[str]:
@@ -26,8 +26,9 @@ def api_of(tree: Path) -> set[str]:
     return set(facts)
 
 
-def test_the_released_api_still_exists() -> None:
-    released = api_of(released_build())
+@each_release
+def test_the_released_api_still_exists(release: Release) -> None:
+    released = api_of(released_build(release))
     assert released >= {
         "raftcoord.client.Client(patience=)",
         "raftcoord.client.LockOptions.max_hold",

@@ -39,7 +39,8 @@ if __name__ == "__main__":
 
     from raftcoord.cli import main
 
-    module = "raft.proposals" if is_new else "serving"
+    is_first_release = Path(sys.path[0], "raftcoord/consensus/serving.py").exists()
+    module = "serving" if is_first_release else "raft.proposals"
     setattr(importlib.import_module(f"raftcoord.consensus.{module}"), "CHECKPOINT", CHECKPOINT)  # noqa: B010
     if is_new:
         reword()

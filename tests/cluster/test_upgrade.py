@@ -1,4 +1,4 @@
-"""Nodes of the released build that are upgraded one by one under load, and one that goes back."""
+"""Nodes of a released build that are upgraded one by one under load, and one that goes back."""
 
 from __future__ import annotations
 
@@ -14,22 +14,23 @@ import pytest
 
 from cluster.commands.up import PROGRAM
 from cluster.http import NoResponse, Reply
-from raftcoord.commands import LEVELS
+from raftcoord.commands import LEVELS, TRACKED
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import answered
-from tests.released import released_build
+from tests.released import Release, each_release, released_build
 
 BUILD = [sys.executable, str(Path(__file__).with_name("build_node.py"))]
 NUMBERS = (1, 2, 3)
 NEWEST = LEVELS.highest
-SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 60}
+SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 3600}
+CONDITIONAL_LEAVE = "/v1/rings/r/members/a?if_session=0"
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+def cluster(tmp_path: Path, release: Release) -> Iterator[LocalCluster]:
     made = LocalCluster(tmp_path, fake=False)
-    made.environment[PROGRAM] = shlex.join([*BUILD, str(released_build())])
+    made.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(release))])
     yield made
     made.close()
 
@@ -109,31 +110,62 @@ class Load:
         assert self.tokens == sorted(set(self.tokens))
 
 
-def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster) -> None:
+def store_resources(cluster: LocalCluster, release: Release) -> dict[str, Any]:
+    """Create one of each resource that the release has. Return their contents by path."""
+    session = ask(cluster, 1, "POST", "/v1/sessions", {"ttl": 3600}).body["id"]
+    ask(cluster, 1, "PUT", "/v1/rings/r", {"handoff": True})
+    ask(cluster, 1, "PUT", "/v1/rings/r/members/a", {"session": session})
+    ask(cluster, 1, "POST", "/v1/locks/kept/acquire", {"owner": "a", "session": session})
+    begin = SAGA if release.level >= TRACKED else {"participants": ["a"], "timeout": 3600}
+    transaction = ask(cluster, 1, "POST", "/v1/transactions", begin).body["id"]
+    paths = ["/v1/rings/r", "/v1/rings/r/ranges?member=a", "/v1/locks/kept"]
+    paths += [f"/v1/transactions/{transaction}", f"/v1/sessions/{session}"]
+    replies = {path: ask(cluster, 1, "GET", path) for path in paths}
+    assert {reply.status for reply in replies.values()} == {200}
+    return {path: reply.body for path, reply in replies.items()}
+
+
+def is_kept(old: Any, new: Any) -> bool:
+    """Return whether `new` has all values of `old`, except durations, which run down."""
+    if isinstance(old, dict):
+        return all(key in new and is_kept(value, new[key]) for key, value in old.items())
+    if isinstance(old, list):
+        return len(old) == len(new) and all(map(is_kept, old, new))
+    return isinstance(old, float) or old == new
+
+
+@each_release
+def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release: Release) -> None:
     """The new build rewords all error sentences, which must not cause a digest mismatch."""
     cluster.up()
-    assert {levels(cluster, number) for number in NUMBERS} == {(1, 1)}
+    old = release.level
+    wait_for(lambda: {levels(cluster, n) for n in NUMBERS} == {(old, old)}, "the release's level")
+    stored = store_resources(cluster, release)
     load = Load(cluster)
     for number in NUMBERS:
         load.goes_on()
         exchange(cluster, number, new=True)
         load.goes_on()
         if number < 3:
-            assert levels(cluster, number) == (1, NEWEST)
-            cluster.shows_in_status(f"1 (knows {NEWEST})", number)
-            rejected = ask(cluster, number, "POST", "/v1/transactions", SAGA)
+            assert levels(cluster, number) == (old, NEWEST)
+            cluster.shows_in_status(f"{old} (knows {NEWEST})", number)
+            rejected = ask(cluster, number, "DELETE", CONDITIONAL_LEAVE)
             assert rejected.body["type"] == "upgrade-unfinished"
     wait_for(
         lambda: {levels(cluster, n) for n in NUMBERS} == {(NEWEST, NEWEST)}, "the level to rise"
     )
     assert ask(cluster, 1, "POST", "/v1/transactions", SAGA).status == 200
+    assert ask(cluster, 1, "DELETE", CONDITIONAL_LEAVE).body["changed"] is False
+    for path, before in stored.items():
+        after = ask(cluster, 1, "GET", path).body
+        assert is_kept(before, after), (before, after)
     load.goes_on()
     assert stopped(cluster) == []
 
     exchange(cluster, 3, new=False)
     wait_for(lambda: cluster.node("n3")["phase"] == "refused", "the old build to be refused")
     reason = cluster.node("n3")["reason"]
-    assert "knows up to level 1: upgrade this node" in reason
+    assert f"knows up to level {old}: upgrade this node" in reason
     load.goes_on()
 
     (cluster.folder / "n3.odd").touch()

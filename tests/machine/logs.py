@@ -95,11 +95,10 @@ class LogMaker:
             payload = encode(self._envelope())
         return self._index, 1, self._time, payload
 
-    def raised(self) -> Entry:
-        """Return an entry that raises the feature level to the highest."""
+    def raised(self, level: int = LEVELS.highest) -> Entry:
+        """Return an entry that raises the feature level."""
         self._index += 1
-        level = encode(Envelope("", 0, 0, 0, "", RaiseLevel(LEVELS.highest)))
-        return self._index, 1, self._time, level
+        return self._index, 1, self._time, encode(Envelope("", 0, 0, 0, "", RaiseLevel(level)))
 
     def batch(self, *, repeats: bool = True) -> tuple[Entry, list[Envelope]]:
         """Return the next entry as a batch, and its commands as separate envelopes.

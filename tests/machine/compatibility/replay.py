@@ -1,23 +1,34 @@
 """Apply logs with whichever build is on the path, and print the resulting states.
 
 Input: one line of JSON with overrides for `bounds`, then one log per line.
-Output: the digest and snapshot of each log, one line each.
+Output: one line for each log, with the digest, the snapshot and a hash of all events.
 
-This also runs under the released build, so it may use only names that exist there.
+This also runs under the released builds, so it may use only names that exist there.
 """
 
+import hashlib
 import json
 import sys
 
+import msgspec
+
 from raftcoord.commands import bounds
+from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Machine
+
+
+def slug_of(error: RaftcoordError) -> str:
+    """Stand in for an error in an event, because its message may be reworded."""
+    return error.slug
+
 
 if __name__ == "__main__":
     for name, value in json.loads(sys.stdin.readline()).items():
         setattr(bounds, name, value)
     for line in sys.stdin:
-        machine = Machine()
+        machine, events = Machine(), hashlib.sha256()
         for text in line.split():
             index, term, time, payload = text.split(",")
-            machine.apply(int(index), int(term), int(time), bytes.fromhex(payload))
-        print(machine.digest(), b"".join(machine.pack()).hex())
+            applied = machine.apply(int(index), int(term), int(time), bytes.fromhex(payload))
+            events.update(msgspec.msgpack.encode(applied.events, enc_hook=slug_of))
+        print(machine.digest(), b"".join(machine.pack()).hex(), events.hexdigest())

@@ -1,17 +1,21 @@
-"""At feature level 1, this build and the released one reach the same state from the same log."""
+"""At each released feature level, this build and the release reach the same state from a log."""
 
 import json
 import os
 import subprocess
 import sys
+from functools import cache, partial
 from pathlib import Path
+from random import Random
 from typing import Any, get_args
 
 import pytest
 
 from raftcoord import hashring
 from raftcoord.commands import (
+    BATCHED,
     LEVELS,
+    TRACKED,
     AcquireLock,
     AnyCommand,
     BeginAccess,
@@ -42,10 +46,12 @@ from raftcoord.machine import machine as state
 from raftcoord.machine.access import revocation
 from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
 from raftcoord.machine.requests import idempotency
-from tests.machine.logs import Entry, make
+from tests.machine.helpers import Driver
+from tests.machine.logs import Entry, LogMaker
+from tests.machine.resources.test_tracked import random_command
 from tests.machine.story import Story, tag_of
 from tests.machine.test_stories import STORIES
-from tests.released import released_build
+from tests.released import FIRST, LATEST, Release, each_release, released_build
 
 REPLAY = Path(__file__).with_name("replay.py")
 SMALL = {
@@ -61,8 +67,8 @@ SMALL = {
 """Limits small enough for random logs to reach."""
 
 
-def states(logs: list[list[Entry]], **changed: int) -> list[list[str]]:
-    """Return the states that the released build and this build reach from each log."""
+def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[list[str]]:
+    """Return the states and events that a release and this build get from each log."""
     lines = [
         " ".join(f"{index},{term},{time},{data.hex()}" for index, term, time, data in log)
         for log in logs
@@ -77,19 +83,43 @@ def states(logs: list[list[Entry]], **changed: int) -> list[list[str]]:
             timeout=60,
             check=True,
         ).stdout.splitlines()
-        for folder in (released_build(), REPLAY.parents[3])
+        for folder in (released_build(release), REPLAY.parents[3])
     ]
 
 
-def test_stories_leave_the_same_state() -> None:
+RELEASED_LEVELS = [(FIRST, 1), (LATEST, 1), (LATEST, 2), (LATEST, 3)]
+each_released_level = pytest.mark.parametrize(
+    ("release", "level"), RELEASED_LEVELS, ids=lambda value: getattr(value, "commit", value)
+)
+
+
+def at_level(level: int, log: list[Entry]) -> list[Entry]:
+    """Return the log after an entry that raises the feature level."""
+    if level == 1:
+        return log
+    raised = (1, 1, 0, encode(Envelope("", 0, 0, 0, "", RaiseLevel(level))))
+    return [raised, *((index + 1, *rest) for index, *rest in log)]
+
+
+@cache
+def story_logs() -> list[list[Entry]]:
     logs = []
     for path in STORIES:
         story, text = Story(), path.read_text()
         if "\nfault " not in text:
             story.run(text)
-            if all(level_of(data) <= 1 for *_, data in story.log):  # the released build can read it
-                logs.append(story.log)
-    old, new = states(logs)
+            logs.append(story.log)
+    return logs
+
+
+@each_released_level
+def test_stories_leave_the_same_state(release: Release, level: int) -> None:
+    logs = [
+        at_level(level, log)
+        for log in story_logs()
+        if all(level_of(data) <= level for *_, data in log)
+    ]
+    old, new = states(release, logs)
     assert len(old) == len(logs) > 40
     assert old == new
 
@@ -162,15 +192,16 @@ def rare_log() -> list[Entry]:
     return log
 
 
-def test_rare_refusals_leave_the_same_state() -> None:
-    old, new = states([rare_log()], **RARE)
+@each_released_level
+def test_rare_refusals_leave_the_same_state(release: Release, level: int) -> None:
+    old, new = states(release, [at_level(level, rare_log())], **RARE)
     assert old == new
 
 
 def test_a_snapshot_of_the_released_build_opens_whole() -> None:
     """An error stored at level 1 keeps its message, even in a level 2 snapshot."""
     log = rare_log()
-    (old,), _ = states([log], **RARE)
+    (old,), _ = states(FIRST, [log], **RARE)
     machine = Machine()
     machine.restore([bytes.fromhex(old.split()[1])])
     raised = encode(Envelope("", 0, 0, 0, "", RaiseLevel(2)))
@@ -184,18 +215,73 @@ def test_a_snapshot_of_the_released_build_opens_whole() -> None:
     assert last == Unauthenticated("this cluster wants a credential", reason="missing")
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_random_logs_leave_the_same_state(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def random_log(seed: int, level: int) -> list[Entry]:
+    """Return a random log at a feature level, with batches if the level has them."""
+    machine, random = Machine(), Random(seed)
+    maker = LogMaker(Random(seed), machine)
+    log = []
+    for index in range(1_000):
+        if index == 100 and level > 1:  # an upgraded cluster keeps its state from level 1
+            log.append(maker.raised(level))
+        elif machine.level >= BATCHED and random.randrange(8) == 0:
+            log.append(maker.batch()[0])
+        else:
+            log.append(maker.entry())
+        machine.apply(*log[-1])
+    return log
+
+
+@each_released_level
+def test_random_logs_leave_the_same_state(
+    release: Release, level: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name, value in SMALL.items():
         monkeypatch.setattr(bounds, name, value)
-    old, new = states([make(seed, 1_500)], **SMALL)
+    logs = [random_log(10 * level + seed, level) for seed in range(3)]
+    old, new = states(release, logs, **SMALL)
     assert old == new
+
+
+def saga_log(seed: int) -> list[Entry]:
+    """Return a random log of sagas and dtm transactions, at level 3."""
+    random, driver = Random(seed), Driver()
+    log = at_level(TRACKED, [])
+    driver.apply(log[0][3])
+    for index in range(2, 600):
+        driver.time += random.choice((0, 0, 10, 700))
+        command = random_command(random, driver)
+        version = LEVELS.version(command, TRACKED)
+        payload = encode(Envelope("n1", 1, index, index, "", command, version))
+        log.append((index, 1, driver.time, payload))
+        driver.apply(payload)
+    return log
+
+
+def test_random_sagas_leave_the_same_state() -> None:
+    old, new = states(LATEST, [saga_log(seed) for seed in range(3)])
+    assert old == new
+
+
+@pytest.mark.parametrize("make_log", [partial(random_log, level=LATEST.level), saga_log])
+def test_a_snapshot_of_the_latest_release_opens_whole(make_log: Any) -> None:
+    (old,), _ = states(LATEST, [make_log(1)])
+    digest, snapshot, _ = old.split()
+    machine = Machine()
+    machine.restore([bytes.fromhex(snapshot)])
+    assert (machine.level, machine.digest()) == (LATEST.level, int(digest))
+    assert b"".join(machine.pack()).hex() == snapshot
 
 
 PRINT_BOUNDS = """
 import json
 from raftcoord.commands import bounds
 print(json.dumps({name: value for name, value in vars(bounds).items() if name.isupper()}))
+"""
+
+PRINT_LEVELS = """
+import json
+from raftcoord.commands import LEVELS
+print(json.dumps(LEVELS.steps))
 """
 
 PRINT_TAGS = """
@@ -205,11 +291,11 @@ print(json.dumps([kind.__struct_config__.tag for kind in typing.get_args(AnyComm
 """
 
 
-def run_released(program: str) -> Any:
-    """Run a program under the released build and return its JSON output."""
+def run_released(release: Release, program: str) -> Any:
+    """Run a program under a released build and return its JSON output."""
     released = subprocess.run(
         [sys.executable, "-c", program],
-        env={**os.environ, "PYTHONPATH": str(released_build()), "PYTHONSAFEPATH": "1"},
+        env={**os.environ, "PYTHONPATH": str(released_build(release)), "PYTHONSAFEPATH": "1"},
         capture_output=True,
         text=True,
         check=True,
@@ -219,12 +305,18 @@ def run_released(program: str) -> Any:
 
 def test_every_new_command_has_a_feature_level() -> None:
     new = {tag for step in LEVELS.steps for tag, change in step.items() if change.version == 1}
-    assert {"batch", *map(tag_of, get_args(AnyCommand))} == {*run_released(PRINT_TAGS), *new}
+    assert {"batch", *map(tag_of, get_args(AnyCommand))} == {*run_released(FIRST, PRINT_TAGS), *new}
 
 
-def test_limits_and_defaults_match_the_release() -> None:
+def test_released_levels_are_frozen() -> None:
+    released = LEVELS.steps[: LATEST.level]
+    assert json.loads(json.dumps(released)) == run_released(LATEST, PRINT_LEVELS)
+
+
+@each_release
+def test_limits_and_defaults_match_the_release(release: Release) -> None:
     """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
-    was = run_released(PRINT_BOUNDS)
+    was = run_released(release, PRINT_BOUNDS)
     assert len(was) > 50
     assert {name: getattr(bounds, name) for name in was} == was
     assert (DEFAULT_SLOT_RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
