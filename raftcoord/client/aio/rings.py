@@ -16,7 +16,8 @@ from raftcoord.client.options import (
     parse_member_options,
 )
 from raftcoord.client.rings.cache import RingCache, RingSnapshot
-from raftcoord.client.rings.membership import Hooks, Membership, Range, RangeHook, Ranges
+from raftcoord.client.rings.membership import Hooks, Membership, RangeHook
+from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.handles import Handle
 

@@ -12,39 +12,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from raftcoord import arguments
 from raftcoord.client.leases import Lease, LeaseManager
 from raftcoord.client.options import check_fields
-from raftcoord.client.rings.cache import RingCache, RingSnapshot
+from raftcoord.client.rings.assignments import AssignmentReader
+from raftcoord.client.rings.cache import RingCache
+from raftcoord.client.rings.ranges import Range, Ranges, find, intersect, subtract
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember, UnknownRing
+from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember
 from raftcoord.hashring import position
 
 RETRY_DELAY: Final = 1.0
 """Seconds before a failed request or callback is retried."""
 _log = logging.getLogger("raftcoord.client")
 
-
-class Range(NamedTuple):
-    """An interval of ring positions that belongs to one member.
-
-    Attributes:
-        first: first position, inclusive.
-        last: last position, inclusive.
-        token: fencing token, greater than that of every earlier owner; None without `handoff`.
-    """
-
-    first: int
-    last: int
-    token: int | None
-
-
-Ranges = tuple[Range, ...]
 RangeHook = Callable[[Ranges], Awaitable[None]]
 
 
@@ -86,6 +71,7 @@ class Membership:
         self._leases = leases
         self._cache = cache
         self._member = arguments.name("member", member)
+        self._reader = AssignmentReader(connection, cache, self._member)
         self._fields = dict(fields)
         self._updating = asyncio.Lock()  # each PUT sends all fields, so updates must not overlap
         self._hooks = hooks
@@ -102,9 +88,7 @@ class Membership:
         ranges, snapshot, lease = self._ranges, self._cache.snapshot, self._lease
         if not ranges or snapshot is None or lease is None or lease.remaining() <= 0:
             return None
-        point = position(key, snapshot.ring.algorithm.id)
-        found = ranges[bisect_right(ranges, point, key=_first) - 1]
-        return found if found.first <= point <= found.last else None
+        return find(ranges, position(key, snapshot.ring.algorithm.id))
 
     async def join(self, ttl: float) -> None:
         """Join the ring, and wait until the local copy contains the member.
@@ -114,12 +98,10 @@ class Membership:
         self._ttl = ttl
         version = await self._enter()
         try:
-            await self._cache.load()
-            await self._cache.catch_up(version)
+            await self._reader.start(version, self._changed.set)
         except BaseException:
             await self.leave()
             raise
-        self._cache.add_listener(self._changed.set)
         self._changed.set()
         self._task = asyncio.get_running_loop().create_task(self._follow())
 
@@ -187,46 +169,33 @@ class Membership:
         assert lease is not None
         if revoked:
             await self._call_hook(self._hooks.revoked, revoked)
-        members = await self._sessions()
-        if members.get(self._member, lease.id) != lease.id:
+        entry = await self._reader.entry()
+        if entry.exists and entry.session != lease.id:
             self._mark_lost("another client joined under its name")
         else:
             await self._enter()
 
-    async def _sessions(self) -> dict[str, int | None]:
-        """Fetch the session id of each member of the ring."""
-        try:
-            members = (await self._connection.request("GET", self._target)).value["members"]
-        except UnknownRing:
-            return {}
-        return {each["id"]: each.get("session") for each in members}
-
-    async def _is_member(self, lease: Lease) -> bool:
-        return (await self._sessions()).get(self._member) == lease.id
-
     async def _reconcile(self) -> None:
         """Fetch the member's ranges, then revoke, acknowledge and assign, in that order."""
-        snapshot, lease = self._cache.snapshot, self._lease
-        assert snapshot is not None
+        lease = self._lease
         assert lease is not None
-        # A member can also be missing because the snapshot predates it or its session has ended.
-        seen = snapshot.members.get(self._member, {}).get("session") == lease.id
-        if not seen and not await self._is_member(lease):
+        assignment = await self._reader.fetch(lease.id)
+        if assignment is None:
             await self._leases.renew(lease)
             if lease.end_reason is None:
                 self._mark_lost("it was removed from the ring or replaced")
             self._changed.set()
             return
-        version, current = await self._fetch(snapshot)
+        version, current = assignment.version, assignment.ranges
         before = self._ranges
-        self._ranges = _intersect(before, current)
-        revoked = _subtract(before, current)
+        self._ranges = intersect(before, current)
+        revoked = subtract(before, current)
         if revoked:
             await self._call_hook(self._hooks.revoked, revoked)
-        if snapshot.handoff and version > self._acknowledged:
+        if assignment.handoff and version > self._acknowledged:
             await self._acknowledge(lease, version)
         self._ranges = current
-        assigned = _subtract(current, before)
+        assigned = subtract(current, before)
         if assigned:
             await self._call_hook(self._hooks.assigned, assigned)
 
@@ -234,26 +203,6 @@ class Membership:
         body = {"version": version, "session": lease.id}
         await self._connection.request("POST", f"{self._path}/ack", body)
         self._acknowledged = version
-
-    async def _fetch(self, snapshot: RingSnapshot) -> tuple[int, Ranges]:
-        """Return the ring's version and the ranges that this member may serve in it."""
-        while True:
-            found: list[Range] = []
-            versions, after = set[int](), ""
-            while True:
-                target = f"{self._target}/ranges?member={quote(self._member, safe='')}&limit=1000"
-                page = (await self._connection.request("GET", target + after)).value
-                versions.add(page["version"])
-                found += [
-                    Range(int(each["first"], 16), int(each["last"], 16), each.get("token"))
-                    for each in page["ranges"]
-                    if each.get("settled", not snapshot.handoff)
-                ]
-                if page["next"] is None:
-                    break
-                after = f"&after={page['next']}"
-            if len(versions) == 1:  # otherwise the ring changed between two pages
-                return versions.pop(), tuple(found)
 
     async def _call_hook(self, hook: RangeHook, ranges: Ranges) -> None:
         """Call a hook until it succeeds: after a failure, the member may still be serving."""
@@ -295,38 +244,3 @@ class Membership:
             await self._cache.catch_up(left["version"])
         finally:
             lease.detach((self, "joined"))
-
-
-def _first(each: Range) -> int:
-    return each.first
-
-
-def _subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
-    """Return the parts of `ranges` not in `others` with the same token. Both must be sorted."""
-    found, kept = [], iter(_intersect(ranges, others))
-    piece = next(kept, None)
-    for each in ranges:
-        first = each.first
-        while piece is not None and piece.first <= each.last:
-            if piece.first > first:
-                found.append(Range(first, piece.first - 1, each.token))
-            first, piece = piece.last + 1, next(kept, None)
-        if first <= each.last:
-            found.append(Range(first, each.last, each.token))
-    return tuple(found)
-
-
-def _intersect(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
-    """Return the parts that both sequences contain with the same token."""
-    mine, theirs = list(ranges), list(others)
-    found, i, j = [], 0, 0
-    while i < len(mine) and j < len(theirs):
-        one, other = mine[i], theirs[j]
-        first, last = max(one.first, other.first), min(one.last, other.last)
-        if first <= last and one.token == other.token:
-            found.append(Range(first, last, one.token))
-        if one.last < other.last:
-            i += 1
-        else:
-            j += 1
-    return tuple(found)
