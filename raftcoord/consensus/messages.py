@@ -207,6 +207,19 @@ class Moved(Message, frozen=True, tag="moved"):
     http: str
 
 
+class Survey(Message, frozen=True, tag="survey"):
+    """Query for the voters that the receiver sees as available. Older builds ignore it."""
+
+    round: Number
+
+
+class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
+    """Response to `Survey`. The sender lists itself if it is ready and not about to stop."""
+
+    round: Number
+    available: list[str]
+
+
 class TooOld(Message, frozen=True, tag="too-old"):
     """Order to stop, because the receiver does not support the log's feature level."""
 
@@ -238,6 +251,8 @@ AnyMessage = (
     | Join
     | Rejoin
     | Moved
+    | Survey
+    | SurveyAnswer
     | TooOld
     | Diverged
 )

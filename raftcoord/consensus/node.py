@@ -41,7 +41,14 @@ from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.slowness import RECORD_THRESHOLD
 from raftcoord.consensus.stall_log import LeaderlessLog, StalledCommitLog
-from raftcoord.consensus.status import NodeStatus, PeerStatus, Role, node_status, role_of
+from raftcoord.consensus.status import (
+    NodeStatus,
+    PeerStatus,
+    Role,
+    available_voters,
+    node_status,
+    role_of,
+)
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import Snapshots
@@ -167,6 +174,7 @@ class Node:
             host=self,
             settings=settings.core,
         )
+        self._raft.surveys.available = lambda: available_voters(self.status())
         # Sweep only after the marked snapshot has loaded: if it is damaged, all files must stay.
         marked = [journal.snapshot.name] if journal.snapshot is not None else []
         snapshots.sweep(marked, newer=True)

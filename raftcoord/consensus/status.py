@@ -12,6 +12,9 @@ from raftcoord.consensus.transport.peers import peer_node
 
 Role = Literal["leader", "follower", "candidate", "learner"]
 
+LAGGING = 1_000
+"""Lag in entries above which a member is behind. A learner with less is promoted to voter."""
+
 
 @dataclass(frozen=True)
 class PeerStatus:
@@ -71,6 +74,24 @@ class NodeStatus:
     timings: dict[str, Timing] = field(default_factory=dict)
     own: PeerStatus | None = None
     configured: dict[str, MemberAddress] = field(default_factory=dict)
+
+
+def available_voters(status: NodeStatus) -> frozenset[str]:
+    """Return the voters that can acknowledge a write now, as far as the node knows.
+
+    The leader knows each voter's lag, disk and responses; a follower knows only its connections.
+    The node itself counts if it is ready.
+    """
+    own = {status.id: status.own} if status.own is not None and status.ready else {}
+    return frozenset(
+        name
+        for name, member in (status.peers | own).items()
+        if member.voter
+        and member.connected
+        and member.answers is not False
+        and not member.full
+        and (member.lag or 0) <= LAGGING
+    )
 
 
 def node_status(

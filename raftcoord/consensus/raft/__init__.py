@@ -6,6 +6,7 @@
 - `reads`: linearizable reads.
 - `proposals`: commands from submission to outcome, with `pending` and `keepalive_batcher`.
 - `snapshotter`: snapshots and log compaction, with `snapshot_transfer`.
+- `surveys`: questions about the other members' connections.
 
 `interfaces` defines the protocols that the components call.
 """

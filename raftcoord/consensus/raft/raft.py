@@ -19,6 +19,7 @@ from raftcoord.consensus.raft.proposals import Proposals
 from raftcoord.consensus.raft.reads import Reads
 from raftcoord.consensus.raft.replication import Replication
 from raftcoord.consensus.raft.snapshotter import Snapshotter
+from raftcoord.consensus.raft.surveys import Surveys
 from raftcoord.consensus.rules.levels import common_level
 from raftcoord.consensus.rules.membership import (
     Configuration,
@@ -91,6 +92,7 @@ class Raft:
         self.reads = Reads(core, self.replication.reads, self.replication.push_commit)
         self.proposals = Proposals(core, self.elections, self.replication, self.reads)
         self.snapshotter = Snapshotter(core, self.elections, self.proposals)
+        self.surveys = Surveys(core)
 
         # Hooks that concern one component are bound directly: some run for every append.
         self.send_appends = self.replication.send_appends
@@ -119,6 +121,8 @@ class Raft:
             msg.Join: self.on_join,
             msg.Rejoin: self.on_join,
             msg.Moved: self.on_moved,
+            msg.Survey: self.surveys.on_survey,
+            msg.SurveyAnswer: self.surveys.on_survey_answer,
             msg.TooOld: self.on_too_old,
             msg.Diverged: self.replication.on_diverged,
         }
@@ -450,5 +454,5 @@ class Raft:
                 return
 
 
-_IGNORES_TERM = (msg.PreVoteRequest, msg.Join, msg.TooOld)
+_IGNORES_TERM = (msg.PreVoteRequest, msg.Join, msg.Survey, msg.SurveyAnswer, msg.TooOld)
 """Messages that do not make the receiver adopt their term."""

@@ -1,0 +1,70 @@
+"""Surveys: a member asks others which voters they reach.
+
+Raft's own messages show only the connections to the leader. Whether the followers could elect
+another one depends on the connections among them. A survey changes no state of Raft.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+
+from raftcoord.consensus import messages as msg
+from raftcoord.consensus.raft.core import Core
+from raftcoord.consensus.transport.peers import PeerNode, peer_node
+
+SURVEY_LEVEL = 4
+"""Feature level of the first build that responds to a survey."""
+TIMEOUT = 0.5
+"""Seconds to wait for the responses. A probe that runs a survey must respond within a second."""
+POLL = 0.01
+
+
+class Surveys:
+    """Both sides of a survey.
+
+    Attributes:
+        available: returns the voters that this node reports as available.
+        leaving: whether this node is about to stop. It then leaves itself out of its responses.
+    """
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.available: Callable[[], frozenset[str]] = frozenset
+        self.leaving = False
+        self._round = 0
+        self._answers: dict[str, msg.SurveyAnswer] = {}
+
+    async def ask(self, members: Iterable[str]) -> dict[str, frozenset[str]]:
+        """Return the available voters as seen by each of `members` that responds in time.
+
+        Every response was sent after this call began. Builds below `SURVEY_LEVEL` are not asked.
+        """
+        core = self._core
+        number = self._round = self._round + 1
+        links = filter(None, map(core.net.connection, sorted(members)))
+        asked = [link.id for link in links if link.level >= SURVEY_LEVEL]
+        for name in asked:
+            core.send(peer_node(name), msg.Survey(term=core.term, round=number))
+        core.host.wake()
+        deadline = core.now() + TIMEOUT
+        while True:
+            views = {
+                name: frozenset(answer.available)
+                for name, answer in self._answers.items()
+                if name in asked and answer.round >= number
+            }
+            if len(views) == len(asked) or core.now() >= deadline:
+                return views
+            await asyncio.sleep(POLL)
+
+    def on_survey(self, node: PeerNode, m: msg.Survey) -> None:
+        """Respond with the voters that this node could form a quorum with."""
+        core = self._core
+        available = self.available() - {core.me} if self.leaving else self.available()
+        core.send(
+            node, msg.SurveyAnswer(term=core.term, round=m.round, available=sorted(available))
+        )
+
+    def on_survey_answer(self, node: PeerNode, m: msg.SurveyAnswer) -> None:
+        """Keep a member's latest response."""
+        if node.id in self._core.voters:
+            self._answers[node.id] = m
