@@ -68,6 +68,7 @@ class AppContext:
         stalls_since: returns the causes of delays at this node since a time of `requests.now`.
         traces: creates tracing spans; None if disabled.
         extra_problems: returns descriptions of this node's problems outside consensus.
+        require_reached: `Restarts.require_reached`; None for an in-memory node.
     """
 
     gateway: Gateway
@@ -83,6 +84,7 @@ class AppContext:
     stalls_since: Callable[[float], dict[str, float]] = lambda began: {}
     traces: Traces | None = None
     extra_problems: Callable[[], list[str]] = list
+    require_reached: Callable[[], Awaitable[None]] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
     callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)
 

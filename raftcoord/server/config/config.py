@@ -163,6 +163,7 @@ class Config:
         audit: None if there is no audit log.
         spans: the `endpoint` argument of `operations.traces.open_traces`.
         is_initial: False if `cluster.initial` leaves this node out.
+        stop_wait: maximum seconds for which a stop waits while the quorum needs this node.
     """
 
     id: str
@@ -179,6 +180,7 @@ class Config:
     log: LogConfig = field(default_factory=LogConfig)
     spans: str | None = None
     is_initial: bool = True
+    stop_wait: float = 0.0
 
 
 def load(
@@ -329,6 +331,7 @@ def _build(
         log=LogConfig(get("log.format"), get("log.level"), get("log.slow")),
         spans=found[SPANS].value if SPANS in found else None,
         is_initial="cluster.initial" not in found or me in get("cluster.initial"),
+        stop_wait=get("node.stop_wait"),
     )
 
 

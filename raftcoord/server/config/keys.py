@@ -259,6 +259,14 @@ KEYS = _table(
         "allow non-loopback addresses without TLS",
         default=False,
     ),
+    Key(
+        "node",
+        "stop_wait",
+        "seconds",
+        "after SIGTERM, keep serving for at most this long while the quorum needs this node",
+        default=0,
+        high=3600,
+    ),
     Key("http", "host", "host", "listen address for clients", default="127.0.0.1"),
     Key("http", "port", "port", "listen port for clients", default=8080),
     Key(

@@ -7,5 +7,6 @@
 - `certificates`: loading and reloading of TLS certificates.
 - `quotas`: per-caller rate limits.
 - `members`: member removal and leadership transfer.
+- `restarts`: the probe and the delayed stop that protect the quorum during a rollout.
 - `leader_duties`: log entries that the leader appends by itself.
 """

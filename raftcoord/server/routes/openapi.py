@@ -37,6 +37,7 @@ _QUERY: Final[dict[str, tuple[dict[str, Any], str]]] = {
     "min_revision": (_INTEGER, "wait until this node has that revision, up to 5 s"),
     "n": ({"type": "integer", "minimum": 1}, "number of members to return"),
     "prefix": (_TEXT, "only names or keys with this prefix"),
+    "reached": ({"type": "boolean"}, "true: also require that all live voters have connected"),
     "since": (_INTEGER, "send the changes after this revision"),
     "state": (
         {"enum": ["open", "committed", "aborted", "finished", "undoing", "lost"]},

@@ -3,7 +3,7 @@
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from raftcoord.consensus.status import NodeStatus, PeerStatus
-from raftcoord.errors import NotReady
+from raftcoord.errors import Malformed, NotReady
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
@@ -28,13 +28,17 @@ async def live(context: AppContext, request: Request) -> Response:
 
 async def ready(context: AppContext, request: Request) -> Response:
     """Check that this node knows the leader and has caught up with it."""
-    request.query()
+    reached = request.query("reached").get("reached", "false")
+    if reached not in ("true", "false"):
+        raise Malformed("reached must be true or false", field="reached", allowed="true, false")
     status = context.status()
     if not status.ready or not context.gateway.is_open:
         raise NotReady(
             f"{status.id} is {status.role}, leader {status.leader or 'unknown'}",
             reason="no-leader" if status.leader is None else "catching-up",
         )
+    if reached == "true" and context.require_reached is not None:
+        await context.require_reached()
     return Response({"status": "ready"}, status.revision, headers=NO_STORE)
 
 
@@ -99,6 +103,6 @@ async def get_metrics(context: AppContext, request: Request) -> Response:
 ROUTES = (
     Route("GET", "/v1/status", get_status, schemas.Status),
     Route("GET", "/livez", live, schemas.Alive),
-    Route("GET", "/readyz", ready, schemas.Alive),
+    Route("GET", "/readyz", ready, schemas.Alive, query=("reached",)),
     Route("GET", "/metrics", get_metrics, id_prefix="metrics"),
 )
