@@ -26,7 +26,14 @@ from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
 from raftcoord.client.aio.rings import AsyncMember, AsyncRing
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
-from raftcoord.client.errors import InvalidMessage, LockLost, LockTimeout, Misused, Unavailable
+from raftcoord.client.errors import (
+    InvalidMessage,
+    LockLost,
+    LockTimeout,
+    Misused,
+    NotOwner,
+    Unavailable,
+)
 from raftcoord.client.options import (
     LeadOptions,
     LockOptions,
@@ -90,6 +97,7 @@ __all__ = [
     "Message",
     "Misused",
     "NotHolder",
+    "NotOwner",
     "OutcomeUnknown",
     "RaftcoordError",
     "Range",

@@ -22,11 +22,18 @@ class LockLost(NotHolder):
     """Raised when a lock is not guaranteed to be held any more. Fields: name, token, reason."""
 
 
+class NotOwner(NotHolder):
+    """Raised by `Member.serving` for a key that the member may not serve now.
+
+    Fields: ring, member, key.
+    """
+
+
 class Misused(CallerError):
     """Raised when the client is used or configured in a way that cannot work.
 
     Fields: reason (closed | forked | blocked-loop | other-loop | not-begun | not-joined | foreign |
-    tls).
+    tls | no-handoff | own-work).
     """
 
 

@@ -342,8 +342,11 @@ class LeaseManager:
 
     async def close(self) -> None:
         """End all sessions, and with them everything that the client holds."""
+        await asyncio.gather(*(self._close(lease) for lease in self.stop_renewing()))
+
+    def stop_renewing(self) -> list[Lease]:
+        """Let all sessions expire, and open no more. Return their leases."""
         self._is_closed = True
-        renewers = dict(self._renewers)
-        for task in (*renewers.values(), *self._opening.values(), *self._verifying.values()):
+        for task in (*self._renewers.values(), *self._opening.values(), *self._verifying.values()):
             task.cancel()
-        await asyncio.gather(*(self._close(lease) for lease in renewers))
+        return list(self._renewers)

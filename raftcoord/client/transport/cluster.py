@@ -20,10 +20,12 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from copy import copy
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider
 from raftcoord.client.transport.retries import (
     Backoff,
@@ -88,6 +90,7 @@ if hasattr(os, "register_at_fork"):  # not on Windows
     )
 
 
+@cache  # later clients skip the lock: uWSGI forks without the hooks that release it
 def _load_dialer() -> type[Dialer]:
     """Import the dialer with aiohttp, which takes longer than the rest of the client.
 
@@ -118,6 +121,7 @@ class ClusterConnection:
         credential: str | None = None,
     ) -> None:
         self.retry_timeout = retry_timeout
+        self._process = os.getpid()
         self._urls = urls
         self._leader_url: str | None = None
         self._failed_url: str | None = None
@@ -147,6 +151,7 @@ class ClusterConnection:
         retry_timeout: float | None = None,
         wait: float = 0.0,
         version: int | None = None,
+        if_absent: bool = False,
         sent: SentRequest | None = None,
     ) -> Response:
         """Send a request, retrying if that is safe, and return its successful response.
@@ -161,6 +166,7 @@ class ClusterConnection:
             retry_timeout: overrides the connection's value.
             wait: seconds for which the node may hold the request.
             version: ring version that the change is conditional on.
+            if_absent: create the resource only if it does not exist; needs feature level 2.
             sent: the first attempt, if the fast path has already made it.
 
         Raises:
@@ -174,6 +180,8 @@ class ClusterConnection:
             headers["Idempotency-Key"] = key
         if version is not None:
             headers["If-Match"] = f'"{version}"'
+        if if_absent:
+            headers["If-None-Match"] = "*"
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
         until, backoff, unsure = 0.0, Backoff(), False
         failure: Exception | None = None
@@ -270,6 +278,7 @@ class ClusterConnection:
 
     def _available(self) -> NodeConnection | None:
         """Return an open connection with capacity for another request, or None."""
+        check_process(self._process)  # a forked child shares the parent's sockets
         for connection in self._connections:
             if connection.is_open and connection.load < MAX_IN_FLIGHT:
                 return connection
