@@ -82,6 +82,7 @@ stable name that programs compare. `detail` is the message for people, and `fiel
 facts for programs. Fields are sent unchanged, so they must be JSON values; durations are seconds.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal, Self
 
@@ -91,6 +92,22 @@ ERRORS: "dict[str, type[RaftcoordError]]" = {}
 """Slug → class, for every error that defines its own slug."""
 LONGEST_REST = 60.0
 """Longest backoff, in seconds, that a node can request from a client."""
+CONTROLS = re.compile(
+    r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]"
+)
+"""Characters that can control a terminal, break a line or reorder text (Unicode Annex 9 §2), and
+lone surrogates, which cannot be encoded. `server/console/dom.js` has the same list.
+"""
+
+
+def printable(text: str) -> str:
+    """Replace each of `CONTROLS` by its Python escape, for a terminal or a log."""
+    return CONTROLS.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def printable_json(line: str) -> str:
+    """Replace each of `CONTROLS` in one line of JSON by its escape. The value stays the same."""
+    return CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
 
 
 class RaftcoordError(Exception):
@@ -117,6 +134,9 @@ class RaftcoordError(Exception):
         super().__init__(detail)
         self.detail = detail
         self.fields = fields
+
+    def __str__(self) -> str:
+        return printable(super().__str__())
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()

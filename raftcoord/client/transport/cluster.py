@@ -80,6 +80,8 @@ _SESSIONS: Final = "/v1/sessions/"
 """Session ids are never reused, so deleting a session twice is safe."""
 _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
+_REJECTIONS: Final = (Unauthenticated, Forbidden, RateLimited, LimitReached, Overloaded)
+"""Errors with which a running node of the cluster rejects a connection."""
 _importing = threading.RLock()
 if hasattr(os, "register_at_fork"):  # not on Windows
     # A child forked during another thread's import would wait forever for the module's lock.
@@ -328,7 +330,7 @@ class ClusterConnection:
         If none accepts and a successor cluster has replaced this one, later requests go to the
         successor, and the client finds that everything it held is lost.
 
-        Raises the first node's error if all nodes reject the connection permanently.
+        Raises the most informative error if all nodes reject the connection permanently.
         """
         failures, successor = dict[str, Exception](), None
         for url in urls:
@@ -352,14 +354,14 @@ class ClusterConnection:
             _log.warning("cluster %s was replaced by its successor %s", self.cluster, successor)
             self._dialer.cluster = successor
         elif failures and all(map(is_permanent, failures.values())):
-            raise next(iter(failures.values()))
+            raise max(failures.values(), key=lambda failure: isinstance(failure, _REJECTIONS))
         return failures
 
     def _summary(self, failures: dict[str, Exception]) -> RaftcoordError:
         """Return the error to raise if no node accepts a connection in time."""
-        first = next(iter(failures.values()))
-        if isinstance(first, RateLimited | LimitReached | Overloaded) and len(failures) == 1:
-            return first
+        for failure in failures.values():  # a node's response says more than another's silence
+            if isinstance(failure, _REJECTIONS):
+                return failure
         return self.unavailable("; ".join(_cause(url, error) for url, error in failures.items()))
 
     def _in_order(self) -> list[str]:

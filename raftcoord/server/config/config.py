@@ -146,6 +146,15 @@ class LogConfig:
 
 
 @dataclass(frozen=True)
+class HealthConfig:
+    """Ages in seconds above which a node reports a problem; 0 disables the report."""
+
+    max_backup_age: float = 0
+    max_handoff_age: float = 10
+    max_transaction_age: float = 1_800
+
+
+@dataclass(frozen=True)
 class AuditConfig:
     """Path of the audit log, and whether it includes reads."""
 
@@ -181,6 +190,7 @@ class Config:
     spans: str | None = None
     is_initial: bool = True
     stop_wait: float = 0.0
+    health: HealthConfig = field(default_factory=HealthConfig)
 
 
 def load(
@@ -326,6 +336,7 @@ def _build(
         ),
         callbacks=_callbacks(get),
         limits=LimitsConfig(**{name: get(f"limits.{name}") for name in _LIMITS}),
+        health=HealthConfig(*(get(f"health.{one.name}") for one in fields(HealthConfig))),
         tls=tls,
         audit=_audit(found, get),
         log=LogConfig(get("log.format"), get("log.level"), get("log.slow")),

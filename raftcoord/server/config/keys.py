@@ -155,7 +155,7 @@ _SWITCHES: Final = {
     **dict.fromkeys(("false", "0", "no", "off"), False),
 }
 _UNITS: Final[dict[Kind, dict[str, float]]] = {
-    "seconds": {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600},
+    "seconds": {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400},
     "bytes": {
         **dict.fromkeys(("", "b"), 1),
         **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
@@ -446,6 +446,30 @@ KEYS = _table(
         "log requests, syncs and other operations slower than this; 0 disables it",
         default=1.0,
         high=3600,
+    ),
+    Key(
+        "health",
+        "max_backup_age",
+        "seconds",
+        "report a problem if the last backup is older than this; 0 disables it",
+        default=0,
+        high=31_536_000,
+    ),
+    Key(
+        "health",
+        "max_handoff_age",
+        "seconds",
+        "report a ring member that has owed a handoff for longer than this; 0 disables it",
+        default=10,
+        high=86_400,
+    ),
+    Key(
+        "health",
+        "max_transaction_age",
+        "seconds",
+        "report a transaction that is open or unacknowledged for longer than this; 0 disables it",
+        default=1_800,
+        high=31_536_000,
     ),
     Key(
         "telemetry",

@@ -10,6 +10,8 @@ import sys
 import time
 from typing import Any, Final
 
+from raftcoord.errors import printable
+
 FORMATS: Final = ("text", "json")
 LEVELS: Final = ("debug", "info", "warning", "error")
 
@@ -24,10 +26,15 @@ class _TextFormatter(logging.Formatter):
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
 
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the record and its traceback, with control characters escaped."""
+        return "\n".join(map(printable, super().format(record).split("\n")))
+
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Return the line with its structured fields appended."""
         fields = [f"{key}={_quoted(value)}" for key, value in _about(record).items()]
-        return " ".join((super().formatMessage(record), *fields))
+        # Further lines are indented, so that a client's text cannot pass for another record.
+        return " ".join((super().formatMessage(record), *fields)).replace("\n", "\n  ")
 
 
 class _JsonFormatter(_TextFormatter):
