@@ -55,7 +55,7 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
             _signal(process, signal.SIGKILL)
             process.wait()
     if lost:
-        why = grant._held.lost or "its lease was not renewed in time"
+        why = grant._held.loss_reason()
         text = f"raftcoord: lock {grant.name} was lost ({why}); the command was ended"
         click.echo(text, err=True)
         return LOST

@@ -1,13 +1,14 @@
 """Sessions, their renewal, and the resources that end with them.
 
-A client opens one session per TTL, and more if that session is full. Each is renewed three times
-per TTL. Its resources count as lost one TTL, less a margin, after the last successful renewal was
-sent. So the client always stops before the cluster grants them to another owner. One node failure
-or leader election causes no loss.
+A client opens one session per TTL (see `session_ttls`), and more if that session is full. Each is
+renewed three times per TTL. Its resources count as lost one TTL, less a margin, after the last
+successful renewal was sent. So the client always stops before the cluster grants them to another
+owner. One node failure or leader election causes no loss.
 """
 
 import asyncio
 import logging
+import math
 import os
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping
@@ -16,6 +17,7 @@ from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.session_ttls import session_ttl
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownSession
 
@@ -34,7 +36,11 @@ RETRY_DELAY: Final = 0.5
 VERIFY_BATCH: Final = 64
 """Number of grants verified concurrently."""
 IDLE_TIMEOUT: Final = 30.0
-"""Minimum seconds after which a session without resources is closed."""
+"""Seconds after which a session without resources is closed."""
+CHECK_INTERVAL: Final = 5.0
+"""Most seconds between two checks whether a session is still needed."""
+MIN_STALL: Final = 0.05
+"""Seconds by which the background thread must be late to count as stalled."""
 
 _log = logging.getLogger("raftcoord.client")
 T = TypeVar("T")
@@ -89,6 +95,8 @@ class Lease:
         self._resources: dict[object, tuple[OnLost, int]] = {}
         self._slots = 0
         self._idle_since = started
+        self._due = math.inf
+        self._stalls: dict[float, float] = {}  # seconds, by the time at which the stall ended
         self.renewed(started)
 
     def renewed(self, sent: float) -> None:
@@ -96,6 +104,31 @@ class Lease:
         self.last_error = None
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
         self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
+        self._stalls = {ended: length for ended, length in self._stalls.items() if ended > sent}
+
+    def expect_turn(self, within: float) -> None:
+        """Record that the renewing task runs now, and should run again in `within` seconds."""
+        time = now()
+        if time - self._due > MIN_STALL:
+            self._stalls = {**self._stalls, time: time - self._due}
+        self._due = time + within
+
+    def loss_reason(self) -> str:
+        """Return why `remaining` is 0, even if the background thread has not noticed it yet."""
+        return self.end_reason or self._stall_reason() or "its lease was not renewed in time"
+
+    def _stall_reason(self) -> str | None:
+        """Describe the stall of this process that made the lease expire, if there was one."""
+        time = now()
+        stalled = sum(self._stalls.values()) + max(time - self._due, 0.0)
+        # Two thirds of the TTL are available for a renewal; a shorter stall left most of them.
+        if time < self.deadline or stalled < self.ttl / RENEWALS_PER_TTL:
+            return None
+        return (
+            f"this process was stalled for at least {stalled:.1f} s and could not renew its lease"
+            f" of {self.ttl:g} s (a call held the GIL, a greenlet did not yield, or the process was"
+            " paused); choose a ttl well above the longest stall"
+        )
 
     def remaining(self) -> float:
         """Return the seconds that the session is guaranteed; 0 if ended or in a forked
@@ -107,7 +140,7 @@ class Lease:
     def end_if_idle(self) -> bool:
         """End the lease if it has been idle for long enough, and return whether it has."""
         with self._lock:
-            if self._resources or now() - self._idle_since < max(self.ttl, IDLE_TIMEOUT):
+            if self._resources or now() - self._idle_since < IDLE_TIMEOUT:
                 return False
             self.end_reason = self.end_reason or "its session was idle"
             return True
@@ -164,17 +197,29 @@ class Lease:
                         _log.exception("the callback of a lost lock failed")
 
     def end(self, reason: str) -> None:
-        """End the lease and report all its resources as lost."""
+        """End the lease and report all its resources as lost.
+
+        Args:
+            reason: the cause, unless a stall of this process has already made the lease expire.
+        """
+        stall = self._stall_reason()
         with self._lock:
             if self.end_reason is not None:
                 return
-            self.end_reason = reason
+            self.end_reason = reason = stall or reason
             resources, self._resources = self._resources, {}
+        if stall and resources:  # ring members rejoin without an exception that could tell it
+            _log.warning("session %d has expired: %s", self.id, stall)
         for on_lost, _ in resources.values():
             try:
                 on_lost(reason)
             except Exception:  # noqa: BLE001  # still notify the other resources
                 _log.exception("the callback of a lost resource failed")
+
+
+def _attempt_timeout(lease: Lease) -> float:
+    """Return the seconds that one renewal may take."""
+    return max(lease.ttl / ATTEMPTS_PER_TTL, MIN_ATTEMPT_TIMEOUT)
 
 
 class LeaseManager:
@@ -205,14 +250,15 @@ class LeaseManager:
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
     def find(self, ttl: float, resource: object, slots: int = 1) -> Lease | None:
-        """Attach the resource to an open session with this TTL and return that, or None."""
+        """Attach the resource to an open session for this TTL and return that, or None."""
+        ttl = session_ttl(ttl, self._by_ttl.keys())
         for lease in self._by_ttl.get(ttl, ()):  # thread-safe: the list is replaced, never mutated
             if lease.remaining() > 0 and lease.attach(resource, slots=slots):
                 return lease
         return None
 
     async def get(self, ttl: float, resource: object, slots: int = 1) -> Lease:
-        """Attach the resource to a session with this TTL, opening one if needed, and return it.
+        """Attach the resource to a session for this TTL, opening one if needed, and return it.
 
         Works in any event loop. Raises as `ClusterConnection.request`.
         """
@@ -220,7 +266,9 @@ class LeaseManager:
             lease = self.find(ttl, resource, slots)
             if lease is not None:
                 return lease
-            opening = self._open_another(ttl, len(self._by_ttl.get(ttl, ())))
+            ttl = session_ttl(ttl, self._by_ttl.keys())
+            # The TTL counts as in use from now on, so that concurrent calls share sessions too.
+            opening = self._open_another(ttl, len(self._by_ttl.setdefault(ttl, [])))
             await asyncio.wrap_future(self._background.submit(opening))
 
     async def _open_another(self, ttl: float, known: int) -> None:
@@ -238,6 +286,7 @@ class LeaseManager:
 
     def _opened(self, ttl: float, done: asyncio.Task[None]) -> None:
         del self._opening[ttl]
+        self._forget_if_unused(ttl)
         if not done.cancelled():
             done.exception()  # mark it as retrieved: all waiters may have been cancelled
 
@@ -254,10 +303,15 @@ class LeaseManager:
     async def _keep_alive(self, lease: Lease) -> None:
         """Renew a lease until it ends or is not needed."""
         while lease.end_reason is None:
-            await asyncio.sleep(max(min(lease.renew_at, lease.deadline) - now(), 0.0))
+            until_renewal = max(min(lease.renew_at, lease.deadline) - now(), 0.0)
+            pause = min(until_renewal, CHECK_INTERVAL)
+            lease.expect_turn(within=pause)
+            await asyncio.sleep(pause)
+            lease.expect_turn(within=_attempt_timeout(lease))
             if lease.end_if_idle() or not self.is_wanted():
                 break
-            await self._renew(lease)
+            if pause == until_renewal:
+                await self._renew(lease)
         self._forget(lease)
         # If the cluster was unreachable, the session and its resources may still exist there.
         await self._close(lease)
@@ -269,7 +323,7 @@ class LeaseManager:
             reason = "" if lease.last_error is None else f": {lease.last_error}"
             lease.end(f"no renewal was answered for {lease.ttl:g} s{reason}")
             return
-        retry_timeout = min(left, max(lease.ttl / ATTEMPTS_PER_TTL, MIN_ATTEMPT_TIMEOUT))
+        retry_timeout = min(left, _attempt_timeout(lease))
         try:
             async with asyncio.timeout(retry_timeout):
                 target = f"/v1/sessions/{lease.id}/keepalive"
@@ -329,6 +383,11 @@ class LeaseManager:
     def _forget(self, lease: Lease) -> None:
         self._renewers.pop(lease, None)
         self._by_ttl[lease.ttl] = [one for one in self._by_ttl[lease.ttl] if one is not lease]
+        self._forget_if_unused(lease.ttl)
+
+    def _forget_if_unused(self, ttl: float) -> None:
+        if not self._by_ttl.get(ttl):
+            self._by_ttl.pop(ttl, None)
 
     async def _close(self, lease: Lease) -> None:
         lease.end("the client closed its session")

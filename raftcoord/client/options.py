@@ -56,7 +56,8 @@ class LockOptions(WaitOptions, total=False):
         wait: seconds to wait for the lock; None waits forever. Defaults to 30.
         blocking_timeout: alias of `wait`, as in redis-py.
         ttl: seconds after which the lock is released if this process dies, from 2 to 86,400.
-            Defaults to 15. A background thread renews the lease, however busy the holder is.
+            Defaults to 15. A background thread renews the lease, unless the whole process is
+            stalled. Computed values are rounded down by less than a quarter, to share sessions.
         mode: `"exclusive"` (default), or `"shared"` to allow other shared holders.
         permits: number of semaphore permits to acquire. Defaults to 1.
         limit: total number of permits, which makes the lock a semaphore.

@@ -78,10 +78,20 @@ class HeldLock:
             self._keys.discard(key)
             return had and not self._keys
 
+    def loss_reason(self) -> str:
+        """Return why `remaining` is 0, even if the background thread has not noticed it yet."""
+        if self.lost is not None:
+            return self.lost
+        if self.expires_at is not None and self.expires_at - MARGIN <= min(
+            now(), self.lease.deadline
+        ):
+            return "its max_hold expired"
+        return self.lease.loss_reason()
+
     def error(self, reason: str | None = None) -> LockLost:
         """Return the LockLost error for this grant."""
         name, token = next(iter(self.tokens.items()))
-        reason = reason or self.lost or "its lease was not renewed in time"
+        reason = reason or self.loss_reason()
         text = f"{self.owner} does not hold {', '.join(self.tokens)} any more: {reason}"
         return LockLost(text, name=name, token=token, reason=reason)
 
