@@ -8,7 +8,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -42,6 +42,7 @@ from raftcoord.server.operations.leader_duties import (
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
+from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.operations.traces import Traces, open_traces
 
 _log = logging.getLogger("raftcoord.process")
@@ -146,33 +147,39 @@ def node_settings(
 
 
 async def _serve(config: Config, start: Start) -> None:
-    stop = asyncio.Event()
+    stop, stop_now = asyncio.Event(), asyncio.Event()
+
+    def on_signal() -> None:
+        (stop_now if stop.is_set() else stop).set()
+
     loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGTERM, stop.set)
+    loop.add_signal_handler(signal.SIGTERM, on_signal)
     # Shells ignore SIGINT for the background jobs of a script: Ctrl-C there is not for the node.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
-        loop.add_signal_handler(signal.SIGINT, stop.set)
+        loop.add_signal_handler(signal.SIGINT, on_signal)
     # Bind first: a node that cannot get its port should not touch the data.
     with _bind(config.http.host, config.http.port) as listener:
         process = await _create_process(config, start, stop)
-        if process is None or not await _prepare(process.node, stop):
+        if process is None or not await _completes(process.node.prepare(), stop):
             return
         with loading():
             await process.start(listener)
         await stop.wait()
         _log.info("%s: stopping", config.id)
+        if config.stop_wait:
+            await _completes(process.restarts.wait_to_stop(config.stop_wait), stop_now)
         await process.stop()
     _log.info("%s: stopped", config.id)
 
 
-async def _prepare(node: Node, stop: asyncio.Event) -> bool:
-    """Run `Node.prepare`; return False if the node is stopped first."""
-    prepared, stopped = asyncio.create_task(node.prepare()), asyncio.create_task(stop.wait())
-    await asyncio.wait((prepared, stopped), return_when=asyncio.FIRST_COMPLETED)
+async def _completes(work: Coroutine[None, None, None], stop: asyncio.Event) -> bool:
+    """Run `work`; cancel it and return False if `stop` is set first."""
+    working, stopped = asyncio.create_task(work), asyncio.create_task(stop.wait())
+    await asyncio.wait((working, stopped), return_when=asyncio.FIRST_COMPLETED)
     stopped.cancel()
-    if prepared.cancel():
+    if working.cancel():
         return False
-    prepared.result()
+    working.result()
     return True
 
 
@@ -266,6 +273,7 @@ class Process:
             secret=callbacks.secret,
         )
         self.members = Members(self.node, self.gateway)
+        self.restarts = Restarts(self.node, environment)
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
@@ -285,6 +293,7 @@ class Process:
                 callback_attempts=self.notifier.attempts,
                 traces=self.traces,
                 extra_problems=list if self.certificates is None else self.certificates.problems,
+                require_reached=self.restarts.require_reached,
                 random_bytes=environment.random_bytes,
             ),
             revision=lambda: self.node.applied,
@@ -345,11 +354,12 @@ class Process:
 
     async def stop(self) -> None:
         """Transfer leadership, drain in-flight requests and shut down, each with a timeout."""
+        self.node.raft.surveys.leaving = True
         # A transfer pauses writes for 60 to 70 ms, against 70 to 120 ms if the others have to
         # detect the loss (measured on a busy two-core machine).
         with suppress(RaftcoordError, TimeoutError):
             async with asyncio.timeout(TRANSFER_TIMEOUT):
-                await self.members.transfer(None)
+                await self.members.transfer(self.restarts.successor)
         self.server.close()
         if self.certificates is not None:
             self.certificates.close()

@@ -1,0 +1,150 @@
+"""Protection of the quorum from an orchestrator that restarts nodes too quickly.
+
+Kubernetes stops the next pod as soon as the last one is ready, and also while a third one is down.
+Two replaced pods cannot connect while DNS caches their old addresses, yet both are ready: each
+reaches the leader. If the leader stops then, the cluster has no quorum.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from itertools import combinations
+
+from raftcoord.consensus.environment import Environment
+from raftcoord.consensus.node import Node
+from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
+from raftcoord.consensus.status import NodeStatus, available_voters
+from raftcoord.errors import NotReady
+from raftcoord.server.operations.health import is_cut_off
+
+_log = logging.getLogger("raftcoord.process")
+
+RETRY = 0.5
+"""Maximum seconds between two surveys of a node that waits to stop."""
+CUT_OFF = 2.0
+"""Seconds without a majority after which a node stops waiting. A redial takes up to 1.25 s."""
+OLD_LEADER_WAIT = 60.0
+"""Seconds for which a node waits for every voter if the leader's build cannot tell which are alive.
+This is twice the time for which CoreDNS caches an address by default.
+"""
+
+
+def connected_majority(views: Mapping[str, frozenset[str]], voters: int) -> tuple[str, ...]:
+    """Return a majority in which each voter sees all as available; empty if there is none.
+
+    One voter that reaches a majority is not enough: it cannot be elected if its log is shorter than
+    another's (Raft §5.4.1). Both ends must report a connection, because one end may be half open.
+
+    Args:
+        views: the available voters as seen by each candidate for the majority.
+        voters: number of voters in the cluster.
+    """
+    groups = combinations(sorted(views), voters // 2 + 1)
+    return next((group for group in groups if all(views[one] >= set(group) for one in group)), ())
+
+
+class Restarts:
+    """The checks of `/readyz?reached=true` and `node.stop_wait`.
+
+    Attributes:
+        successor: a member of the majority that `wait_to_stop` found, to take over as leader.
+    """
+
+    def __init__(self, node: Node, environment: Environment) -> None:
+        self.successor: str | None = None
+        self._node = node
+        self._environment = environment
+        self._reached = False
+        self._first_checked_at: float | None = None
+
+    async def require_reached(self) -> None:
+        """Raise NotReady until this node has once been connected to all live voters.
+
+        Call it only while the node is ready. Later losses do not count: members notice a dead node
+        at different times, and would all turn unready meanwhile.
+        """
+        if self._reached:
+            return
+        status = self._node.status()
+        if missing := await self._unconnected_live_voters(status):
+            text = f"{status.id} is not connected to {', '.join(sorted(missing))} yet"
+            raise NotReady(text, reason="not-reached")
+        self._reached = True
+
+    async def _unconnected_live_voters(self, status: NodeStatus) -> set[str]:
+        """Return the voters without a connection to this node, unless the leader lacks them too."""
+        missing = {name for name, peer in status.peers.items() if peer.voter and not peer.connected}
+        leader = status.leader or ""
+        if not missing or leader == status.id:
+            return set()
+        if _is_too_old_to_ask(status, leader):
+            now = self._environment.monotonic()
+            if self._first_checked_at is None:
+                self._first_checked_at = now
+            return missing if now < self._first_checked_at + OLD_LEADER_WAIT else set()
+        views = await self._node.raft.surveys.ask([leader])
+        return missing & views.get(leader, missing)
+
+    async def wait_to_stop(self, timeout: float) -> None:
+        """Wait at most `timeout` seconds until the other voters have a quorum without this node."""
+        try:
+            async with asyncio.timeout(timeout):
+                self.successor = await self._find_successor()
+        except TimeoutError:
+            text = "%s stops after waiting %g s (node.stop_wait); the cluster may lose its quorum"
+            _log.warning(text, self._node.settings.id, timeout)
+
+    async def _find_successor(self) -> str | None:
+        """Wait for a majority of other voters and return one; None if waiting cannot help."""
+        surveys, now = self._node.raft.surveys, self._environment.monotonic
+        had_majority_at, logged = now(), ""
+        while True:
+            status = self._node.status()
+            if status.own is None or not status.own.voter:
+                return None
+            if len(status.peers) < 2:  # with fewer than three members, every quorum needs this one
+                return None
+            if not is_cut_off(status):
+                had_majority_at = now()
+            elif now() - had_majority_at >= CUT_OFF:
+                return None
+            # Set the flag before reading the others' flags. Of two nodes that stop at once, at
+            # least one then sees that the other is leaving. If both do, the random pause decides.
+            surveys.leaving = True
+            views = await self._views_of_others(status)
+            voters = 1 + sum(peer.voter for peer in status.peers.values())
+            if majority := connected_majority(views, voters):
+                return majority[0]
+            surveys.leaving = False
+            if (obstacle := _obstacle(status, views)) != logged:
+                logged = obstacle
+                _log.warning("%s keeps serving, because the quorum needs it: %s", status.id, logged)
+            await asyncio.sleep(RETRY * self._environment.random())
+
+    async def _views_of_others(self, status: NodeStatus) -> dict[str, frozenset[str]]:
+        """Return the available voters as seen by each other available voter.
+
+        An older build cannot be asked, and is assumed to see the same as this node.
+        """
+        others = available_voters(status) - {status.id}
+        assumed = {name: others for name in others if _is_too_old_to_ask(status, name)}
+        return assumed | await self._node.raft.surveys.ask(others)
+
+
+def _is_too_old_to_ask(status: NodeStatus, name: str) -> bool:
+    peer = status.peers.get(name)
+    return peer is not None and peer.level is not None and peer.level < SURVEY_LEVEL
+
+
+def _obstacle(status: NodeStatus, views: Mapping[str, frozenset[str]]) -> str:
+    """Describe why the other voters have no quorum."""
+    present = sorted(name for name, view in views.items() if name in view)
+    absent = [name for name, peer in status.peers.items() if peer.voter and name not in present]
+    reasons = [f"{name} is down, behind or stopping" for name in absent]
+    reasons += [
+        f"{one} and {other} are not connected"
+        for one, other in combinations(present, 2)
+        if other not in views[one] or one not in views[other]
+    ]
+    reasons += [f"{name} is a learner" for name, peer in status.peers.items() if not peer.voter]
+    return "; ".join(reasons)
