@@ -79,6 +79,8 @@ def token_of(operation: Operation) -> int | None:
 
 SHARING = "sharing/"
 """Part of the name of every shared lock and semaphore; the run's name prefix precedes it."""
+NATIVE = "native/"
+"""Part of every name that the client library uses. Its requests are not in the history."""
 
 
 def holders_of(answer: dict[str, Any]) -> list[Holder] | None:
@@ -90,9 +92,14 @@ def holders_of(answer: dict[str, Any]) -> list[Holder] | None:
 
 
 def listed_locks(operation: Operation) -> list[dict[str, Any]]:
-    """Return the listed locks, except shared ones, which have their own checker."""
+    """Return the listed locks, except shared and native ones, which have their own checkers."""
     items = [item for item in operation.answer.get("locks") or () if isinstance(item, dict)]
-    return [item for item in items if SHARING not in str(item.get("name", SHARING))]
+    names = [str(item.get("name", SHARING)) for item in items]
+    return [
+        item
+        for item, name in zip(items, names, strict=True)
+        if SHARING not in name and NATIVE not in name
+    ]
 
 
 def lock_states(operation: Operation) -> list[tuple[str, list[Holder]]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 
 from chaos.checkers.common.clocks import clocks_of
@@ -22,14 +23,16 @@ from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 
 Transition = Callable[[Lock], States]
+_KEYED = {"keyed.acquire": "lock.acquire", "keyed.release": "lock.release"}
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[Lock]]]]:
     """Yield the name, model and steps of each lock."""
-    converter = _Converter(history)
+    operations = list(_without_keys(history))
+    converter = _Converter(history, operations)
     found: dict[str, list[Step[Lock]]] = defaultdict(list)
     lists: list[Operation] = []
-    for item in history.operations:
+    for item in operations:
         read = _CONVERTERS.get(item.kind)
         if read is not None and item.outcome != "never-sent":
             name = str(item.arguments["key" if item.kind.startswith("simple.") else "name"])
@@ -49,6 +52,25 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[L
         yield f"lock {name}", model.MODEL, steps
 
 
+def _without_keys(history: History) -> Iterator[Operation]:
+    """Yield the operations, with keyed lock requests as plain ones.
+
+    The response to a retry may describe an earlier attempt, so a retry counts as a request with an
+    unknown outcome. After a success, retries have no effect; `idempotency` checks their responses.
+    """
+    has_succeeded: dict[str, bool] = {}
+    for item in history.operations:
+        if item.kind not in _KEYED:
+            yield item
+        elif item.outcome != "never-sent":
+            key, plain = item.arguments["idempotency_key"], replace(item, kind=_KEYED[item.kind])
+            if key not in has_succeeded:
+                yield plain
+            elif not has_succeeded[key]:
+                yield replace(plain, outcome="unknown")
+            has_succeeded[key] = item.ok or has_succeeded.get(key, False)
+
+
 def _is_complete(item: Operation) -> bool:
     """Return whether a listing is complete, so that unlisted locks are free."""
     requested, answer = item.arguments, item.answer
@@ -59,12 +81,12 @@ def _is_complete(item: Operation) -> bool:
 class _Converter:
     """Converter from operations to steps; an operation that reveals nothing gives None."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: History, operations: list[Operation]) -> None:
         self._clocks = clocks_of(history)
         self._sessions = session_ends(history)
         self._waiting: dict[str, list[Operation]] = defaultdict(list)
         self._unacked: dict[tuple[str, str, int | None], int] = {}
-        for item in history.of("lock.acquire"):
+        for item in (item for item in operations if item.kind == "lock.acquire"):
             name = str(item.arguments["name"])
             if item.arguments.get("wait") and item.outcome != "never-sent":
                 self._waiting[name].append(item)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -40,9 +41,31 @@ def unlock(begin: float, end: float | None, value: str, **more: Any) -> Operatio
     return op(begin, end, "simple.unlock", key="L", value=value, **more)
 
 
+def keyed(operation: Operation) -> Operation:
+    """Give a lock request an idempotency key, which is the same for each owner and kind."""
+    kind = operation.kind.replace("lock.", "keyed.")
+    key = f"{kind} {operation.arguments['owner']}"
+    return replace(operation, kind=kind, arguments={**operation.arguments, "idempotency_key": key})
+
+
 SIMPLE = holder("simple protocol")
 
 VALID: dict[str, Scenario] = {
+    "a keyed wait with an unknown outcome is granted after a restart": lambda: [
+        keyed(acquire(0, None, "a", wait=4)),
+        listed(8, 9, {"name": "L", "holders": [holder("a", 7)]}),
+    ],
+    "keyed retries replay a grant and a release": lambda: [
+        keyed(acquire(0, None, "a")),
+        keyed(acquire(1, 2, "a", 1)),
+        keyed(release(3, None, "a", 1)),
+        keyed(acquire(4, 5, "b", 2)),
+        keyed(release(6, 7, "a", 1)),
+        keyed(acquire(8, 9, "b", 2)),
+    ],
+    "a killed process of the client library still holds a listed lock": lambda: [
+        listed(0, 1, {"name": "native/1", "holders": [holder("host:7", 3)]}),
+    ],
     "a wait is granted when the lock is released": lambda: [
         acquire(0, 1, "a", 1),
         acquire(1, 4, "b", 2, wait=5),
@@ -122,6 +145,10 @@ VALID: dict[str, Scenario] = {
 }
 
 INVALID: dict[str, Scenario] = {
+    "held by two clients with idempotency keys": lambda: [
+        keyed(acquire(0, 1, "a", 1)),
+        keyed(acquire(2, 3, "b", 2)),
+    ],
     "held by two in turn, while the first still has it": lambda: [
         acquire(0, 1, "a", 1),
         acquire(2, 3, "b", 2),
