@@ -190,6 +190,7 @@ class Writer:
 
     def __init__(self, file: Path, header: Header) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
+        self.file = file
         self._fd = os.open(file, flags, 0o644)
         if os.fstat(self._fd).st_size == 0:
             self.write(header)

@@ -38,6 +38,7 @@ from chaos.running.settings import CannotRun, RunResult, Settings
 from chaos.workloads.driver.agent import Agent, drive
 from chaos.workloads.driver.final_reads import read_everything
 from chaos.workloads.locks import Native
+from chaos.workloads.members import Deployments
 
 START_TIMEOUT = 60.0
 """Seconds for a new cluster to come up."""
@@ -50,6 +51,7 @@ times as long for an unresponsive node; its request then has an unknown outcome.
 SHUTDOWN_SECONDS = 8.0
 """Typical seconds for the final reads, shutdown and checking."""
 PROBE_PAUSE = 0.02
+LIBRARY_WORKLOADS = frozenset((Native.name, Deployments.name))
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -86,7 +88,7 @@ class Run:
         settings = self._settings
         return {
             # The client library sends requests that are not in the history.
-            FRESH: self._cluster.fresh and Native.name not in settings.workloads,
+            FRESH: self._cluster.fresh and LIBRARY_WORKLOADS.isdisjoint(settings.workloads),
             "seed": settings.seed,
             "faults": list(settings.kinds),
             "clients": settings.clients,

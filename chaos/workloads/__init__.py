@@ -12,6 +12,7 @@ from chaos.workloads.elections import Elections
 from chaos.workloads.idempotency import IdempotencyKeys
 from chaos.workloads.library import Library
 from chaos.workloads.locks import Disconnects, Locks, Native, Probe
+from chaos.workloads.members import Deployments
 from chaos.workloads.rings import Handoff, RecreatedRings, Rings
 from chaos.workloads.sessions import Sessions
 from chaos.workloads.sharing import Sharing
@@ -49,11 +50,12 @@ short-lived watches.
 
 def workload(name: str) -> type[Workload]:
     """Look up a workload by name or as `package.module:Class`. Raises ValueError if invalid."""
-    if name in WORKLOADS:
-        return WORKLOADS[name]
+    named = {**WORKLOADS, Deployments.name: Deployments}  # the simulation runs all of `WORKLOADS`
+    if name in named:
+        return named[name]
     module, _, attribute = name.partition(":")
     if not attribute:
-        known = ", ".join(WORKLOADS)
+        known = ", ".join(named)
         raise ValueError(f"unknown workload {name}; choose from {known}, or package.module:Class")
     try:
         found = getattr(importlib.import_module(module), attribute)

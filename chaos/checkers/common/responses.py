@@ -31,7 +31,6 @@ READS = frozenset(
         "transaction.read",
         "transactions.list",
         "watch.listen",
-        "native.hold",
         "rights.read",
     )
 )
@@ -39,7 +38,7 @@ READS = frozenset(
 
 def is_write(kind: str) -> bool:
     """Return whether an acknowledged operation of this kind is written to the log."""
-    return kind not in READS
+    return kind not in READS and not kind.startswith("native.")
 
 
 FORGETFUL = "forgetful"

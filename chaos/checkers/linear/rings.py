@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from chaos.checkers.common.lifetimes import SessionEnds, session_ends
-from chaos.checkers.common.responses import ring_members, session_of, version_of
+from chaos.checkers.common.responses import NATIVE, ring_members, session_of, version_of
 from chaos.checkers.linear.ring_points import owners
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
@@ -166,7 +166,7 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Ring], list[Step[R
     model = Model(ABSENT, partial(spontaneous, converter.sessions), version, describe)
     remade = _remade(history)
     for name, of_ring in steps.items():
-        if name in remade or (remade and name not in converter.from_the_first):
+        if NATIVE in name or name in remade or (remade and name not in converter.from_the_first):
             continue
         yield f"ring {name}", model, of_ring
 

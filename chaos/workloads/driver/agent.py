@@ -42,6 +42,10 @@ class Agent(Caller):
         ports: each node's local port or "host:port".
         pause: minimum seconds between invocations.
         connect: connection options.
+
+    Attributes:
+        urls: addresses of the nodes, for the client library.
+        history: path of the history file, to which child processes may append.
     """
 
     def __init__(
@@ -56,8 +60,12 @@ class Agent(Caller):
         super().__init__(name, ports, random)
         self.stopping = threading.Event()
         self._connections = Connections(ports, connect)
-        self._connect = connect
-        self._ports = tuple(ports.values())
+        self.connect = connect
+        self.urls = [
+            connect.url(node if isinstance(node, str) else f"127.0.0.1:{node}")
+            for node in ports.values()
+        ]
+        self.history = writer.file
         self._client: Client | None = None
         self._writer = writer
         self._pause = pause
@@ -68,13 +76,11 @@ class Agent(Caller):
 
     async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
         if self._client is None:
-            hosts = [node if isinstance(node, str) else f"127.0.0.1:{node}" for node in self._ports]
-            connect = self._connect
             self._client = Client(
-                [connect.url(host) for host in hosts],
+                self.urls,
                 patience=REQUEST_TIMEOUT,
-                ca=connect.ca or None,
-                credential=connect.credential or None,
+                ca=self.connect.ca or None,
+                credential=self.connect.credential or None,
             )
         try:
             return _LibraryLock(

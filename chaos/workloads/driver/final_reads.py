@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from chaos.checkers.common.responses import NATIVE
 from chaos.history import Operation
 from chaos.workloads.driver.caller import Caller
 
@@ -22,7 +23,7 @@ async def read_everything(caller: Caller) -> bool:
     agreed &= await _everywhere(caller, "rings.list", limit=PAGE)
     rings = await caller.ask("rings.list", limit=PAGE)
     for ring in rings.answer.get("rings", ()):
-        if ring["name"].startswith(caller.name_prefix):
+        if ring["name"].startswith(caller.name_prefix) and NATIVE not in ring["name"]:
             agreed &= await _everywhere(caller, "ring.read", ring=ring["name"])
     after: int | None = 0
     while after is not None:

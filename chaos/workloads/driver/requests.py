@@ -32,7 +32,7 @@ Arguments are named as in the API; durations are seconds.
 | simple.unlock, simple.commit | key, value |
 | simple.rollback | key, prepared? |
 | keyed.open, .begin, .acquire, .release | as for session, transaction and lock |
-
+| native.ring, .ranges; .session | ring, and for ranges member; id: objects of the client library |
 | rights.begin; .role, .identity | identity; name, rules or roles |
 | rights.credential; .revoke | name; id |
 | rights.acquire, .release, .read | as for lock |
@@ -183,6 +183,9 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "keyed.begin": _post("/v1/transactions"),
     "keyed.acquire": _post("/v1/locks/{}/acquire", "name"),
     "keyed.release": _post("/v1/locks/{}/release", "name"),
+    "native.ring": _without_body("GET", "/v1/rings/{}", "ring"),
+    "native.ranges": _without_body("GET", "/v1/rings/{}/ranges", "ring"),
+    "native.session": _without_body("GET", "/v1/sessions/{}", "id"),
     "rights.begin": _post("/v1/access:begin"),
     "rights.role": _put("/v1/roles/{}", "name"),
     "rights.identity": _put("/v1/identities/{}", "name"),
