@@ -46,11 +46,13 @@ DEFAULT_WORKLOADS = tuple(name for name in WORKLOADS if name not in (Callbacks.n
 """Workloads that run against real nodes. The others need the simulation's callback receivers or its
 short-lived watches.
 """
+_REAL_ONLY: dict[str, type[Workload]] = {Deployments.name: Deployments}
+"""Workloads that start processes, which the simulation cannot run."""
 
 
 def workload(name: str) -> type[Workload]:
     """Look up a workload by name or as `package.module:Class`. Raises ValueError if invalid."""
-    named = {**WORKLOADS, Deployments.name: Deployments}  # the simulation runs all of `WORKLOADS`
+    named = WORKLOADS | _REAL_ONLY
     if name in named:
         return named[name]
     module, _, attribute = name.partition(":")

@@ -66,7 +66,7 @@ class MemberProcess:
     def has_exited(self) -> bool:
         """Return whether the process has exited. Raises RuntimeError if it crashed."""
         code = self._process.poll()
-        if code not in (None, 0, *(-number for number in SIGNALS.values())):
+        if code and -code not in SIGNALS.values():
             raise RuntimeError(f"{self.plan.process} crashed: {describe_end(code)}")
         return code is not None
 

@@ -34,7 +34,9 @@ def test_a_failed_step_is_reported_by_the_test_run(tmp_path: Path) -> None:
         ["chaos", "simulate"],
         ["chaos", "mutate,"],
         ["chaos", "run"],
+        ["chaos", "run"],
         ["bench", "--smoke,"],
+        ["tests.project.lowest_versions,", "failed:"],
     ]
     assert last == "python -m tests --fast, failed: chaos mutate (exit status 3)"
     assert done.stdout.splitlines()[-1] == last

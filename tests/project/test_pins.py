@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.version import Version
 
 from cluster import environment
 from cluster.environment import Pin, canonical, read_pins
+from tests.project.lowest_versions import lowest_versions
 from tests.project.runner import ROOT
 
 PINS = read_pins(Path(environment.__file__).with_name("pins.txt"))
@@ -76,6 +78,17 @@ def test_pins_satisfy_the_declared_ranges() -> None:
         versions = {canonical(pin.name): pin.version for pin in PINS[section]}
         for requirement in requirements:
             assert requirement.specifier.contains(versions[canonical(requirement.name)])
+
+
+def test_only_the_tested_minor_version_of_aiohttp_is_declared() -> None:
+    (declared,) = (each for each in project()["runtime"] if each.name == "aiohttp")
+    (pinned,) = (Version(pin.version) for pin in PINS["runtime"] if pin.name == "aiohttp")
+    assert not declared.specifier.contains(f"{pinned.major}.{pinned.minor + 1}")
+
+
+def test_every_dependency_has_a_lowest_version_to_test() -> None:
+    declared = {each.name for section in project().values() for each in section}
+    assert set(lowest_versions()) >= declared | {"psycopg", "tooz", "opentelemetry-sdk"}
 
 
 def test_pins_match_the_transitive_dependencies() -> None:
