@@ -1,6 +1,7 @@
 """Communication with the cluster.
 
 - `cluster`: leader discovery, failover and the retry loop.
+- `watch_nodes`: the choice of a node for watches.
 - `retries`: backoff, and which failures are worth a retry.
 - `dialer`: connection setup for one node.
 - `stream`, `http_connection`: requests over a WebSocket, and the plain HTTP fallback.

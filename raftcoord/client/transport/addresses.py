@@ -169,3 +169,8 @@ class ReloadingTls:
                 state = (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
             states.append(state)
         return states
+
+
+def peer_url(url: str, address: str) -> str:
+    """Return the URL of another node's `host:port`, with the scheme of this node's URL."""
+    return f"{url.partition('://')[0]}://{address}"

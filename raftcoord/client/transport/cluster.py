@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
-from raftcoord.client.transport.addresses import TlsProvider
+from raftcoord.client.transport.addresses import TlsProvider, peer_url
 from raftcoord.client.transport.retries import (
     Backoff,
     is_node_specific,
@@ -48,6 +48,7 @@ from raftcoord.client.transport.stream import (
     error_of,
     trace_headers,
 )
+from raftcoord.client.transport.watch_nodes import WatchNodes
 from raftcoord.errors import (
     ClusterError,
     Forbidden,
@@ -130,6 +131,7 @@ class ClusterConnection:
         self._avoided_until = 0.0
         self._left_until: dict[str, float] = {}
         self._dialer = _load_dialer()(connector, tls, credential)
+        self._watch_nodes = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
         self._connections: list[NodeConnection] = []
         self._connecting = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -176,14 +178,9 @@ class ClusterConnection:
             OutcomeUnknown: no response arrived, and retries were unsafe or failed.
             RaftcoordError: the node responded with this error.
         """
-        headers, repeatable = trace_headers(), method == "GET" or target.endswith(_REPEATABLE)
+        repeatable = method == "GET" or target.endswith(_REPEATABLE)
         key = key or (None if once else _default_key(method, target))
-        if key is not None:
-            headers["Idempotency-Key"] = key
-        if version is not None:
-            headers["If-Match"] = f'"{version}"'
-        if if_absent:
-            headers["If-None-Match"] = "*"
+        headers = _headers(key, version, if_absent=if_absent)
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
         until, backoff, unsure = 0.0, Backoff(), False
         failure: Exception | None = None
@@ -265,8 +262,8 @@ class ClusterConnection:
 
         Raises NoResponse, Unavailable.
         """
-        connection = self._available() or await self._connect(now() + self.retry_timeout)
-        response = await connection.request("GET", target, None, headers, on_partial=on_partial)
+        main = self._available() or await self._connect(now() + self.retry_timeout)
+        connection, response = await self._watch_nodes.listen(main, target, on_partial, headers)
         if isinstance(error_of(response), NotReady | NoLeader):
             self.fail_over(connection)
         return response
@@ -311,9 +308,9 @@ class ClusterConnection:
                 self._connections = [
                     connection for connection in self._connections if connection.is_open
                 ]
-                # If all connections are full, open another one to the same node.
-                urls = [connection.url for connection in self._connections[:1]] or self._in_order()
-                failures = await self._connect_any(urls, until)
+                # If all connections are full, prefer another one to the same node.
+                urls = [connection.url for connection in self._connections[:1]] + self._in_order()
+                failures = await self._connect_any(list(dict.fromkeys(urls)), until)
                 if not failures:
                     self._connect_error = None
                     continue
@@ -393,7 +390,7 @@ class ClusterConnection:
             if status["role"] == "leader":
                 self._leader_url = connection.url
             elif status["leader_http"] is not None:
-                leader = await self._try_open(_peer_url(connection, status["leader_http"]))
+                leader = await self._try_open(peer_url(connection.url, status["leader_http"]))
                 if leader is not None:
                     self._replace(connection, leader)
                     return
@@ -419,7 +416,7 @@ class ClusterConnection:
     async def _switch_to_leader(self, connection: NodeConnection, rejection: NotLeader) -> None:
         """Switch to the leader after a leader-only request, or to another node if that fails."""
         address = rejection.fields.get("leader_http")
-        leader = await self._try_open(_peer_url(connection, address)) if address else None
+        leader = await self._try_open(peer_url(connection.url, address)) if address else None
         if leader is not None:
             self._replace(connection, leader)
         elif len(self._urls) > 1:
@@ -465,6 +462,7 @@ class ClusterConnection:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for connection in connections:
             await connection.close()
+        await self._watch_nodes.close()
         await self._dialer.close()
 
 
@@ -474,9 +472,16 @@ def _default_key(method: str, target: str) -> str | None:
     return secrets.token_hex(16) if needed else None
 
 
-def _peer_url(connection: NodeConnection, address: str) -> str:
-    """Return the URL of another node, with the scheme of this connection."""
-    return f"{connection.url.partition('://')[0]}://{address}"
+def _headers(key: str | None, version: int | None, *, if_absent: bool) -> dict[str, str]:
+    """Return the headers for these arguments of `ClusterConnection.request`."""
+    headers = trace_headers()
+    if key is not None:
+        headers["Idempotency-Key"] = key
+    if version is not None:
+        headers["If-Match"] = f'"{version}"'
+    if if_absent:
+        headers["If-None-Match"] = "*"
+    return headers
 
 
 def _cause(url: str, error: Exception) -> str:

@@ -1,0 +1,180 @@
+"""Choice of the node for a client's watches.
+
+Requests go to the leader, but any node can serve a watch, and each node limits their number. So
+each client watches at a random node, and moves on when that node rejects a watch or fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from raftcoord.client.transport.addresses import peer_url
+from raftcoord.client.transport.stream import (
+    CONNECT_TIMEOUT,
+    MAX_IN_FLIGHT,
+    NodeConnection,
+    NoResponse,
+    OnPartial,
+    Response,
+    error_of,
+)
+from raftcoord.errors import (
+    LimitReached,
+    NoLeader,
+    NotReady,
+    Overloaded,
+    RaftcoordError,
+    RevisionNotReached,
+)
+
+if TYPE_CHECKING:
+    from raftcoord.client.transport.dialer import Dialer
+
+OPTIONAL_CONNECT_TIMEOUT: Final = 0.5
+"""Seconds allowed for connecting to a node if the connection for requests can serve instead."""
+
+
+class WatchNodes:
+    """The nodes in the order in which a client tries them for a watch.
+
+    Args:
+        urls: the configured node URLs.
+        retire: closes a connection once its requests have completed.
+    """
+
+    def __init__(
+        self, urls: tuple[str, ...], dialer: Dialer, retire: Callable[[NodeConnection], None]
+    ) -> None:
+        self._urls = urls
+        self._dialer = dialer
+        self._retire = retire
+        self._order: list[str] = []
+        self._own: NodeConnection | None = None
+        self._cluster: str | None = None
+        self._rejecting: NodeConnection | None = None
+        self._connecting = asyncio.Lock()
+        self._closed = False
+
+    async def listen(
+        self, main: NodeConnection, target: str, on_partial: OnPartial, headers: dict[str, str]
+    ) -> tuple[NodeConnection, Response]:
+        """Run a watch at the first node that has room for it, until it ends.
+
+        Args:
+            main: the connection for requests. It is shared if it leads to the chosen node.
+
+        Returns the last connection that was tried, and its final response. Raises NoResponse.
+        """
+        has_begun, tried = False, set[str]()
+
+        def forward(message: Response) -> None:
+            nonlocal has_begun
+            has_begun = True
+            on_partial(message)
+
+        connection = await self._connect(main, tried) or main
+        while True:
+            try:
+                response = await connection.request(
+                    "GET", target, None, headers, on_partial=forward
+                )
+            except NoResponse:
+                self._postpone(connection.url)
+                raise
+            error = error_of(response)
+            is_full = isinstance(error, Overloaded | LimitReached)
+            if is_full or isinstance(error, NotReady | NoLeader | RevisionNotReached):
+                self._leave(connection)
+            if has_begun or not is_full:  # after a message, only the caller knows where to resume
+                return connection, response
+            await self._discover(main)
+            following = await self._connect(main, tried)
+            if following is None:
+                return connection, response
+            connection = following
+
+    async def _connect(self, main: NodeConnection, tried: set[str]) -> NodeConnection | None:
+        """Return a connection for another watch, or None if no further node is reachable.
+
+        Args:
+            tried: URLs to skip. The URLs that this call tries are added.
+        """
+        async with self._connecting:
+            own = self._own
+            if own is not None and self._is_usable(own) and own.url not in tried:
+                tried.add(own.url)
+                return own
+            self._release()
+            if not self._order:
+                self._order = list(self._urls)
+                random.shuffle(self._order)
+            # A load balancer may lead a new connection to another node than the rejecting one.
+            can_share = main.is_open and main is not self._rejecting and main.url not in tried
+            for url in [url for url in self._order if url not in tried]:
+                tried.add(url)
+                if can_share and url == main.url:
+                    return main
+                if await self._open(
+                    url, OPTIONAL_CONNECT_TIMEOUT if can_share else CONNECT_TIMEOUT
+                ):
+                    return self._own
+                self._postpone(url)
+            if main.url in tried:
+                return None
+            tried.add(main.url)
+            return main
+
+    def _is_usable(self, own: NodeConnection) -> bool:
+        # After a restore, the connection may still lead to a node of the abandoned cluster.
+        return own.is_open and own.load < MAX_IN_FLIGHT and self._cluster == self._dialer.cluster
+
+    async def _open(self, url: str, seconds: float) -> bool:
+        """Open the watches' own connection, and return whether that succeeded."""
+        if not self._closed:
+            with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
+                async with asyncio.timeout(seconds):
+                    self._own = (await self._dialer.open(url)).connection
+                self._cluster = self._dialer.cluster
+        if self._closed:
+            await self.close()
+        return self._own is not None
+
+    def _leave(self, connection: NodeConnection) -> None:
+        """Prefer other nodes from now on, because this one rejected or ended a watch."""
+        self._postpone(connection.url)
+        if connection is self._own:
+            self._release()
+        else:
+            self._rejecting = connection
+
+    async def _discover(self, connection: NodeConnection) -> None:
+        """Add the other members that a node knows: the client may have only one address."""
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                peers = (await self._dialer.status(connection)).get("peers", {}).values()
+        except (*self._dialer.UNREACHABLE, RaftcoordError):
+            return
+        found = [peer_url(connection.url, peer["http"]) for peer in peers if peer["http"]]
+        random.shuffle(found)
+        kept = [url for url in self._order if url in (*self._urls, *found)]
+        self._order = list(dict.fromkeys([*kept, *found]))
+
+    def _postpone(self, url: str) -> None:
+        if url in self._order:
+            self._order.remove(url)
+            self._order.append(url)
+
+    def _release(self) -> None:
+        own, self._own = self._own, None
+        if own is not None:
+            self._retire(own)
+
+    async def close(self) -> None:
+        """Close the watches' own connection, and open no other."""
+        own, self._own, self._closed = self._own, None, True
+        if own is not None:
+            await own.close()
