@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+from abc import ABC, abstractmethod
 from collections import deque
-from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 from urllib.parse import quote
 
 from raftcoord import arguments
@@ -22,6 +22,7 @@ from raftcoord.errors import ClusterError, LimitReached, SlowReader
 MAX_BUFFERED: Final = 10_000
 """Unread changes above which the watch pauses until the reader has caught up."""
 RESYNC: Final = "resync"
+_T = TypeVar("_T")
 
 
 class Change(NamedTuple):
@@ -43,27 +44,34 @@ class Change(NamedTuple):
     data: dict[str, Any]
 
 
-class WatchStream:
-    """One watch, running in the event loop of its connection.
+class EventSource(ABC, Generic[_T]):
+    """A request for server-sent events that reconnects, in the event loop of its connection.
 
     Args:
-        prefix: start of the paths to watch.
-        since: revision after which to start; None starts from now.
+        target: percent-encoded path and query.
+        start: further query parameters until the first message, each after an `&`.
+
+    Attributes:
+        is_connected: whether a node is sending the events at the moment.
     """
 
-    def __init__(self, connection: ClusterConnection, prefix: str, since: int | None) -> None:
+    def __init__(self, connection: ClusterConnection, target: str, start: str = "") -> None:
+        self.is_connected = False
         self._connection = connection
-        self._prefix = arguments.name("prefix", prefix)
-        self._target = f"/v1/watch?prefix={quote(self._prefix, safe='')}"
-        self._since = since
+        self._target = target
+        self._start = start
         self._last_event_id: str | None = None
-        self._changes: deque[Change] = deque()
+        self._changes: deque[_T] = deque()
         self._changed = asyncio.Event()
         self._last_message_at = 0.0
         self._closed = False
         self._task: asyncio.Task[None] | None = None
 
-    async def next(self) -> Change | None:
+    @abstractmethod
+    def _parse(self, kind: str, data: Any) -> list[_T]:
+        """Return the changes in a message that has data."""
+
+    async def next(self) -> _T | None:
         """Wait for the next change and return it, or None after `close`.
 
         Raises:
@@ -75,6 +83,12 @@ class WatchStream:
                 return None
             await self._wait_for_message()
         return self._changes.popleft()
+
+    def take(self) -> list[_T]:
+        """Return the changes that have already arrived, without waiting."""
+        changes = list(self._changes)
+        self._changes.clear()
+        return changes
 
     async def ready(self) -> None:
         """Wait until the watch is established or closed. Raises as `next`."""
@@ -108,8 +122,8 @@ class WatchStream:
             target, headers = self._target, dict[str, str]()
             if self._last_event_id is not None:
                 headers["Last-Event-ID"] = self._last_event_id
-            elif self._since is not None:
-                target += f"&since={self._since}"
+            else:
+                target += self._start
             previous = self._last_message_at
             try:
                 error: Exception = error_of(
@@ -117,6 +131,8 @@ class WatchStream:
                 )
             except (NoResponse, ClusterError, LimitReached) as failure:
                 error = failure
+            finally:
+                self.is_connected = False
             if not isinstance(error, ClusterError | LimitReached | SlowReader | NoResponse):
                 raise error
             if self._last_message_at != previous:
@@ -137,14 +153,9 @@ class WatchStream:
 
     def _on_message(self, response: Response) -> None:
         kind, self._last_event_id, data = (response.value[key] for key in ("event", "id", "data"))
-        self._last_message_at = now()
-        if kind == RESYNC:
-            self._changes.append(Change(data["revision"], RESYNC, self._prefix, data))
-        elif data is not None and not kind:
-            self._changes += [
-                Change(data["revision"], event["kind"], event["path"], event["data"])
-                for event in data["events"]
-            ]
+        self._last_message_at, self.is_connected = now(), True
+        if data is not None:
+            self._changes += self._parse(kind, data)
         self._changed.set()
         if len(self._changes) > MAX_BUFFERED and self._task is not None:
             self._task.cancel()  # `next` resumes from the last event id
@@ -155,5 +166,32 @@ class WatchStream:
         self._changed.set()
         if self._task is not None:
             self._task.cancel()
-            with suppress(asyncio.CancelledError, Exception):
-                await self._task
+            await asyncio.wait([self._task])
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
+
+class WatchStream(EventSource[Change]):
+    """One watch of the change feed.
+
+    Args:
+        prefix: start of the paths to watch.
+        since: revision after which to start; None starts from now.
+    """
+
+    def __init__(self, connection: ClusterConnection, prefix: str, since: int | None) -> None:
+        self._prefix = arguments.name("prefix", prefix)
+        target = f"/v1/watch?prefix={quote(self._prefix, safe='')}"
+        super().__init__(connection, target, "" if since is None else f"&since={since}")
+
+    def _parse(self, kind: str, data: Any) -> list[Change]:
+        if kind == RESYNC:
+            return [Change(data["revision"], RESYNC, self._prefix, data)]
+        return [
+            Change(data["revision"], event["kind"], event["path"], event["data"])
+            for event in ([] if kind else data["events"])
+        ]

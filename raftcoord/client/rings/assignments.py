@@ -2,28 +2,35 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from raftcoord.client.rings.cache import Listener, RingCache
-from raftcoord.client.rings.ranges import Range, Ranges
+from raftcoord.client.rings.cache import Listener, RingCache, check_hash
+from raftcoord.client.rings.ranges import Range, Ranges, subtract
+from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import UnknownRing
+from raftcoord.errors import Malformed, UnknownMember, UnknownRing, VersionForgotten
 
 
 class Assignment(NamedTuple):
     """The ranges that a member may serve in one version of its ring.
 
     Attributes:
+        version: may lag behind the ring while later changes do not concern the member.
         handoff: whether the ring waits for acknowledgements.
         hash: name of the ring's hash algorithm.
         ranges: sorted; with `handoff`, only those that no earlier owner may still serve.
+        awaited: whether the cluster waits for the member to acknowledge `version`. It can do so
+            for ranges that the member gained and lost between two assignments.
     """
 
     version: int
     handoff: bool
     hash: str
     ranges: Ranges
+    awaited: bool
 
 
 class Entry(NamedTuple):
@@ -47,7 +54,13 @@ class AssignmentReader:
         self._connection = connection
         self._cache = cache
         self._member = member
+        self._quoted = quote(member, safe="")
         self._target = f"/v1/rings/{quote(cache.name, safe='')}"
+        target = f"{self._target}/members/{self._quoted}/watch"
+        self._subscription = Subscription(connection, cache.name, target, self._poll, self._apply)
+        self._on_change: Listener = lambda: None
+        self._session: int | None = None
+        self._assignment = Assignment(0, False, "md5", (), False)
 
     async def start(self, version: int, on_change: Listener) -> None:
         """Call `on_change` from now on whenever the result of `fetch` may have changed.
@@ -57,43 +70,101 @@ class AssignmentReader:
         """
         await self._cache.load()
         await self._cache.catch_up(version)
-        self._cache.add_listener(on_change)
+        self._on_change = on_change
 
     async def stop(self) -> None:
-        """Free what `start` has set up. Safe to call without `start`, and twice."""
+        """End the subscription. Safe to call without `start`, and twice."""
+        self._subscription.close()
+
+    async def refresh(self) -> None:
+        """Make the next `fetch` at least as new as this call."""
+        await self._subscription.refresh()
+
+    async def fetch(self, session: int) -> Assignment | None:
+        """Return the member's assignment, or None if it is no longer in the ring with `session`.
+
+        This normally sends no request.
+        """
+        await self._subscription.ready()
+        if self._session != session:  # the last update may predate the member's session
+            await self.refresh()
+        if self._session != session:
+            return None
+        assignment = self._assignment
+        # The member's callbacks may look up the new owners of the ranges that it loses.
+        await self._cache.catch_up(assignment.version)
+        return assignment
 
     async def entry(self) -> Entry:
         """Fetch the current state of the member's name; never a cached one."""
         try:
-            ring = (await self._connection.request("GET", self._target)).value
+            try:
+                ring = await self._get(f"?member={self._quoted}")
+            except Malformed:  # nodes of version 0.1 lack the parameter
+                ring = await self._get("")
         except UnknownRing:
             return Entry(0, False, None)
+        return self._entry_in(ring)
+
+    def _entry_in(self, ring: dict[str, Any]) -> Entry:
         found = [each for each in ring["members"] if each["id"] == self._member]
         return Entry(ring["version"], bool(found), found[0].get("session") if found else None)
 
-    async def fetch(self, session: int) -> Assignment | None:
-        """Return the member's assignment, or None if it is no longer in the ring with `session`."""
-        snapshot = self._cache.snapshot
-        assert snapshot is not None
-        # A member can also be missing because the snapshot predates it.
-        seen = snapshot.members.get(self._member, {}).get("session") == session
-        if not seen and (await self.entry()).session != session:
-            return None
+    async def _get(self, suffix: str) -> dict[str, Any]:
+        value: dict[str, Any] = (await self._connection.request("GET", self._target + suffix)).value
+        return value
+
+    def _apply(self, updates: list[Update]) -> None:
+        latest, ranges = updates[-1], self._assignment.ranges
+        check_hash(self._cache.name, latest["hash"])
+        for update in updates:
+            kept = () if update["whole"] else subtract(ranges, _parsed(update["lost"]))
+            ranges = _merged(sorted([*kept, *_parsed(update["gained"])]))
+        self._session = latest["session"]
+        self._assignment = Assignment(
+            latest["version"], latest["handoff"], latest["hash"], ranges, latest["awaited"]
+        )
+        self._on_change()
+
+    async def _poll(self) -> Update:
+        """Read the member's session and ranges, both from the same version."""
         while True:
-            found: list[Range] = []
-            versions, after = set[int](), ""
-            while True:
-                target = f"{self._target}/ranges?member={quote(self._member, safe='')}&limit=1000"
-                page = (await self._connection.request("GET", target + after)).value
-                versions.add(page["version"])
-                found += [
-                    Range(int(each["first"], 16), int(each["last"], 16), each.get("token"))
-                    for each in page["ranges"]
-                    if each.get("settled", not snapshot.handoff)
-                ]
-                if page["next"] is None:
-                    break
-                after = f"&after={page['next']}"
-            if len(versions) == 1:  # otherwise the ring changed between two pages
-                algorithm = snapshot.ring.algorithm.id
-                return Assignment(versions.pop(), snapshot.handoff, algorithm, tuple(found))
+            try:
+                pages = await self._range_pages()
+                if len({page["version"] for page in pages}) == 1:
+                    with suppress(VersionForgotten):
+                        ring = await self._get(f"?version={pages[0]['version']}")
+                        break
+            except (UnknownRing, UnknownMember):
+                pages, ring = [], {"version": 0, "handoff": False, "hash": "md5", "members": []}
+                break
+        ranges = [each for page in pages for each in page["ranges"]]
+        return {
+            **ring,
+            "whole": True,
+            "session": self._entry_in(ring).session,
+            "awaited": ring["handoff"],
+            "gained": [each for each in ranges if each.get("settled", True)],
+        }
+
+    async def _range_pages(self) -> list[dict[str, Any]]:
+        query = f"/ranges?member={self._quoted}&limit=1000"
+        pages = [await self._get(query)]
+        while pages[-1]["next"] is not None:
+            pages.append(await self._get(f"{query}&after={pages[-1]['next']}"))
+        return pages
+
+
+def _parsed(ranges: Iterable[dict[str, Any]]) -> list[Range]:
+    return [Range(int(one["first"], 16), int(one["last"], 16), one.get("token")) for one in ranges]
+
+
+def _merged(ranges: Iterable[Range]) -> Ranges:
+    """Join adjacent ranges that have the same token. They must be sorted."""
+    merged: list[Range] = []
+    for each in ranges:
+        if merged and (merged[-1].last + 1, merged[-1].token) == (each.first, each.token):
+            merged[-1] = Range(merged[-1].first, each.last, each.token)
+        else:
+            merged.append(each)
+    return tuple(merged)

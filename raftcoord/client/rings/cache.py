@@ -1,4 +1,4 @@
-"""Local copy of a ring: fetched once, then kept current by a watch.
+"""Local copy of a ring: kept current by a subscription.
 
 The background thread updates it for all threads and event loops that look up keys.
 """
@@ -9,6 +9,7 @@ import asyncio
 import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from operator import index
 from typing import Any, Final
 from urllib.parse import quote
@@ -16,13 +17,13 @@ from urllib.parse import quote
 from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import check_fields
+from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.watches import RESYNC, WatchStream
-from raftcoord.errors import RaftcoordError, RevisionForgotten, UnknownRing
+from raftcoord.errors import RaftcoordError, UnknownRing
 from raftcoord.hashring import ALGORITHMS, HashRing, Table
 
-RETRY_DELAY: Final = 1.0
-"""Seconds before a failed watch or fetch is retried."""
+CATCH_UP_TIMEOUT: Final = 2.0
+"""Seconds to wait for the update with a known change before subscribing anew."""
 _EMPTY_RING: Final[Mapping[str, Any]] = {
     "version": 0,
     "replicas": 1,
@@ -35,18 +36,44 @@ _log = logging.getLogger("raftcoord.client")
 
 
 class RingSnapshot:
-    """One version of a ring. `members` maps ids to weight, state, zone, address, meta and so on."""
+    """One version of a ring. `members` maps ids to weight, state, zone, address, meta and so on.
+
+    Args:
+        value: the ring's version and settings.
+        former: the previous snapshot, if any.
+    """
 
     def __init__(
-        self, value: Mapping[str, Any], members: dict[str, dict[str, Any]], ring: HashRing
+        self,
+        value: Mapping[str, Any],
+        members: dict[str, dict[str, Any]],
+        former: RingSnapshot | None = None,
     ) -> None:
         self.version: int = value["version"]
         self.handoff: bool = value["handoff"]
         self.members = members
-        self.ring = ring
         self._replicas: int = value["replicas"]
+        self._placement: tuple[int, str] = value["virtual_nodes"], value["hash"]
         self._table: Table | None = None
         self._lookups = 0
+        # The points of 1,000 members take 0.2 s and 8 MB, so they wait for the first lookup.
+        points = None if former is None else former._ring
+        self._ring: HashRing | None = None if points is None else self._build_ring(points)
+
+    @property
+    def ring(self) -> HashRing:
+        """The points of the active members."""
+        if self._ring is None:
+            self._ring = self._build_ring(None)
+        return self._ring
+
+    def _build_ring(self, former: HashRing | None) -> HashRing:
+        active = {name: each for name, each in self.members.items() if each["state"] == "active"}
+        weights = {name: float(member["weight"]) for name, member in active.items()}
+        zones = {name: str(member["zone"]) for name, member in active.items() if "zone" in member}
+        if former is not None and (former.virtual_nodes, former.algorithm.id) == self._placement:
+            return former.changed(weights, zones)  # reuses most points
+        return HashRing(weights, *self._placement, zones)
 
     def owner(self, key: str) -> str | None:
         """Return the member that owns the key, or None if the ring is empty."""
@@ -104,32 +131,26 @@ class RingCache:
         self.name = name
         self._listeners: dict[Listener, None] = {}
         self._lock = threading.Lock()
-        self._loading: asyncio.Task[None] | None = None
-        self._following: asyncio.Task[None] | None = None
-        self._fetching = asyncio.Lock()  # so that no response replaces a later one
+        self._target = f"/v1/rings/{quote(name, safe='')}"
+        self._subscription = Subscription(
+            connection, name, f"{self._target}/watch", self._poll, self._apply
+        )
+        self._is_wanted = False
+        self._updated = asyncio.Event()
 
     async def load(self) -> None:
         """Wait for the first snapshot, and start following changes.
 
         Raises as `ClusterConnection.request`, and Misused if the ring's hash is not supported.
         """
-        if self._loading is None:
-            self._loading = asyncio.get_running_loop().create_task(self._start())
-            # Mark an exception as retrieved: all waiters may have been cancelled.
-            self._loading.add_done_callback(lambda done: done.cancelled() or done.exception())
-        try:
-            await asyncio.shield(self._loading)
-        except RaftcoordError:
-            self._loading = None
-            raise
+        self._is_wanted = True
+        await self._subscription.ready()
 
     async def configure(self, settings: Mapping[str, Any]) -> int:
         """Create the ring or change its settings; see `Ring.configure`."""
         given = {option: value for option, value in settings.items() if value is not None}
         check_fields(given)
-        response = await self._connection.request(
-            "PUT", f"/v1/rings/{quote(self.name, safe='')}", given
-        )
+        response = await self._connection.request("PUT", self._target, given)
         await self.catch_up(response.value["version"])
         return int(response.value["version"])
 
@@ -139,82 +160,48 @@ class RingCache:
         Args:
             version: the ring's version after the change.
         """
-        if self._loading is None:
-            return  # nothing is known yet, so the first lookup will load the ring
+        if not self._is_wanted or self.is_closed:
+            return  # the first lookup will load the ring
         try:
             await self.load()
-            await self._fetch(version)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CATCH_UP_TIMEOUT):
+                    while self._subscription.is_live and not self._includes(version):
+                        await self._updated.wait()
+            # Without a connection, the snapshot may have the higher version of an earlier cluster.
+            if not (self._subscription.is_live and self._includes(version)):
+                await self._subscription.refresh()
         except RaftcoordError as error:  # the change itself succeeded
             _log.warning("lookups in ring %s may be stale: %s", self.name, error)
 
-    async def _start(self) -> None:
-        stream = self._new_watch()
+    def _includes(self, version: int) -> bool:
+        return self.snapshot is not None and self.snapshot.version >= version
+
+    async def _poll(self) -> Update:
         try:
-            await stream.ready()
-            await self._fetch()
-        except BaseException:
-            await stream.close()
-            raise
-        self._following = asyncio.get_running_loop().create_task(self._follow(stream))
-
-    def _new_watch(self) -> WatchStream:
-        return WatchStream(self._connection, f"rings/{self.name}", None)
-
-    async def _follow(self, stream: WatchStream) -> None:
-        is_stale = False
-        try:
-            while True:
-                try:
-                    if is_stale:
-                        await stream.ready()
-                        await self._fetch()
-                        is_stale = False
-                    change = await stream.next()
-                    if change is None:
-                        return
-                    is_stale = change.kind == RESYNC or change.path == f"rings/{self.name}"
-                except RevisionForgotten:
-                    await stream.close()
-                    stream, is_stale = self._new_watch(), True
-                except RaftcoordError as error:
-                    # Lookups keep using the last snapshot.
-                    _log.warning("ring %s cannot be updated, retrying: %s", self.name, error)
-                    await asyncio.sleep(RETRY_DELAY)
-        finally:
-            await stream.close()
-
-    async def _fetch(self, version: int | None = None) -> None:
-        """Refresh the snapshot unless it has this version: many members may join at once."""
-        async with self._fetching:
-            if version is None or self.snapshot is None or self.snapshot.version < version:
-                await self._replace()
-
-    async def _replace(self) -> None:
-        try:
-            value = (
-                await self._connection.request("GET", f"/v1/rings/{quote(self.name, safe='')}")
-            ).value
+            value = (await self._connection.request("GET", self._target)).value
         except UnknownRing:
             value = _EMPTY_RING
-        if value["hash"] not in ALGORITHMS:
-            text = f"ring {self.name} uses the unknown hash {value['hash']}: upgrade this client"
-            raise Misused(text, reason="hash", known=list(ALGORITHMS))
-        members = {member["id"]: member for member in value["members"]}
-        snapshot = RingSnapshot(value, members, self._build_ring(value, members))
+        return {**value, "whole": True, "left": []}
+
+    def _apply(self, updates: list[Update]) -> None:
+        former, latest = self.snapshot, updates[-1]
+        check_hash(self.name, latest["hash"])
+        members = {} if former is None else dict(former.members)
+        for update in updates:
+            if update["whole"]:
+                members.clear()
+            for name in update["left"]:
+                del members[name]
+            members.update({member["id"]: member for member in update["members"]})
+        snapshot = RingSnapshot(latest, {name: members[name] for name in sorted(members)}, former)
         with self._lock:
             self.snapshot, listeners = snapshot, list(self._listeners)
-        for listener in listeners:
-            listener()
-
-    def _build_ring(self, value: Mapping[str, Any], members: dict[str, dict[str, Any]]) -> HashRing:
-        active = {name: member for name, member in members.items() if member["state"] == "active"}
-        weights = {name: float(member["weight"]) for name, member in active.items()}
-        zones = {name: str(member["zone"]) for name, member in active.items() if "zone" in member}
-        former = None if self.snapshot is None else self.snapshot.ring
-        same = (value["virtual_nodes"], value["hash"])
-        if former is not None and (former.virtual_nodes, former.algorithm.id) == same:
-            return former.changed(weights, zones)  # reuses most points
-        return HashRing(weights, *same, zones)
+        self._updated.set()
+        self._updated.clear()
+        if former is None or (former.version, former.members) != (snapshot.version, members):
+            for listener in listeners:
+                listener()
 
     def add_listener(self, listener: Listener) -> None:
         """Call `listener` in the background thread for each new version."""
@@ -223,9 +210,14 @@ class RingCache:
 
     async def close(self) -> None:
         """Stop following the ring."""
-        for task in (self._loading, self._following):
-            if task is not None:
-                task.cancel()
+        self._subscription.close()
         self.is_closed = True
         for listener in list(self._listeners):
             listener()
+
+
+def check_hash(ring: str, algorithm: str) -> None:
+    """Raise Misused if this client does not implement a ring's hash algorithm."""
+    if algorithm not in ALGORITHMS:
+        text = f"ring {ring} uses the unknown hash {algorithm}: upgrade this client"
+        raise Misused(text, reason="hash", known=list(ALGORITHMS))
