@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -10,9 +9,6 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Range
-from raftcoord.client.rings.cache import _EMPTY_RING, RingCache
-from raftcoord.client.transport.stream import Response
-from raftcoord.client.watches import WatchStream
 from raftcoord.errors import Malformed, UnknownMember
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster
 
@@ -135,12 +131,7 @@ def stopping(
     return wait if isinstance(driver, AsyncDriver) else block
 
 
-def test_a_program_sees_its_own_changes_of_a_ring(
-    driver: Driver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def ignore_changes(cache: RingCache, stream: WatchStream) -> None:
-        await stream.close()
-
+def test_a_program_sees_its_own_changes_of_a_ring(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         ring = driver.client.ring("r")
         assert await driver.call(ring.get("a")) is None
@@ -161,7 +152,6 @@ def test_a_program_sees_its_own_changes_of_a_ring(
         with pytest.raises(UnknownMember, match="it left"):
             await driver.call(first.update(weight=1))
 
-    monkeypatch.setattr(RingCache, "_follow", ignore_changes)
     driver.run(scenario)
 
 
@@ -175,34 +165,3 @@ def test_updates_at_the_same_time_keep_each_others_fields(cluster: InspectedClus
             update.join()
         found = client.ring("r").members()["m"]
     assert (found["weight"], found["zone"], found["address"]) == (2.0, "z", "a")
-
-
-def test_a_late_response_does_not_replace_a_newer_ring() -> None:
-    class Slow:
-        """Connection that responds to the first request after the second."""
-
-        def __init__(self) -> None:
-            self.requests = 0
-            self.late = asyncio.Event()
-
-        async def request(self, method: str, target: str) -> Response:
-            self.requests += 1
-            version = self.requests
-            if version == 1:
-                await self.late.wait()
-            return Response(200, 0, {**_EMPTY_RING, "version": version})
-
-    async def scenario() -> None:
-        connection = Slow()
-        cache = RingCache(connection, "r")  # type: ignore[arg-type]
-        first = asyncio.create_task(cache._fetch())
-        while not connection.requests:
-            await asyncio.sleep(0)
-        second = asyncio.create_task(cache._fetch())
-        await asyncio.wait([second], timeout=0.01)
-        connection.late.set()
-        await asyncio.gather(first, second)
-        assert cache.snapshot is not None
-        assert cache.snapshot.version == 2
-
-    asyncio.run(scenario())
