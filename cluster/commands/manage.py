@@ -50,8 +50,13 @@ def status(places: ClusterLayout, *, as_json: bool) -> int:
         for row in rows:
             cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True))
             print("  ".join(cells).rstrip())
-    healthy = all(node["phase"] == "ready" and not node["silent"] for node in found["nodes"])
-    return 0 if healthy and found["leader"] else 1
+    return 0 if found["leader"] and all(map(_is_ready, found["nodes"])) else 1
+
+
+def _is_ready(node: dict[str, Any]) -> bool:
+    """Return whether a node is ready now. Its phase says only that it has been ready once."""
+    reported = node["status"] or {}
+    return node["phase"] == "ready" and not node["silent"] and bool(reported.get("ready"))
 
 
 def _lags(found: dict[str, Any]) -> dict[str, Any]:

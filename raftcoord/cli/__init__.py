@@ -122,6 +122,6 @@ def main() -> None:
     These options may come before or after a command that has them: --nodes, --ca, --cert, --key,
     --client-name, --json.
 
-    Exit status: 0 success; 1 conflict with the current state; 64 usage error; 69 no node responds;
-    75 unknown outcome, or timeout while waiting for a lock.
+    Exit status: 0 success; 1 conflict with the current state; 64 usage error; 69 no node responds
+    or has a majority; 75 unknown outcome, or timeout while waiting for a lock.
     """

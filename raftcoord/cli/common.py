@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import json
 import os
-import re
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -20,7 +19,7 @@ from raftcoord.client import Client
 from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
-from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError
+from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError, printable, printable_json
 
 NODES = click.option(
     "--nodes",
@@ -111,9 +110,24 @@ PLAINTEXT = click.option(
 AS_JSON = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 
 
+def echo(line: str) -> None:
+    """Print one line, with control characters escaped."""
+    click.echo(printable(line))
+
+
+def echo_json(value: Any) -> None:
+    """Print a value as one line of JSON, with control characters escaped."""
+    click.echo(printable_json(json.dumps(value, ensure_ascii=False)))
+
+
+def warn(message: str) -> None:
+    """Print one line on stderr, with control characters escaped."""
+    click.echo(f"raftcoord: {printable(message)}", err=True)
+
+
 def fail(error: RaftcoordError) -> NoReturn:
     """Print the error in one line and exit with its exit code."""
-    click.echo(f"raftcoord: {error.detail}", err=True)
+    warn(error.detail)
     sys.exit(error.exit_code)
 
 
@@ -182,7 +196,7 @@ def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object
         columns: maps each column title to a function that extracts the cell from a record.
     """
     if as_json:
-        click.echo(json.dumps(value, ensure_ascii=False))
+        echo_json(value)
         return
     records: Sequence[Any] = value if isinstance(value, list) else [value]
     rows = [[printable(_text(cell(record))) for cell in columns.values()] for record in records]
@@ -206,11 +220,6 @@ def _show_folded(titles: Iterable[str], rows: list[list[str]]) -> None:
     Console(highlight=False).print(table)
 
 
-def printable(text: str) -> str:
-    """Escape the control characters that a terminal would interpret."""
-    return re.sub(r"[\x00-\x1f\x7f-\x9f]", lambda found: ascii(found[0])[1:-1], text)
-
-
 def getter(*fields: str) -> Callable[[Any], Any]:
     """Return a function that reads a nested field of a record, or None if it is missing."""
 
@@ -223,8 +232,10 @@ def getter(*fields: str) -> Callable[[Any], Any]:
 
 
 def next_waiters(record: Any) -> list[str]:
-    """Return the names of the first waiters of a lock or an election."""
-    return [waiter["owner"] for waiter in record.get("waiters", ())]
+    """Return the names of the first waiters of a lock or an election, and how many follow."""
+    names = [waiter["owner"] for waiter in record.get("waiters", ())]
+    more = record["queue"] - len(names)
+    return [*names, f"and {more} more"] if names and more else names
 
 
 def _text(value: object) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import sys
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -14,14 +16,15 @@ from raftcoord.cli.common import (
     CLIENT_NAME,
     NODES,
     duration,
+    echo,
     fail,
     get,
     getter,
     next_waiters,
     pages,
-    printable,
     show,
     tls_options,
+    warn,
     with_client,
 )
 from raftcoord.client import Client, LockTimeout
@@ -29,6 +32,8 @@ from raftcoord.errors import RaftcoordError
 
 LOCK_TIMEOUT = 75
 """Exit status if the lock was not acquired in time (sysexits: EX_TEMPFAIL)."""
+MIN_LISTED = 16
+"""Holders that a node always lists. `taken` alone is no proof: it includes delayed permits."""
 
 
 @click.group()
@@ -42,7 +47,10 @@ def lock() -> None:
 @with_client
 def list_locks(client: Client, prefix: str, as_json: bool) -> None:
     """List locks that have holders or waiters."""
-    show(pages(client, "locks", prefix=prefix), as_json, _COLUMNS)
+    found = pages(client, "locks", prefix=prefix)
+    show(found, as_json, _COLUMNS)
+    if cut := sum(map(_has_more_holders, found)):
+        warn(f"only the first holders of {cut} of these locks are shown; `lock get` shows more")
 
 
 @lock.command("get")
@@ -57,7 +65,15 @@ def get_lock(client: Client, name: str, as_json: bool) -> None:
     else:
         show(found["holders"], as_json, _HOLDER)
         if waiters := next_waiters(found):
-            click.echo(printable(f"{found['queue']} waiting; next: {', '.join(waiters)}"))
+            echo(f"{found['queue']} waiting; next: {', '.join(waiters)}")
+    if _has_more_holders(found):
+        warn(f"only the first {len(found['holders'])} holders of {name} are shown")
+
+
+def _has_more_holders(record: Any) -> bool:
+    """Return whether the node left out holders of a shared lock or a semaphore."""
+    listed = sum(holder.get("permits", 1) for holder in record["holders"])
+    return len(record["holders"]) >= MIN_LISTED and listed < record.get("taken", 0)
 
 
 @lock.command("release")
@@ -75,8 +91,10 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
     found = client._core.request("DELETE", target).value
     show(found, as_json, {"name": getter("name"), "ended tokens": getter("tokens")})
     if not found["tokens"]:
-        click.echo(f"raftcoord: {name} is not held{' with that token' if token else ''}", err=True)
+        warn(f"{name} is not held{' with that token' if token else ''}")
         sys.exit(1)
+    if found["more"]:
+        warn(f"{name} has more holders than one request releases: repeat the command")
 
 
 class _RunCommand(click.Command):
@@ -151,16 +169,21 @@ def run(
             wanted = client.lock(name, ttl=ttl, wait=None if for_ever else wait, **how)
             sys.exit(run_with(wanted.acquire(), ttl, command))
     except LockTimeout as error:
-        click.echo(f"raftcoord: {error.detail}", err=True)
+        warn(error.detail)
         sys.exit(LOCK_TIMEOUT)
     except RaftcoordError as error:
         fail(error)
 
 
-_COLUMNS = {
+def _of_holders(field: str, record: Any) -> list[Any]:
+    values = [holder[field] for holder in record["holders"]]
+    return [*values, "and more"] if _has_more_holders(record) else values
+
+
+_COLUMNS: dict[str, Callable[[Any], object]] = {
     "name": getter("name"),
-    "holders": lambda record: [holder["owner"] for holder in record["holders"]],
-    "tokens": lambda record: [holder["token"] for holder in record["holders"]],
+    "holders": partial(_of_holders, "owner"),
+    "tokens": partial(_of_holders, "token"),
     "waiting": getter("queue"),
     "next": next_waiters,
 }

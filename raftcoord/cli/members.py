@@ -5,14 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, get, getter, show, with_client
+from raftcoord.cli.common import AS_JSON, echo, get, getter, show, warn, with_client
+from raftcoord.cli.reports import distinct_problems
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 
@@ -33,13 +33,18 @@ def show_cluster(client: Client, as_json: bool) -> None:
 
     Queries all --nodes and the members that they list. Exit status 1 if there is a problem.
     """
-    views = _views(client) or [get(client, _PATH)]
+    views, errors = _views(client)
+    views = views or [get(client, _PATH)]
     found = max(views, key=_freshness)
     others = [view for view in views if view is not found]
     problems = [text for view in (found, *others) for text in view["problems"]]
+    silent = [one for one in found["members"] if all(one["id"] != view["node"] for view in views)]
     if found["leader"] is None:
-        problems += _unreachable(found, {view["node"] for view in views})
-    found["problems"] = list(dict.fromkeys(problems))
+        problems += [
+            f"{one['id']} does not answer at {one['http']}, and may know a leader" for one in silent
+        ]
+    problems += _explain(silent, errors)
+    found["problems"] = distinct_problems(problems)
     columns = {
         "member": getter("id"),
         "role": getter("role"),
@@ -50,55 +55,68 @@ def show_cluster(client: Client, as_json: bool) -> None:
         "callers": getter("http"),
     }
     show(found if as_json else found["members"], as_json, columns)
+    if not as_json and found.get("tolerated_failures", -1) >= 0:  # older nodes omit it
+        echo(f"Voters that can fail without stopping writes: {found['tolerated_failures']}")
     if found["problems"]:
         for problem in () if as_json else found["problems"]:
-            click.echo(f"! {problem}")
+            echo(f"! {problem}")
         sys.exit(HAS_PROBLEMS)
 
 
-def _views(client: Client) -> list[dict[str, Any]]:
-    """Return /v1/cluster of each reachable node, sorted by id. Other clusters are ignored."""
+def _explain(silent: list[dict[str, Any]], errors: dict[str, RaftcoordError]) -> Iterator[str]:
+    """Yield a problem for each member with an expired certificate, and warn of other omissions.
+
+    An unreachable address alone is no problem: it may be private to the cluster's network.
+    """
+    for member in silent:
+        error = errors.get(member["http"])
+        if error is None:
+            continue
+        if error.fields.get("reason") == "tls" and "has expired" in error.detail:
+            yield error.detail
+        elif member["connected"]:
+            warn(f"the problems that only {member['id']} knows are missing: {error.detail}")
+
+
+def _views(client: Client) -> tuple[list[dict[str, Any]], dict[str, RaftcoordError]]:
+    """Return /v1/cluster of each node that responds, sorted by id, and the errors by address."""
     core = client._core
     scheme = core.urls[0].partition("://")[0]
     views: dict[str, dict[str, Any]] = {}
+    errors: dict[str, RaftcoordError] = {}
     asked: set[str] = set()
     urls = set(core.urls)
     while urls:
         with ThreadPoolExecutor(len(urls)) as workers:
             answers = list(workers.map(partial(_view, client), sorted(urls)))
-        for view in filter(None, answers):
-            cluster = next(iter(views.values()), view)["cluster"]
-            if view["cluster"] == cluster:
+        for url, view in zip(sorted(urls), answers, strict=True):
+            if isinstance(view, RaftcoordError):
+                errors[url.partition("://")[2]] = view
+            elif view["cluster"] == next(iter(views.values()), view)["cluster"]:
                 views.setdefault(view["node"], view)
+            else:
+                warn(f"{url} is left out: it belongs to another cluster, {view['cluster']}")
         asked |= urls
         named = [member for view in views.values() for member in view["members"]]
         missing = {member["http"] for member in named if member["id"] not in views}
         urls = {f"{scheme}://{address}" for address in missing} - asked
-    return [views[name] for name in sorted(views)]
+    return [views[name] for name in sorted(views)], errors
 
 
-def _view(client: Client, url: str) -> dict[str, Any] | None:
-    """Return the cluster as the node at `url` sees it, or None if the request fails."""
+def _view(client: Client, url: str) -> dict[str, Any] | RaftcoordError:
+    """Return the cluster as the node at `url` sees it, or the error of the request."""
     core = client._core
-    with (
-        suppress(RaftcoordError),
-        Client(url, retry_timeout=1.0, ca=core.ca, credential=core.credential) as node,
-    ):
-        seen: dict[str, Any] = get(node, _PATH)
-        return seen
-    return None
+    try:
+        with Client(url, retry_timeout=1.0, ca=core.ca, credential=core.credential) as node:
+            seen: dict[str, Any] = get(node, _PATH)
+            return seen
+    except RaftcoordError as error:
+        return error
 
 
 def _freshness(view: dict[str, Any]) -> tuple[bool, bool, int]:
     """Return a sort key that is highest for the current leader's view."""
     return view["leader"] == view["node"], view["leader"] is not None, view["term"]
-
-
-def _unreachable(found: dict[str, Any], answered: set[str]) -> Iterator[str]:
-    """Yield a problem for each member that did not respond; used if no leader is known."""
-    for member in found["members"]:
-        if member["id"] not in answered:
-            yield f"{member['id']} does not answer at {member['http']}, and may know a leader"
 
 
 @cluster.command("remove")

@@ -11,7 +11,18 @@ from typing import Any
 
 import click
 
-from raftcoord.cli.common import AS_JSON, CLIENT_NAME, NODES, fail, get, getter, show, tls_options
+from raftcoord.cli.common import (
+    AS_JSON,
+    CLIENT_NAME,
+    NODES,
+    echo,
+    fail,
+    get,
+    getter,
+    show,
+    tls_options,
+)
+from raftcoord.cli.reports import distinct_problems, most_informative
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.transport.addresses import (
     CREDENTIAL,
@@ -32,9 +43,12 @@ TIMEOUT = 1.0
 @tls_options
 @AS_JSON
 def status(nodes: str, ca: str | None, as_json: bool) -> None:
-    """Show each node's role, leader, revision and problems."""
-    found, code = [], 69
-    problems: dict[str, None] = {}
+    """Show each node's role, leader, revision and problems.
+
+    Exit status 69 unless a node responds that is ready and has a leader with a majority.
+    """
+    found: list[dict[str, Any]] = []
+    errors: list[RaftcoordError] = []
     try:
         urls = parse_addresses(nodes)
         tls = create_tls_context(ca, urls)
@@ -44,16 +58,12 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
     read = partial(_read, ca=ca, tls=tls, credential=credential)
     for url in urls:
         try:
-            record = read(url, "/v1/status")
-            problems |= dict.fromkeys(_cluster_problems(read, url))
-            found.append(record)
-            code = 0
+            found.append(read(url, "/v1/status") | _health(read, url))
         except RaftcoordError as error:
             refused = isinstance(error, CallerError)  # the node itself is up
             role = "refuses" if refused else "does not answer"
             found.append({"node": url, "role": role, "problem": error.detail})
-            if refused and code:
-                code = error.exit_code
+            errors.append(error)
     columns = {
         "node": getter("node"),
         "role": getter("role"),
@@ -62,23 +72,37 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
         "revision": getter("revision"),
         "ready": getter("ready"),
         "alarms": lambda record: len(record.get("alarms", ())),
+        "spare voters": getter("tolerated_failures"),
         "problem": _problem,
     }
     show(found, as_json, columns)
-    for problem in () if as_json else problems:
-        click.echo(f"! {problem}")
-    if code:
-        raise SystemExit(code)
+    if not as_json:
+        for problem in distinct_problems(text for one in found for text in one.get("problems", ())):
+            echo(f"! {problem}")
+    if not any(map(_can_serve, found)):
+        if refusals := [error for error in errors if isinstance(error, CallerError)]:
+            raise SystemExit(most_informative(refusals).exit_code)
+        raise SystemExit(Unavailable.exit_code)
 
 
-def _cluster_problems(read: Callable[[str, str], Any], url: str) -> list[str]:
+def _health(read: Callable[[str, str], Any], url: str) -> dict[str, Any]:
     """Return the problems that a node reports. Raises Unauthenticated, unlike /v1/status."""
     try:
-        return list(read(url, "/v1/cluster")["problems"])
+        view = read(url, "/v1/cluster")
     except Unauthenticated:
         raise
-    except RaftcoordError:  # the caller may lack the permission
-        return []
+    except RaftcoordError as error:  # the caller may lack the permission
+        return {"problem": f"its problems are unknown: {error.detail}"}
+    return {"problems": view["problems"], "tolerated_failures": view.get("tolerated_failures")}
+
+
+def _can_serve(record: dict[str, Any]) -> bool:
+    """Return whether a node is ready. A leader remains so briefly after it loses its majority."""
+    if record["role"] == "leader":
+        voters = [peer["connected"] for peer in record["peers"].values() if peer["voter"]]
+        if 2 * (sum(voters) + 1) <= len(voters) + 1:
+            return False
+    return bool(record.get("ready"))
 
 
 def _problem(record: dict[str, Any]) -> str | None:

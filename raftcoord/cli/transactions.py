@@ -12,10 +12,17 @@ from typing import Any
 import click
 from rich.cells import cell_len
 
-from raftcoord.cli.common import AS_JSON, get, getter, pages, printable, show, with_client
+from raftcoord.cli.common import AS_JSON, echo_json, get, getter, pages, show, with_client
 from raftcoord.cli.postgres import recover
 from raftcoord.client import Client
-from raftcoord.errors import Malformed, OutcomeLost, StateError, TransactionOpen, UnknownTransaction
+from raftcoord.errors import (
+    Malformed,
+    OutcomeLost,
+    StateError,
+    TransactionOpen,
+    UnknownTransaction,
+    printable,
+)
 
 Record = dict[str, Any]
 """Transaction as returned by the HTTP API."""
@@ -207,7 +214,10 @@ def forget(client: Client, record: Record, yes: bool, as_json: bool) -> None:
             raise Malformed("nothing was changed: pass --yes to confirm without a terminal")
         click.confirm(f"Forget transaction {number}?", abort=True, err=True)
     response = _post(client, number, "forget")
-    click.echo(json.dumps(response) if as_json else f"Gave up on transaction {number}.")
+    if as_json:
+        echo_json(response)
+    else:
+        click.echo(f"Gave up on transaction {number}.")
 
 
 @tx.command("resolve")
@@ -227,10 +237,11 @@ def _post(client: Client, number: int, action: str) -> Any:
 
 
 def _report(response: Record, text: str, as_json: bool) -> None:
-    text = (
-        f"{click.wrap_text(printable(text))}\nFollow it with `raftcoord tx show {response['id']}`."
-    )
-    click.echo(json.dumps(response) if as_json else text)
+    if as_json:
+        echo_json(response)
+    else:
+        click.echo(click.wrap_text(printable(text)))
+        click.echo(f"Follow it with `raftcoord tx show {response['id']}`.")
 
 
 def _nothing_to_do(record: Record, why: str) -> StateError:

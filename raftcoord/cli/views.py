@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from urllib.parse import quote
 
 import click
 
 from raftcoord.cli.common import (
     AS_JSON,
+    echo,
+    echo_json,
     get,
     getter,
     next_waiters,
     pages,
     show,
+    warn,
     with_client,
 )
 from raftcoord.client import Client
+from raftcoord.errors import UnknownRing
 
 
 @click.group()
@@ -67,7 +72,7 @@ def depose(client: Client, name: str, token: int | None, as_json: bool) -> None:
     show(found, as_json, {"name": getter("name"), "ended token": getter("token")})
     if found["token"] is None:
         which = " with that token" if token else ""
-        click.echo(f"raftcoord: {name} has no leader{which}", err=True)
+        warn(f"{name} has no leader{which}")
         raise SystemExit(1)
 
 
@@ -80,9 +85,23 @@ def ring() -> None:
 @AS_JSON
 @with_client
 def list_rings(client: Client, as_json: bool) -> None:
-    """List all rings."""
-    columns = {"name": getter("name"), "version": getter("version"), "hash": getter("hash")}
-    show(pages(client, "rings"), as_json, columns)
+    """List all rings with their settings and their number of members."""
+    records = []
+    for listed in pages(client, "rings"):  # an entry has only the name and the version
+        with suppress(UnknownRing):  # deleted meanwhile
+            record = get(client, f"/v1/rings/{quote(listed['name'], safe='')}")
+            record["member_count"] = len(record.pop("members"))
+            records.append(record)
+    columns = {
+        "name": getter("name"),
+        "version": getter("version"),
+        "hash": getter("hash"),
+        "members": getter("member_count"),
+        "virtual nodes": getter("virtual_nodes"),
+        "replicas": getter("replicas"),
+        "handoff": getter("handoff"),
+    }
+    show(records, as_json, columns)
 
 
 @ring.command("members")
@@ -118,9 +137,14 @@ def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool
 @with_client
 def plan(client: Client, name: str, before: int, after: int | None, as_json: bool) -> None:
     """Show the ranges that move between versions BEFORE and AFTER (default: current)."""
-    to = "" if after is None else f"&to={after}"
-    found = get(client, f"/v1/rings/{quote(name, safe='')}/plan?from={before}{to}&limit=1000")
-    columns = {"from": getter("from"), "to": getter("to"), "share": lambda r: f"{r['share']:.3%}"}
+    target = f"/v1/rings/{quote(name, safe='')}/plan?from={before}&limit=1000"
+    found = get(client, target if after is None else f"{target}&to={after}")
+    while found["next"] is not None:  # `to` keeps all pages in one version if the ring changes
+        page = get(client, f"{target}&to={found['to']}&after={found['next']}")
+        found["ranges"] += page["ranges"]
+        found["next"] = page["next"]
+    columns = {field: getter(field) for field in ("from", "to", "first", "last")}
+    columns["share"] = lambda moved: f"{moved['share']:.3%}"
     show(found if as_json else found["ranges"], as_json, columns)
 
 
@@ -170,6 +194,6 @@ def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None
     """Stream the changes under a path: raftcoord watch locks/orders"""
     for change in client.watch(prefix, since=since):
         if as_json:
-            click.echo(json.dumps(change._asdict(), ensure_ascii=False))
+            echo_json(change._asdict())
         else:
-            click.echo(f"{change.revision} {change.kind} {change.path} {json.dumps(change.data)}")
+            echo(f"{change.revision} {change.kind} {change.path} {json.dumps(change.data)}")

@@ -110,7 +110,8 @@ def test_names_are_text_and_stay_within_the_page(
     for section in SECTIONS:
         page = visit(opened, raftcoord_cluster, section)
         if section:
-            expect(page.locator("main")).to_contain_text(HOSTILE)
+            expect(page.locator("main")).to_contain_text(HOSTILE.replace("\u202e", "\\u202e"))
+            assert "\u202e" not in page.content()
         assert page.locator("main img").count() == 0
         for width in (1200, 360):
             page.set_viewport_size({"width": width, "height": 740})

@@ -1,6 +1,6 @@
 // Confirmation dialog for every change; it also shows the node's error.
 
-import { draw, h } from "./dom.js";
+import { draw, h, printable } from "./dom.js";
 import { Refused } from "./node.js";
 import { t } from "./texts.js";
 
@@ -10,7 +10,7 @@ let asked = null;
 /** Show a message briefly and announce it to screen readers. */
 export function announce(text) {
   const notice = document.getElementById("said");
-  notice.textContent = text;
+  notice.textContent = printable(text);
   notice.classList.add("shown");
   clearTimeout(announce.timer);
   announce.timer = setTimeout(() => notice.classList.remove("shown"), 6_000);

@@ -2,6 +2,13 @@
 // position. Strings are always inserted as text, never as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
+/** `CONTROLS` of `errors.py`, without tab and newline, which lay out the example commands. */
+const CONTROLS =
+  /[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]/gu;
+
+/** Escape the characters by which a name could reorder or break the text around it. */
+export const printable = (text) =>
+  String(text).replace(CONTROLS, (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
 /**
  * Describe an element.
@@ -69,7 +76,8 @@ function make(parent, item) {
 
 function update(node, item) {
   if (item.tag === undefined) {
-    if (node.data !== String(item)) node.data = String(item);
+    const text = printable(item);
+    if (node.data !== text) node.data = text;
     return;
   }
   const before = node.props ?? {};
@@ -93,6 +101,6 @@ function set(node, name, value) {
   } else if (value === null || value === undefined || value === false) {
     node.removeAttribute(name);
   } else {
-    node.setAttribute(name, value === true ? "" : value);
+    node.setAttribute(name, value === true ? "" : printable(value));
   }
 }

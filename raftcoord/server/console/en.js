@@ -139,6 +139,7 @@ export default {
   "none-so": "No entries.",
   "none-so-far": "No match so far. The next page continues the search.",
   "and-more": "and {n} more",
+  "and-over": "and over {n} more",
 
   "lock": "Lock",
   "holder": "Holder",
@@ -155,6 +156,7 @@ export default {
   "release-title": "Release {name} by force?",
   "release-text": "{holders} will notice at the next renewal and may keep working until then. The next waiter gets the lock with a higher token.",
   "released": "{name} was released by force.",
+  "released-some": "{name} has more holders than one request releases: release it again.",
 
   "election": "Election",
   "leader": "Leader",

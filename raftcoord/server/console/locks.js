@@ -8,6 +8,8 @@ import { left } from "./state.js";
 import { duration, t } from "./texts.js";
 
 const HOLDERS = 3;
+/** Holders that a node always lists. `taken` alone is no proof: it includes delayed permits. */
+const MIN_LISTED = 16;
 
 export class Locks {
   constructor(changed) {
@@ -51,11 +53,11 @@ export class Locks {
 
   cells(lock) {
     const shown = lock.holders.slice(0, HOLDERS);
-    const more = lock.holders.length - shown.length;
+    const more = moreHolders(lock);
     return [
       [h("span", { class: "name" }, lock.name), kind(lock)],
       shown.length
-        ? [column(shown.map(holder)), more > 0 && h("small", null, t("and-more", { n: more }))]
+        ? [column(shown.map(holder)), more && h("small", null, more)]
         : h("span", { class: "quiet" }, t("nobody")),
       column(shown.map(({ token }) => h("div", null, String(token)))),
       waiting(lock),
@@ -78,21 +80,27 @@ export class Locks {
   }
 
   release(lock) {
-    const holders = lock.holders
-      .map(({ owner }) => owner)
-      .slice(0, HOLDERS)
-      .join(", ");
+    const owners = lock.holders.slice(0, HOLDERS).map(({ owner }) => owner);
+    const holders = [...owners, moreHolders(lock)].filter(Boolean).join(", ");
     return action(t("release"), lock.name, whyNot("admin", "locks", lock.name), () => ({
       title: t("release-title", { name: lock.name }),
       text: t("release-text", { holders }),
       verb: t("release"),
       done: this.changed,
       run: async () => {
-        await ask("DELETE", path("locks", lock.name));
-        return t("released", { name: lock.name });
+        const { more } = await ask("DELETE", path("locks", lock.name));
+        return t(more ? "released-some" : "released", { name: lock.name });
       },
     }));
   }
+}
+
+/** Return how many holders follow the first `HOLDERS` as a text, or null if none does. */
+function moreHolders({ holders, taken = 0 }) {
+  const n = holders.length - HOLDERS;
+  const listed = holders.reduce((sum, { permits = 1 }) => sum + permits, 0);
+  if (holders.length >= MIN_LISTED && listed < taken) return t("and-over", { n });
+  return n > 0 ? t("and-more", { n }) : null;
 }
 
 /** Render one value per holder, aligned with the other columns. */

@@ -139,6 +139,7 @@ export default {
   "none-so": "暂无记录。",
   "none-so-far": "暂未找到匹配项，下一页将继续查找。",
   "and-more": "还有 {n} 个",
+  "and-over": "还有超过 {n} 个",
 
   "lock": "锁",
   "holder": "持有者",
@@ -155,6 +156,7 @@ export default {
   "release-title": "从持有者手中收回 {name}？",
   "release-text": "{holders} 要到下次续期才会知道，在那之前可能继续工作。下一个等待者会得到更大的令牌。",
   "released": "{name} 已被收回。",
+  "released-some": "{name} 的持有者太多，一次请求释放不完：请再次释放。",
 
   "election": "选举",
   "leader": "当选者",

@@ -36,7 +36,7 @@ from raftcoord.commands.access import (
     PutIdentity,
     PutRole,
 )
-from raftcoord.errors import RaftcoordError
+from raftcoord.errors import RaftcoordError, printable_json
 from raftcoord.machine.events import Event, RequestId
 from raftcoord.machine.machine import Applied
 from raftcoord.server.addresses import normalize
@@ -170,7 +170,7 @@ class Audit:
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now))
         line = {"time": f"{moment}.{int(now % 1 * 1000):03}Z"}
         line.update({key: value for key, value in fields.items() if value is not None})
-        self.file.add(_encode(line))
+        self.file.add(printable_json(_encode(line).decode()).encode())
 
 
 _WAIT_ENDING_EVENTS: Final = ("lock.granted", "lock.all-granted", "lock.wait-ended")
