@@ -1,0 +1,34 @@
+"""The command that records a backup, so that every node knows the age of the last one."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftcoord.commands.base import Command, Need, Reply
+
+BACKUPS_RECORDED: Final = 4
+"""Feature level from which backups can be recorded."""
+
+
+class RecordBackup(Command, frozen=True, tag="backup.record"):
+    """Command to record that a client has stored a backup.
+
+    Args:
+        time: Unix time in milliseconds, by the clock of the node that took the request. Cluster
+            time would not do: it stands still while all nodes are stopped.
+    """
+
+    time: int
+
+    def needs(self) -> Iterable[Need]:
+        """Return the permission that downloading a backup needs too."""
+        return (Need("admin", "*"),)
+
+    def requested(self) -> "RecordBackup":
+        """Return the command without its time, which differs in a retry."""
+        return RecordBackup(0)
+
+
+class BackupRecorded(Reply, frozen=True, tag="backup.recorded"):
+    """The recorded Unix time in milliseconds."""
+
+    time: int
