@@ -26,7 +26,10 @@ from raftcoord.cli.common import (
     require_new_name,
     show,
     tls_options,
+    warn,
 )
+from raftcoord.cli.reports import most_informative
+from raftcoord.client import Client
 from raftcoord.client.errors import Unavailable
 from raftcoord.client.transport.addresses import (
     CREDENTIAL,
@@ -43,7 +46,7 @@ from raftcoord.client.transport.stream import error_of
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.bootstrap.backups import Backup
 from raftcoord.consensus.environment import RealEnvironment
-from raftcoord.errors import ConfigInvalid, DataMissing, RaftcoordError
+from raftcoord.errors import ConfigInvalid, DataMissing, NotFound, RaftcoordError, UpgradeUnfinished
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.snapshot import revision_of
@@ -72,11 +75,11 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
     """Save a backup to FILE.
 
     The backup contains all previously acknowledged writes; any node can provide it. FILE is
-    replaced atomically after the backup has been verified.
+    replaced atomically after the backup has been verified. The cluster then records the time.
     """
     temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
-        found, revision = _from_any(parse_addresses(nodes), ca, temporary)
+        found, revision, url = _from_any(parse_addresses(nodes), ca, temporary)
         os.replace(temporary, file)
         _sync_folder(file.parent)
     except RaftcoordError as error:
@@ -85,7 +88,19 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
         fail(ConfigInvalid(f"{file} cannot be written: {error.strerror}", field="file"))
     finally:
         temporary.unlink(missing_ok=True)
+    _record(url, ca)
     _show(file, found, revision, {}, as_json)
+
+
+def _record(url: str, ca: str | None) -> None:
+    """Tell the cluster that its backup is stored. The backup is valid even if this fails."""
+    try:
+        with Client(url, ca=ca) as client:
+            client._core.request("POST", "/v1/snapshot/saved", key=client._core.owners.unique_id())
+    except (NotFound, UpgradeUnfinished):
+        pass  # below feature level 4, the cluster keeps no record
+    except RaftcoordError as error:
+        warn(f"the backup is saved, but the cluster may not have recorded that: {error.detail}")
 
 
 @snapshot.command("show")
@@ -186,25 +201,26 @@ def _show(file: Path, found: Backup, revision: int, counts: dict[str, int], as_j
     show(record, as_json, {field: getter(field) for field in record})
 
 
-def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup, int]:
-    """Return the first complete backup that a node sends, and its revision.
+def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup, int, str]:
+    """Return the first complete backup that a node sends, its revision, and the node's URL.
 
     Raises:
         RaftcoordError: no node sent a valid backup.
         OSError: the file cannot be written.
     """
     revisions: list[int] = []
+    errors: list[RaftcoordError] = []
     tls = create_tls_context(ca, urls)
     for url in urls:
         try:
             asyncio.run(_download(url, tls, file))
             found = backups.read(str(file), lambda chunks: revisions.append(revision_of(chunks)))
-            return found, revisions[-1]
+            return found, revisions[-1], url
         except RaftcoordError as error:
-            why = error
+            errors.append(error)
         except (aiohttp.ClientError, TimeoutError, ValueError, NotFromNode) as error:
-            why = Unavailable(f"{url} sent no backup: {str(error) or 'no answer in time'}")
-    raise why
+            errors.append(Unavailable(f"{url} sent no backup: {str(error) or 'no answer in time'}"))
+    raise most_informative(errors)
 
 
 async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:

@@ -5,7 +5,7 @@
             ship(token=grant.token)
 
 Both clients have the same methods. This package exports them, the objects they return, their option
-types and the most common errors; `raftcoord.errors` has the other errors of the cluster.
+types and every error that their manual names; `raftcoord.errors` has the cluster's other errors.
 
 The implementation, from top to bottom:
 
@@ -42,6 +42,7 @@ from raftcoord.client.options import (
     TrackedOptions,
 )
 from raftcoord.client.rings.ranges import Range
+from raftcoord.client.runtime import logs as _logs
 from raftcoord.client.sagas.messages import Message, receive
 from raftcoord.client.sagas.steps import Saga
 from raftcoord.client.sagas.worker import SagaStep, StepRefused
@@ -55,16 +56,31 @@ from raftcoord.client.watches import Change
 from raftcoord.errors import (
     AlreadyHeld,
     Deadlock,
+    Forbidden,
+    Forgotten,
     GuardFailed,
     LockHeld,
     Malformed,
     NotHolder,
+    OutcomeLost,
     OutcomeUnknown,
     RaftcoordError,
+    RateLimited,
+    RingInUse,
+    SessionGone,
     TransactionDecided,
     TransactionExists,
+    TransactionOpen,
+    Unauthenticated,
+    UnknownMember,
+    UnknownRing,
+    UnknownTransaction,
+    VoteConflict,
+    VotesMissing,
     WaitCancelled,
 )
+
+_logs.escape_names()
 
 __all__ = [
     "AlreadyHeld",
@@ -82,6 +98,8 @@ __all__ = [
     "Client",
     "Deadlock",
     "Election",
+    "Forbidden",
+    "Forgotten",
     "Grant",
     "GuardFailed",
     "InvalidMessage",
@@ -98,13 +116,17 @@ __all__ = [
     "Misused",
     "NotHolder",
     "NotOwner",
+    "OutcomeLost",
     "OutcomeUnknown",
     "RaftcoordError",
     "Range",
+    "RateLimited",
     "Ring",
+    "RingInUse",
     "RingOptions",
     "Saga",
     "SagaStep",
+    "SessionGone",
     "StepRefused",
     "Term",
     "TrackedOptions",
@@ -112,7 +134,14 @@ __all__ = [
     "Transaction",
     "TransactionDecided",
     "TransactionExists",
+    "TransactionOpen",
+    "Unauthenticated",
     "Unavailable",
+    "UnknownMember",
+    "UnknownRing",
+    "UnknownTransaction",
+    "VoteConflict",
+    "VotesMissing",
     "WaitCancelled",
     "Watch",
     "receive",

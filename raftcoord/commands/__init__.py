@@ -14,6 +14,7 @@ To add a command:
 # ruff: noqa: F403
 
 from raftcoord.commands.access import *
+from raftcoord.commands.backups import *
 from raftcoord.commands.base import *
 from raftcoord.commands.cluster import *
 from raftcoord.commands.dtm import *

@@ -114,6 +114,7 @@ LEVELS: Final = Levels(
         "transaction.dtm-abort": Change(1),
     },
     {  # level 4: may still grow until a commit with it is named as released
+        "backup.record": Change(1),
         "ring.join": Change(3, ("if_session",)),
         "ring.leave": Change(2, ("if_session",)),
     },

@@ -50,6 +50,7 @@ from raftcoord.errors import (
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.changes import AccessChanges
 from raftcoord.machine.access.revocation import Revocation
+from raftcoord.machine.backups import Backups
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
 from raftcoord.machine.fast_path import FastPath
@@ -151,6 +152,7 @@ class Machine:
         self._store = store = Store()
         self._deadlines = Deadlines(self._store)
         self._alarms = Alarms(self._store)
+        self.backups = Backups(store)
         self.feed = Feed()
         self.dedup = RequestDedup(self._store, self._deadlines)
         self.sessions = Sessions(self._store, self._deadlines)
@@ -204,6 +206,7 @@ class Machine:
             self.transactions,
             self.dtm,
             self.simple,
+            self.backups,
             changes,
         )
         self._executor = Executor(

@@ -25,10 +25,12 @@ from raftcoord.server.api.problems import problem
 from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.callbacks.urls import AllowList
+from raftcoord.server.config.config import HealthConfig
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.expiry import Expiry
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
@@ -68,6 +70,8 @@ class AppContext:
         stalls_since: returns the causes of delays at this node since a time of `requests.now`.
         traces: creates tracing spans; None if disabled.
         extra_problems: returns descriptions of this node's problems outside consensus.
+        expiries: returns the expiries of the certificates that this node depends on.
+        health: ages at which problems are reported.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
     """
 
@@ -87,6 +91,8 @@ class AppContext:
     require_reached: Callable[[], Awaitable[None]] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
     callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    expiries: Callable[[], list[Expiry]] = list
+    health: HealthConfig = field(default_factory=HealthConfig)
 
     @property
     def machine(self) -> Machine:

@@ -3,6 +3,7 @@
 - `background`: the client's thread and event loop.
 - `clock`: the clock that measures leases.
 - `exits`: release at process exit and on signals.
+- `logs`: escaping of names in log records.
 - `callables`: checks for user-supplied functions.
 - `handles`: base class of objects that cannot leave their process.
 """

@@ -12,6 +12,7 @@ from raftcoord.errors import NotReady, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
+from raftcoord.server.gateway.handoff_ages import HandoffAges
 from raftcoord.server.gateway.in_flight import (
     OnGroupDone,
     PlainCommand,
@@ -105,7 +106,8 @@ class Gateway:
             self.clock_lag,
         )
         self.watches = Watches(self.machine, self._max_watches)
-        self.ages = TransactionAges(self.machine, self._loop.time)
+        self.ages = TransactionAges(self.machine, self._loop.time, self.clock_lag)
+        self.handoff_ages = HandoffAges(self.machine, self._loop.time)
         self.submissions.before_batch = self._join_batch
         node.before_turn = self._begin_turn
         self._opened = True
@@ -382,6 +384,8 @@ class Gateway:
                 kind == "transaction.progress" and event.data.state == "aborted"
             ):
                 self.decisions.decided(event.key)
+            elif kind == "ring.changed":
+                self.handoff_ages.record(event.key, event.data)
             elif kind == "alarm":
                 _log.error("alarm: entry %d, %s: %s", event.data.index, event.key, event.data.trace)
 
@@ -390,6 +394,7 @@ class Gateway:
         if self._opened:
             self.acquires.resync(self._node.applied)
             self.decisions.wake_all()
+            self.handoff_ages.snapshot_installed()
             self.reads.reached(self._node.applied)
             self.watches.snapshot_installed(self._node.applied)
 
@@ -425,17 +430,21 @@ class Gateway:
 
 
 class TransactionAges:
-    """Time that transactions have spent in their current state, for metrics.
+    """Time that transactions have spent in their current state, for metrics and problems.
 
-    The replicated state has only deadlines, so this node records when it saw each transaction begin
-    or be decided. Older transactions count from the creation of this object.
+    The replicated state has only the start of tracked transactions, so this node records when it
+    saw each transaction begin or be decided. Older ones count from the creation of this object.
 
     Args:
         now: monotonic clock in seconds.
+        clock_lag: `Gateway.clock_lag`.
     """
 
-    def __init__(self, machine: Machine, now: Callable[[], float]) -> None:
+    def __init__(
+        self, machine: Machine, now: Callable[[], float], clock_lag: Callable[[], int] = lambda: 0
+    ) -> None:
         self._machine = machine
+        self._clock_lag = clock_lag
         self._now = now
         self._began = now()
         self._since: dict[int, float] = {}
@@ -449,9 +458,26 @@ class TransactionAges:
 
     def longest(self, state: Selection) -> float:
         """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
+        number = self.oldest(state)
+        return 0.0 if number is None else self._age(number, state)
+
+    def oldest(self, state: Selection) -> int | None:
+        """Return the transaction that has been in `state` the longest, or None if none is."""
         numbers = islice(self._machine.transactions.listed(state), AGES_SCANNED)
-        since = min((self._since.get(number, self._began) for number in numbers), default=None)
-        return 0.0 if since is None else self._now() - since
+        return max(numbers, key=lambda number: self._age(number, state), default=None)
+
+    def _age(self, number: int, state: Selection) -> float:
+        progress, time = (
+            self._machine.transactions.progress,
+            self._machine.clock + self._clock_lag(),
+        )
+        tracked = progress.table.get(number)
+        if tracked is not None and state == "open":
+            return max(time - tracked.begun, 0) / 1000
+        age = self._now() - self._since.get(number, self._began)
+        if due := progress.delayed_until(number):  # a delay that the caller asked for
+            return min(age, max(time - due, 0) / 1000)
+        return age
 
     def _forget(self) -> None:
         """Discard the timestamps of finished transactions."""

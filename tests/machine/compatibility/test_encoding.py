@@ -107,6 +107,7 @@ def test_tags_are_unique_and_name_a_resource() -> None:
     resources = {str(tag).partition(".")[0] for tag in tags}
     assert resources == {
         "access",
+        "backup",
         "clock",
         "credential",
         "identity",
