@@ -19,6 +19,14 @@ groups:
           summary: "{{ $labels.instance }} does not respond."
           what_to_do: "Check the node's log. The cluster stays available while a majority is running."
 
+      - alert: RaftcoordToleratesNoFailure
+        expr: min by (job) (raftcoord_tolerated_failures and raftcoord_is_leader == 1 and raftcoord_voters > 2) < 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.job }} stops accepting writes if one more voter fails."
+          what_to_do: "Stop no node. `raftcoord cluster show` names the members that are down, lagging or full."
+
       - alert: RaftcoordDiskFull
         expr: raftcoord_disk_full == 1
         labels: {severity: page}
@@ -63,6 +71,43 @@ groups:
         annotations:
           summary: "More than 1 % of requests fail with status 503."
           what_to_do: "Check the error types in the responses, and the queues in raftcoord_waiting."
+
+      - alert: RaftcoordCertificateExpiring
+        expr: raftcoord_certificate_expiry_seconds < 7 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within a week, or has expired."
+          what_to_do: "`raftcoord cluster show` and the node's log name it. Replace it, or remove it if it is unused."
+
+      - alert: RaftcoordBackupTooOld
+        expr: raftcoord_backup_age_seconds > (raftcoord_backup_max_age_seconds > 0) and raftcoord_is_leader == 1 and raftcoord_level >= 4
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.job }} has no backup within health.max_backup_age."
+          what_to_do: "Run `raftcoord snapshot save`, and check its schedule."
+
+      - alert: RaftcoordHandoffStuck
+        expr: max by (job) (raftcoord_handoff_age_seconds and raftcoord_ready == 1) > 60
+        labels: {severity: page}
+        annotations:
+          summary: "A ring member has owed a handoff for a minute, and the keys that it lost have no owner."
+          what_to_do: "`raftcoord cluster show` names it. Repair or stop its process; end its session only after the process has stopped."
+
+      - alert: RaftcoordOpenTransactionStuck
+        expr: max by (job) (raftcoord_transaction_age_seconds{state="open"}) > 1800
+        labels: {severity: ticket}
+        annotations:
+          summary: "A saga or another transaction has been open for 30 minutes."
+          what_to_do: "`raftcoord tx ls --state open` shows the step that it waits for. Check that participant or worker."
+
+      - alert: RaftcoordTransactionsFailing
+        expr: max by (job) (raftcoord_transactions_failing) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Requests to a participant have kept failing for 5 minutes."
+          what_to_do: "`raftcoord tx ls` shows the participant and its error. Repair it; `raftcoord tx retry` skips the backoff."
 
       - alert: RaftcoordTransactionsStuck
         expr: max by (job) (raftcoord_transaction_age_seconds{state="committed"}) > 1800

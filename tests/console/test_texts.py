@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -16,6 +18,8 @@ from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.console import FILES
 from raftcoord.server.operations.health import problems
 from raftcoord.testing.node import LocalNode
+from tests.server.operations.test_expiry import every_certificate_problem
+from tests.server.operations.test_health import every_state_problem
 
 LANGUAGES = ("en", "zh")
 SCRIPTS = {
@@ -64,14 +68,15 @@ def test_every_visible_event_has_a_text(language: str) -> None:
     assert {key for key in texts(language) if key.startswith("event.")} == expected
 
 
-def test_every_health_message_has_a_translation() -> None:
+def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     """The node reports problems in English; `health.js` recognizes them by pattern."""
     patterns = dict(re.findall(r'\[\s*"([\w-]+)",\s*/\^(.+)\$/', SCRIPTS["health.js"]))
     assert {f"wrong.{key}" for key in patterns} == {
         key for key in texts("zh") if key.startswith("wrong.")
     }
     found = set()
-    for problem in every_problem():
+    others = asyncio.run(every_state_problem()) + every_certificate_problem(tmp_path)
+    for problem in every_problem() + others:
         matching = [key for key, pattern in patterns.items() if re.fullmatch(pattern, problem)]
         assert matching, problem
         found.add(matching[0])
@@ -79,7 +84,7 @@ def test_every_health_message_has_a_translation() -> None:
 
 
 def every_problem() -> list[str]:
-    """Return at least one message of each kind."""
+    """Return at least one message of each kind about the nodes."""
     well = LocalNode(Machine()).status()
     peers = {
         "n2": PeerStatus(False, True, "a:1", "a:2", lag=5_000, full=True, level=well.known - 1),

@@ -35,6 +35,8 @@ export class Cluster {
             headline(status, cluster),
           ),
           h("p", null, leads(status)),
+          cluster?.tolerated_failures >= 0 &&
+            h("p", null, t("tolerates", { n: cluster.tolerated_failures })),
           problems.length > 0 &&
             h(
               "ul",

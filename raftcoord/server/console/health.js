@@ -1,8 +1,9 @@
 // Translates the node's English problem messages into the user's language.
 
+import { printable } from "./dom.js";
 import { has, t } from "./texts.js";
 
-/** Patterns for the messages of `operations/health.py`; the groups become {a}, {b}, and so on. */
+/** Patterns for the messages of `operations/`; the groups become {a}, {b}, and so on. */
 const SENTENCES = [
   ["no-member", /^(.+) is not a member of the cluster, as far as it knows$/],
   [
@@ -24,13 +25,59 @@ const SENTENCES = [
     /^the configuration of (.+) gives (.+) the (.+) address (.+); the cluster has recorded (.+)$/,
   ],
   ["bug-undone", /^entry (\d+) hit a bug and was rolled back: (.+)$/],
+  [
+    "no-tolerance",
+    /^the cluster tolerates no further failure: of (\d+) voters, only (.+) are available; do not stop any of them$/,
+  ],
+  ["certificate-expires", /^the certificate of (\S+) expires at (.+): renew it$/],
+  ["certificate-expired", /^the certificate of (\S+) expired at (.+): renew it$/],
+  [
+    "ca-expires",
+    /^certificate (\d+) \((.+)\) in (\S+) of (\S+) expires at (.+): replace it, or remove it if it is unused$/,
+  ],
+  [
+    "ca-expired",
+    /^certificate (\d+) \((.+)\) in (\S+) of (\S+) expired at (.+): replace it, or remove it if it is unused$/,
+  ],
+  ["certificate-rejected", /^([^:]+): (.+); the previous certificate stays in use$/],
+  [
+    "handoff",
+    /^member (.+) \(session (.+)\) of ring (.+) has owed a handoff for (.+), and the keys that it lost have no owner: repair or stop its process; end its session only after the process has stopped$/,
+  ],
+  ["more-handoffs", /^further ring members with an overdue handoff: (\d+)$/],
+  [
+    "callbacks-fail",
+    /^transactions whose callbacks keep failing: (\d+); the oldest is (\d+), at participant (.+?) \((.+)\): repair the participant; `raftcoord tx ls` shows all errors$/,
+  ],
+  [
+    "long-open",
+    /^transaction (\d+) has been open for (.+): `(.+)` shows what it and any others wait for$/,
+  ],
+  [
+    "long-committed",
+    /^transaction (\d+) has been committed and unacknowledged for (.+): `(.+)` shows what it and any others wait for$/,
+  ],
+  [
+    "long-undoing",
+    /^transaction (\d+) has been undoing and unacknowledged for (.+): `(.+)` shows what it and any others wait for$/,
+  ],
+  [
+    "lost",
+    /^transactions that a restore interrupted: (\d+); list them with `(.+)`, finish or undo each by hand, then forget it$/,
+  ],
+  [
+    "nearly-full",
+    /^transactions use (\d+) % of their size limit, at which new ones are rejected: repair failing participants, or shorten the retention$/,
+  ],
+  ["no-backup", /^no backup is recorded: run `(.+)`, and check its schedule$/],
+  ["old-backup", /^no backup has been saved for (.+): run `(.+)`, and check its schedule$/],
 ];
 
 /** Return the translated problems. */
 export function wrong(problems) {
   return problems.map((problem) => {
     for (const [key, pattern] of SENTENCES) {
-      const found = pattern.exec(problem);
+      const found = pattern.exec(printable(problem)); // `.` matches no line separator
       if (found && has(`wrong.${key}`)) {
         const [, a, b, c, d, e] = found;
         return t(`wrong.${key}`, { a, b, c, d, e });

@@ -2,9 +2,10 @@
 
 - `metrics`, `request_metrics`: Prometheus metrics.
 - `health`: the problems reported by /v1/cluster.
+- `backlog`: owed handoffs, failing callbacks and the backup's age, for problems and metrics.
 - `request_log`, `traces`: slow and failed requests, and OpenTelemetry spans.
 - `audit`, `audit_file`: the audit log.
-- `certificates`: loading and reloading of TLS certificates.
+- `certificates`, `expiry`: loading and reloading of TLS certificates, and their expiry dates.
 - `quotas`: per-caller rate limits.
 - `members`: member removal and leadership transfer.
 - `restarts`: the probe and the delayed stop that protect the quorum during a rollout.

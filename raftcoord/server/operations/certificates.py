@@ -14,14 +14,19 @@ from typing import Any, Final, NamedTuple
 
 from raftcoord.consensus.transport.tls import EXPIRED, NOT_YET_VALID, names_in, wrong_with
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.config.config import Config, TlsConfig
+from raftcoord.server.operations.expiry import (
+    CALLBACKS_FILE,
+    OWN_FILE,
+    Expiry,
+    expiries_in,
+    expiry_problems,
+)
 
 _log = logging.getLogger("raftcoord.tls")
 
 POLL_INTERVAL: Final = 2.0
 """Seconds between checks of the files."""
-EXPIRY_WARNING: Final = 7 * 86_400
-"""Seconds before expiry at which warnings start."""
 
 
 class NotValidNow(ConfigInvalid):
@@ -57,6 +62,9 @@ class Certificates:
     Args:
         node: node id that the certificate must contain.
 
+    Attributes:
+        expiries: those of all certificates in use, including chains and CAs.
+
     Raises:
         ConfigInvalid: the files are unusable.
     """
@@ -65,9 +73,9 @@ class Certificates:
         self._files = files
         self._node = node
         self._seen = _file_versions(files)
-        self._contexts, self._expires_at = _load_verified(files, node)
+        self._contexts, self.expiries = _load_verified(files, node)
         self._reload_error = ""
-        self._warned = False
+        self._warned: list[str] = []
         self._timer: asyncio.TimerHandle | None = None
 
     def http_context(self) -> ssl.SSLContext:
@@ -83,12 +91,9 @@ class Certificates:
         return self._contexts.called
 
     def problems(self) -> list[str]:
-        """Return messages about a failed reload and an approaching expiry, if any."""
+        """Return messages about a failed reload and about certificates that expire."""
         found = [self._reload_error] if self._reload_error else []
-        if time.time() > self._expires_at - EXPIRY_WARNING:
-            ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires_at))
-            found.append(f"the certificate of {self._node} expires at {ends}: renew it")
-        return found
+        return [*found, *expiry_problems(self._node, self.expiries)]
 
     def watch(self) -> None:
         """Poll the files for changes until `close` is called."""
@@ -101,15 +106,16 @@ class Certificates:
 
     def _poll(self) -> None:
         self.watch()
-        if not self._warned and time.time() > self._expires_at - EXPIRY_WARNING:
-            self._warned = True
-            _log.warning("%s", self.problems()[-1])
+        warned, self._warned = self._warned, list(expiry_problems(self._node, self.expiries))
+        for problem in self._warned:
+            if problem not in warned:
+                _log.warning("%s", problem)
         seen = _file_versions(self._files)
         if seen == self._seen:
             return
         self._seen = seen  # try and report each version of the files only once
         try:
-            self._contexts, self._expires_at = _load_verified(self._files, self._node)
+            self._contexts, self.expiries = _load_verified(self._files, self._node)
         except ConfigInvalid as error:
             if isinstance(error, NotValidNow) and error.early:
                 self._seen = []  # retry: the issuer's clock may be a few seconds ahead
@@ -118,8 +124,35 @@ class Certificates:
                 _log.error("%s", refused)
             self._reload_error = refused
         else:
-            self._reload_error, self._warned = "", False
+            self._reload_error = ""
             _log.info("%s: new connections get the new certificate", self._node)
+
+
+class CertificateHealth:
+    """Expiries and problems of all certificates that a node depends on.
+
+    The system's own CAs are left out: their list always has some that are about to expire.
+
+    Args:
+        own: the node's TLS certificates; None without TLS.
+    """
+
+    def __init__(self, config: Config, own: Certificates | None) -> None:
+        self._node = config.id
+        self._own = own
+        # aiohttp loads this file once, so a change takes effect at the next start.
+        uses_tls = any(url.lower().startswith("https:") for url in config.callbacks.allow)
+        path = os.environ.get(CALLBACKS_FILE) if uses_tls else None
+        self._of_callbacks = expiries_in(CALLBACKS_FILE, path)
+
+    def expiries(self) -> list[Expiry]:
+        """Return the expiry of each certificate."""
+        return [*(self._own.expiries if self._own else ()), *self._of_callbacks]
+
+    def problems(self) -> list[str]:
+        """Return messages about a failed reload and about certificates that expire."""
+        own = self._own.problems() if self._own else []
+        return [*own, *expiry_problems(self._node, self._of_callbacks)]
 
 
 def _file_versions(files: TlsConfig) -> list[tuple[int, ...]]:
@@ -160,22 +193,23 @@ def load_contexts(files: TlsConfig) -> TlsContexts:
     return TlsContexts(http, calling, called)
 
 
-def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, float]:
+def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, list[Expiry]]:
     """Load the files and verify that other members would accept the certificate for `node`.
 
     Returns:
-        The contexts, and the certificate's expiry as Unix time.
+        The contexts, and the expiries of all certificates in the files.
     """
     contexts = load_contexts(files)
+    chain = expiries_in(OWN_FILE, files.cert) + expiries_in("tls.ca_file", files.ca)
     try:
         certificate = _handshake(contexts)
     except ssl.SSLCertVerificationError as error:
         wrong = _invalid("cert", files.cert, f"the certificate {wrong_with(error)}")
         if error.verify_code in (NOT_YET_VALID, EXPIRED):
             now = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
-            wrong = NotValidNow(
-                f"{wrong.detail}; it is {now} by this machine's clock", **wrong.fields
-            )
+            authorities = _expired_authorities(chain) if error.verify_code == EXPIRED else ""
+            detail = f"{authorities or wrong.detail}; it is {now}"
+            wrong = NotValidNow(f"{detail} by this machine's clock", **wrong.fields)
             wrong.early = error.verify_code == NOT_YET_VALID
         raise wrong from error
     except ssl.SSLError as error:
@@ -184,7 +218,15 @@ def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, float]:
     if node not in names:
         text = f"the certificate is for {', '.join(sorted(names)) or 'no name'}, not for {node}"
         raise _invalid("cert", files.cert, f"{text}: it needs the DNS name {node}")
-    return contexts, ssl.cert_time_to_seconds(certificate["notAfter"])
+    return contexts, chain + expiries_in("tls.clients_ca_file", files.clients)
+
+
+def _expired_authorities(chain: list[Expiry]) -> str:
+    """Name the expired CAs if the node's own certificate is not expired; otherwise return ""."""
+    expired = [expiry for expiry in chain if expiry.at < time.time()]
+    if any(expiry.is_own for expiry in expired):
+        return ""
+    return ", ".join(f"{expiry.label} has expired" for expiry in expired)
 
 
 def _context(side: int, files: TlsConfig) -> ssl.SSLContext:

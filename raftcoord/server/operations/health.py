@@ -4,17 +4,28 @@ The console translates these messages by pattern; keep `console/health.js` in st
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol
+from math import inf
+from typing import Final, Protocol
 
+from raftcoord.commands import BACKUPS_RECORDED, Kind, bounds
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress
-from raftcoord.consensus.status import NodeStatus, PeerStatus
+from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
+from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.config.config import HealthConfig
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, backup_age
 from raftcoord.server.operations.members import members_of
 
-LAGGING = 1_000
-"""Lag in entries above which a member is reported. A learner with less is promoted to voter."""
+HIDDEN: Final = "(hidden)"
+"""Replacement for a name that the caller has no permission to read."""
+NEARLY_FULL: Final = 0.8
+"""Share of the transactions' size limit above which it is reported."""
+
+MayRead = Callable[[Kind, str], bool]
+"""Returns whether the caller may read the resources of a kind with a name ("" for all)."""
 
 
 class HealthSources(Protocol):
@@ -26,11 +37,26 @@ class HealthSources(Protocol):
     def machine(self) -> Machine: ...
     @property
     def extra_problems(self) -> Callable[[], list[str]]: ...
+    @property
+    def gateway(self) -> Gateway: ...
+    @property
+    def health(self) -> HealthConfig: ...
 
 
-def problems_of(context: HealthSources) -> list[str]:
+def problems_of(
+    context: HealthSources, backlog: Backlog, may_read: MayRead = lambda kind, name: True
+) -> list[str]:
     """Return all problems that this node knows of."""
-    return problems(context.status(), context.machine.alarms) + context.extra_problems()
+    status, machine = context.status(), context.machine
+    return [
+        *problems(status, machine.alarms),
+        *_tolerance_problems(status),
+        *context.extra_problems(),
+        *_handoff_problems(backlog.handoffs, may_read),
+        *_callback_problems(backlog.failures, may_read),
+        *_transaction_problems(context),
+        *_backup_problems(machine, context.health.max_backup_age),
+    ]
 
 
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
@@ -77,6 +103,26 @@ def is_cut_off(status: NodeStatus) -> bool:
     return status.leader is None and 2 * reachable <= len(voters)
 
 
+def voters_of(status: NodeStatus) -> int:
+    """Return the number of voting members."""
+    return sum(member.voter for member in members_of(status).values())
+
+
+def tolerated_failures(status: NodeStatus) -> int:
+    """Return how many more voters can fail without stopping writes; negative if too many have."""
+    return len(available_voters(status)) - (voters_of(status) // 2 + 1)
+
+
+def _tolerance_problems(status: NodeStatus) -> Iterator[str]:
+    # One or two voters never tolerate a failure, which is the operator's choice.
+    available, voters = sorted(available_voters(status)), voters_of(status)
+    if status.ready and tolerated_failures(status) == 0 and len(available) < voters:
+        yield (
+            f"the cluster tolerates no further failure: of {voters} voters, only"
+            f" {', '.join(available)} are available; do not stop any of them"
+        )
+
+
 def _member_problems(observer: str, name: str, member: PeerStatus) -> Iterator[str]:
     if not member.connected:
         yield f"{name} is not connected to {observer}"
@@ -97,3 +143,66 @@ def _level_problems(status: NodeStatus) -> Iterator[str]:
             f"the cluster stays at feature level {status.level} until {', '.join(behind)} can"
             f" support level {highest} too"
         )
+
+
+def _handoff_problems(handoffs: Handoffs, may_read: MayRead) -> Iterator[str]:
+    listed = handoffs.oldest[: handoffs.overdue]
+    for seconds, ring, member, session in listed:
+        names = (member, session, ring) if may_read("rings", ring) else (HIDDEN,) * 3
+        # Ending the session of a process that still serves the keys would give them two owners.
+        yield (
+            "member {} (session {}) of ring {} has owed a handoff".format(*names)
+            + f" for {_duration(seconds)}, and the keys that it lost have no owner: repair or stop"
+            " its process; end its session only after the process has stopped"
+        )
+    if handoffs.overdue > len(listed):
+        yield f"further ring members with an overdue handoff: {handoffs.overdue - len(listed)}"
+
+
+def _callback_problems(failures: Failures, may_read: MayRead) -> Iterator[str]:
+    if failures.first is not None:
+        number, participant, callback = failures.first
+        error = callback.error
+        if not may_read("transactions", ""):
+            participant = error = HIDDEN
+        yield (
+            f"transactions whose callbacks keep failing: {failures.transactions}; the oldest is"
+            f" {number}, at participant {participant} ({error}): repair the participant;"
+            " `raftcoord tx ls` shows all errors"
+        )
+
+
+def _transaction_problems(context: HealthSources) -> Iterator[str]:
+    transactions, ages = context.machine.transactions, context.gateway.ages
+    for state in LISTED:
+        if 0 < context.health.max_transaction_age < (age := ages.longest(state)):
+            condition = "open" if state == "open" else f"{state} and unacknowledged"
+            yield (
+                f"transaction {ages.oldest(state)} has been {condition} for {_duration(age)}:"
+                f" `raftcoord tx ls --state {state}` shows what it and any others wait for"
+            )
+    if lost := transactions.count_of("lost"):
+        yield (
+            f"transactions that a restore interrupted: {lost}; list them with"
+            " `raftcoord tx ls --state lost`, finish or undo each by hand, then forget it"
+        )
+    if (used := transactions.progress.bytes / bounds.TRACKED_BYTES) > NEARLY_FULL:
+        yield (
+            f"transactions use {used * 100:.0f} % of their size limit, at which new ones are"
+            " rejected: repair failing participants, or shorten the retention"
+        )
+
+
+def _backup_problems(machine: Machine, max_age: float) -> Iterator[str]:
+    age = backup_age(machine)
+    if 0 < max_age < age and machine.level >= BACKUPS_RECORDED:
+        fact = "is recorded" if age == inf else f"has been saved for {_duration(age)}"
+        yield f"no backup {fact}: run `raftcoord snapshot save`, and check its schedule"
+
+
+def _duration(seconds: float) -> str:
+    """Format a duration in the largest unit of which it has at least two."""
+    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
+        if seconds >= 2 * size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{seconds:.0f} s"

@@ -1,12 +1,12 @@
 """Prometheus metrics.
 
 This module keeps no state. Each scrape reads values that the node's components maintain anyway.
-Only the failing callbacks are counted by a scan, which yields to the event loop.
+Only the owed handoffs and the failing callbacks are counted by a scan; see `backlog`.
 """
 
-import asyncio
-from collections.abc import Iterable, Iterator, Mapping
-from operator import attrgetter, countOf
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from math import inf
 from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -18,9 +18,16 @@ from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.aliases import aliases_of
-from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.health import HealthSources, is_cut_off, problems_of
+from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, backup_age, survey
+from raftcoord.server.operations.expiry import FILES, Expiry
+from raftcoord.server.operations.health import (
+    HealthSources,
+    is_cut_off,
+    problems_of,
+    tolerated_failures,
+    voters_of,
+)
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
@@ -35,15 +42,13 @@ _ATTEMPTS: Final = {
     "abort": ("ok", "failed"),
 }
 """Outcomes by phase. All are exported from the start, so that `rate` sees the first failure."""
-SCAN_STEP: Final = 20_000
-"""Callbacks examined per iteration of the event loop. 300,000 take about 40 ms in all."""
 
 
 class MetricSources(HealthSources, Protocol):
     """The part of `AppContext` that metrics read."""
 
     @property
-    def gateway(self) -> Gateway: ...
+    def expiries(self) -> Callable[[], list[Expiry]]: ...
     @property
     def requests(self) -> RequestMetrics: ...
     @property
@@ -57,28 +62,18 @@ class MetricSources(HealthSources, Protocol):
 async def render(context: MetricSources) -> bytes:
     """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_NodeCollector(context, await _count_failing(context)))
+    backlog = await survey(context.gateway, context.health.max_handoff_age)
+    registry.register(_NodeCollector(context, backlog))
     registry.register(_PROCESS)
     return generate_latest(registry)
-
-
-async def _count_failing(context: MetricSources) -> int:
-    """Return the number of pending callbacks whose last attempt failed."""
-    rows = list(context.machine.transactions.callbacks.table.rows.values())
-    failing = len(rows)
-    while rows:
-        failing -= countOf(map(attrgetter("attempts"), rows[-SCAN_STEP:]), 0)
-        del rows[-SCAN_STEP:]
-        await asyncio.sleep(0)
-    return failing
 
 
 class _NodeCollector(Collector):
     """Collector of the `raftcoord_` metrics."""
 
-    def __init__(self, context: MetricSources, failing: int) -> None:
+    def __init__(self, context: MetricSources, backlog: Backlog) -> None:
         self._context = context
-        self._failing = failing
+        self._backlog = backlog
 
     def collect(self) -> Iterable[Metric]:
         for metric in self._metrics():
@@ -96,9 +91,11 @@ class _NodeCollector(Collector):
         yield from _waiting(self._context, status)
         yield from _state(self._context)
         yield from _transactions(self._context)
-        yield from _callbacks(self._context, self._failing)
+        yield from _callbacks(self._context, self._backlog.failures)
+        yield from _handoffs(self._backlog.handoffs)
+        yield from _maintenance(self._context)
         yield from _audit(self._context)
-        problems = problems_of(self._context)
+        problems = problems_of(self._context, self._backlog)
         yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
 
 
@@ -118,6 +115,9 @@ def _consensus(status: NodeStatus) -> Iterator[Metric]:
     yield _gauge("is_leader", "1 if this node is the leader", status.role == "leader")
     yield _gauge("ready", "1 if this node knows the leader and has caught up", status.ready)
     yield _gauge("cut_off", "1 if this node cannot reach a majority of voters", is_cut_off(status))
+    yield _gauge("voters", "Voting members", voters_of(status))
+    spare = tolerated_failures(status)
+    yield _gauge("tolerated_failures", "Voters that can still fail without stopping writes", spare)
     yield _gauge("term", "Current Raft term", status.term)
     yield _gauge("revision", "Revision of the local state", status.revision)
     yield _gauge("disk_full", "1 if this node's disk is full", status.full)
@@ -230,8 +230,10 @@ def _transactions(context: MetricSources) -> Iterator[Metric]:
     yield _gauge("transaction_limit_bytes", "Size that rejects new ones", bounds.TRACKED_BYTES)
 
 
-def _callbacks(context: MetricSources, failing: int) -> Iterator[Metric]:
-    yield _gauge("callbacks_failing", "Pending callbacks whose last attempt failed", failing)
+def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
+    callbacks, transactions, _ = failures
+    yield _gauge("callbacks_failing", "Pending callbacks whose last attempt failed", callbacks)
+    yield _gauge("transactions_failing", "Transactions whose callbacks keep failing", transactions)
     attempts = CounterMetricFamily(
         "raftcoord_callback_attempts",
         "Requests that this node sent to participants",
@@ -241,6 +243,27 @@ def _callbacks(context: MetricSources, failing: int) -> Iterator[Metric]:
         for labels in ((phase, outcome) for outcome in outcomes):
             attempts.add_metric(labels, context.callback_attempts.get(labels, 0))
     yield attempts
+
+
+def _handoffs(handoffs: Handoffs) -> Iterator[Metric]:
+    age = handoffs.oldest[0].seconds if handoffs.oldest else 0
+    yield _gauge("handoffs_owed", "Ring members that have not acknowledged a loss", handoffs.owed)
+    yield _gauge("handoff_age_seconds", "Longest time that a member has owed a handoff", age)
+
+
+def _maintenance(context: MetricSources) -> Iterator[Metric]:
+    """Yield the metrics about backups and certificates."""
+    age, max_age = backup_age(context.machine), context.health.max_backup_age
+    yield _gauge("backup_age_seconds", "Time since the last recorded backup", age)
+    yield _gauge("backup_max_age_seconds", "Configured maximum age of the backup, or 0", max_age)
+    remaining = _labelled(
+        "certificate_expiry_seconds", "Time until the first certificate of a file expires", "file"
+    )
+    expiries = context.expiries()
+    for file in FILES:
+        first = min((expiry.at for expiry in expiries if expiry.file == file), default=inf)
+        remaining.add_metric((file,), first - time.time())
+    yield remaining
 
 
 def _audit(context: MetricSources) -> Iterator[Metric]:

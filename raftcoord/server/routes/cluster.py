@@ -1,15 +1,19 @@
 """/v1/cluster and /v1/snapshot: membership, leadership transfer and backups."""
 
+import time
+
 from msgspec import Struct
 
+from raftcoord.commands import BackupRecorded, Kind, Need, RecordBackup
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext
-from raftcoord.server.operations.health import is_cut_off, problems_of
+from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds, submit, to_response
+from raftcoord.server.operations.backlog import survey
+from raftcoord.server.operations.health import is_cut_off, problems_of, tolerated_failures
 from raftcoord.server.operations.members import Members, members_of
 from raftcoord.server.schemas import cluster as schemas
 
@@ -24,7 +28,12 @@ _TRANSFER = Body(_Transfer, {"to": "a voting member; defaults to the most up-to-
 async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
     request.query()
-    status = context.status()
+    backlog = await survey(context.gateway, context.health.max_handoff_age)
+    status, access = context.status(), context.machine.access
+
+    def may_read(kind: Kind, name: str) -> bool:
+        return not access.begun or access.allows(request.caller.identity, Need("read", kind, name))
+
     view: schemas.Cluster = {
         "cluster": status.cluster,
         "node": status.id,
@@ -46,7 +55,8 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
             }
             for name, member in members_of(status).items()
         ],
-        "problems": problems_of(context),
+        "tolerated_failures": tolerated_failures(status),
+        "problems": problems_of(context, backlog, may_read),
     }
     return Response(view, status.revision, headers=NO_STORE)
 
@@ -112,9 +122,21 @@ async def get_snapshot(context: AppContext, request: Request) -> Response:
     return Response(None, file.revision, headers=NO_STORE + headers, file=file)
 
 
+async def record_backup(context: AppContext, request: Request) -> Response:
+    """Record that a backup has been stored. Only the client knows that its download is safe."""
+    request.query()
+    result = await submit(context, request, RecordBackup(round(time.time() * 1000)))
+    return to_response(result, _recorded)
+
+
+def _recorded(reply: BackupRecorded) -> schemas.BackupRecorded:
+    return {"time": seconds(reply.time)}
+
+
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, schemas.Cluster),
     Route("DELETE", "/v1/cluster/members/{id}", remove_member, schemas.MemberRemoved),
     Route("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
     Route("GET", "/v1/snapshot", get_snapshot, id_prefix="snapshot"),
+    Route("POST", "/v1/snapshot/saved", record_backup, schemas.BackupRecorded),
 )

@@ -95,7 +95,8 @@ class Cluster(TypedDict):
     """The members and problems of the cluster, as `node` sees them.
 
     `cut_off` is true if the node cannot reach a majority of the voters, and so does not know
-    whether the others have a leader.
+    whether the others have a leader. `tolerated_failures` is the number of voters that can still
+    fail without stopping writes; it is negative if a majority is missing.
     """
 
     cluster: str
@@ -106,7 +107,14 @@ class Cluster(TypedDict):
     term: int
     level: int
     members: list[ClusterMember]
+    tolerated_failures: int
     problems: list[str]
+
+
+class BackupRecorded(TypedDict):
+    """The Unix time that is now on record for the last backup."""
+
+    time: float
 
 
 class MemberRemoved(TypedDict):

@@ -15,7 +15,7 @@ from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import new_transaction
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
-from raftcoord.server.operations import metrics
+from raftcoord.server.operations import backlog, metrics
 from tests.server.harness import Harness, in_loop, served, until
 from tests.server.operations.stuck_sagas import UNDOING, stuck_sagas
 
@@ -146,7 +146,7 @@ async def test_transaction_ages_are_reported_by_state() -> None:
 
 @in_loop
 async def test_stuck_sagas_are_counted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metrics, "SCAN_STEP", 2)
+    monkeypatch.setattr(backlog, "SCAN_STEP", 2)
     async with served() as server:
         stuck_sagas(server)
         object.__setattr__(server.context, "callback_attempts", {("abort", "failed"): 7})
