@@ -32,7 +32,7 @@ from raftcoord.server.http.server import HttpServer
 from raftcoord.server.http.tls_listener import TlsListener
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
-from raftcoord.server.operations.certificates import Certificates, NotValidNow
+from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
 from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
@@ -277,6 +277,7 @@ class Process:
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
+        certificate_health = CertificateHealth(config, self.certificates)
         self.app: HttpApp = build(
             AppContext(
                 self.gateway,
@@ -292,8 +293,10 @@ class Process:
                 stalls_since=self.node.held_up,
                 callback_attempts=self.notifier.attempts,
                 traces=self.traces,
-                extra_problems=list if self.certificates is None else self.certificates.problems,
                 require_reached=self.restarts.require_reached,
+                extra_problems=certificate_health.problems,
+                expiries=certificate_health.expiries,
+                health=config.health,
                 random_bytes=environment.random_bytes,
             ),
             revision=lambda: self.node.applied,
