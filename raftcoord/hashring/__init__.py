@@ -18,7 +18,7 @@ from raftcoord.hashring.algorithms import (
     position_hex,
 )
 from raftcoord.hashring.ring import DEFAULT_BALANCE, HashRing, Spread
-from raftcoord.hashring.spans import Move, Span, moved, owned
+from raftcoord.hashring.spans import Move, Span, moved, moved_in_steps, owned, owned_in_steps
 from raftcoord.hashring.table import Table
 
 DEFAULT_VIRTUAL_NODES = ALGORITHMS["md5"].virtual_nodes
@@ -34,7 +34,9 @@ __all__ = [
     "Spread",
     "Table",
     "moved",
+    "moved_in_steps",
     "owned",
+    "owned_in_steps",
     "point_count",
     "points",
     "position",

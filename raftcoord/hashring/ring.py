@@ -7,7 +7,7 @@ zone.
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
+from itertools import chain, islice
 from math import ceil, fsum, inf
 from numbers import Real
 from typing import Any, TypeVar
@@ -15,7 +15,8 @@ from typing import Any, TypeVar
 from raftcoord.arguments import name, shown
 from raftcoord.errors import Malformed
 from raftcoord.hashring.algorithms import UNENCODABLE, algorithm_of
-from raftcoord.hashring.circle import Circle
+from raftcoord.hashring.circle import STEP, Circle, sorted_in_steps
+from raftcoord.steps import Steps, finish
 
 DEFAULT_BALANCE = 1.25
 _ROUNDING = 1e-9
@@ -23,7 +24,6 @@ _ROUNDING = 1e-9
 
 
 _T = TypeVar("_T")
-_NONE: list[bytes] = []
 _SCAN_POINTS = 8
 """Points to scan per requested member before `HashRing.met` searches member by member."""
 
@@ -67,8 +67,9 @@ class HashRing:
         self._zones = {name: z for name, z in (zones or {}).items() if name in self._weights}
         self._zone_count = _zone_count(self._weights, self._zones)
         counts = self.algorithm.counts(self._weights, self.virtual_nodes)
-        self._own = {m: self._make_points(m, 0, count) for m, count in counts.items() if count}
-        self.circle = Circle(point for own in self._own.values() for point in own)
+        self._own: dict[str, tuple[bytes, ...]] = {}
+        self.circle = Circle()
+        self._own, self.circle = finish(self._with_counts(counts))
 
     @property
     def members(self) -> dict[str, float]:
@@ -96,27 +97,46 @@ class HashRing:
 
     def changed(self, members: Mapping[str, float], zones: Mapping[str, str]) -> "HashRing":
         """Return a ring with the same settings and these members, reusing unchanged points."""
+        return finish(self.changed_in_steps(members, zones))
+
+    def changed_in_steps(
+        self, members: Mapping[str, float], zones: Mapping[str, str]
+    ) -> Steps["HashRing"]:
+        """Do the same as `changed`, in steps. The arguments must not change meanwhile."""
+        result = HashRing((), self.virtual_nodes, self.algorithm.id)
+        result._weights, result._zones = dict(members), dict(zones)
+        result._zone_count = _zone_count(result._weights, result._zones)
+        result._own, result.circle = yield from self._with_counts(self._counts(members))
+        return result
+
+    def _with_counts(
+        self, counts: Mapping[str, int]
+    ) -> Steps[tuple[dict[str, tuple[bytes, ...]], Circle]]:
+        """Return each member's points and the circle, with new point counts for some members."""
         own = self._own.copy()
         gone: list[bytes] = []
         come: list[bytes] = []
-        for member, count in self._counts(members).items():
-            there = own.get(member, [])
+        for member, count in counts.items():
+            there = own.get(member, ())
             if count == len(there):
                 continue
             if count == 0:
                 gone += own.pop(member)
                 continue
-            new = self._make_points(member, len(there), count)
-            old = self._make_points(member, count, len(there))
-            own[member] = _replaced(there, old, new)
+            new = yield from self._make_points(member, len(there), count)
+            old = yield from self._make_points(member, count, len(there))
+            if not there:
+                own[member] = new
+            elif max(count, len(there)) <= STEP:
+                own[member] = _replaced(there, old, new)
+            else:
+                own[member] = yield from self._make_points(member, 0, count)
             come += new
             gone += old
-        result = HashRing((), self.virtual_nodes, self.algorithm.id)
-        result._weights, result._zones = dict(members), dict(zones)
-        result._zone_count = _zone_count(result._weights, result._zones)
-        result._own = own
-        result.circle = self.circle.changed(gone, come)
-        return result
+        if len(gone) + len(come) <= STEP:
+            return own, self.circle.changed(gone, come)
+        size = sum(map(len, own.values()))
+        return own, Circle((yield from sorted_in_steps(chain.from_iterable(own.values()), size)))
 
     def _counts(self, members: Mapping[str, float]) -> dict[str, int]:
         """Return the new point counts of the members that the change may affect."""
@@ -167,15 +187,31 @@ class HashRing:
         return self._name(self.circle.first(position)) if self.circle.size else None
 
     def points_of(self, member: str) -> list[bytes]:
-        """Return a member's sorted entries in `circle`: the same list object until they change."""
-        return self._own.get(member, _NONE)
+        """Return a member's sorted entries in `circle`."""
+        return list(self._own.get(member, ()))
+
+    def differences(self, other: "HashRing") -> Steps[list[bytes]]:
+        """Return the entries that are in the `circle` of only one of the two rings."""
+        found: list[bytes] = []
+        for member in {**self._own, **other._own}:
+            mine, theirs = self._own.get(member, ()), other._own.get(member, ())
+            if mine is not theirs:  # `changed` shares the tuples of the other members
+                found += set(mine) ^ set(theirs) if mine and theirs else mine + theirs
+                yield
+        return found
 
     def _name(self, point: bytes) -> str:
         return point[self.algorithm.width :].decode()
 
-    def _make_points(self, member: str, first: int, end: int) -> list[bytes]:
+    def _make_points(self, member: str, first: int, end: int) -> Steps[tuple[bytes, ...]]:
+        """Return a member's sorted entries for the points numbered `first` to `end` - 1."""
         name = member.encode()
-        return sorted([point + name for point in self.algorithm.points(name, first, end)])
+        made: list[bytes] = []
+        for start in range(first, end, STEP):
+            points = self.algorithm.points(name, start, min(start + STEP, end))
+            made += [point + name for point in points]
+            yield
+        return (yield from sorted_in_steps(made, len(made)))
 
     def _from(self, position: bytes) -> list[str]:
         """Return all members that have points, clockwise from a position."""
@@ -214,13 +250,14 @@ def _without(rows: Mapping[str, _T], member: str) -> dict[str, _T]:
     return {name: row for name, row in rows.items() if name != member}
 
 
-def _replaced(points: list[bytes], gone: list[bytes], come: list[bytes]) -> list[bytes]:
+def _replaced(
+    points: tuple[bytes, ...], gone: tuple[bytes, ...], come: tuple[bytes, ...]
+) -> tuple[bytes, ...]:
     """Return the sorted points with `come` added and one copy of each in `gone` removed."""
-    left = points + come
-    left.sort()
+    left = sorted(points + come)
     for point in gone:
         del left[bisect_left(left, point)]
-    return left
+    return tuple(left)
 
 
 def _zone_count(weights: dict[str, float], zones: dict[str, str]) -> int:

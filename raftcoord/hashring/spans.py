@@ -11,7 +11,11 @@ to its own points.
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from raftcoord.hashring.circle import sorted_in_steps
 from raftcoord.hashring.ring import HashRing
+
+STEP = 256
+"""Points that one step examines, which takes about a millisecond."""
 
 
 class Span(NamedTuple):
@@ -32,9 +36,16 @@ class Move(NamedTuple):
 
 def owned(ring: HashRing, member: str) -> Iterator[Span]:
     """Yield a member's ranges in ascending order. Adjacent ranges are not merged."""
-    for span, position in _spans((ring,), ring.points_of(member)):
-        if ring.owner_at(position) == member:
-            yield span
+    return filter(None, owned_in_steps(ring, member))
+
+
+def owned_in_steps(ring: HashRing, member: str) -> Iterator[Span | None]:
+    """Do the same as `owned`, and also yield None after each step."""
+    for move in _ranges(ring, ring, ring.points_of(member)):
+        if move is None:
+            yield None
+        elif move.after == member:
+            yield Span(move.first, move.last)
 
 
 def moved(before: HashRing, after: HashRing) -> Iterator[Move]:
@@ -42,32 +53,41 @@ def moved(before: HashRing, after: HashRing) -> Iterator[Move]:
 
     Adjacent ranges are not merged. Both rings must use the same algorithm.
     """
+    return filter(None, moved_in_steps(before, after))
+
+
+def moved_in_steps(before: HashRing, after: HashRing) -> Iterator[Move | None]:
+    """Do the same as `moved`, and also yield None after each step."""
     assert before.algorithm is after.algorithm, "positions of two algorithms have no common order"
-    points: set[bytes] = set()
-    for member in {**before.members, **after.members}:
-        was, now = before.points_of(member), after.points_of(member)
-        if was is not now:
-            points |= set(was) ^ set(now)
-    for span, position in _spans((before, after), points):
-        former, owner = before.owner_at(position), after.owner_at(position)
-        if former != owner:
-            yield Move(*span, former, owner)
+    points = yield from before.differences(after)
+    ordered = yield from sorted_in_steps(points, len(points))
+    points.clear()
+    for move in _ranges(before, after, ordered):
+        if move is None or move.before != move.after:
+            yield move
 
 
-def _spans(rings: tuple[HashRing, ...], points: Iterable[bytes]) -> Iterator[tuple[Span, bytes]]:
-    """Yield the range that ends at each of these points, then the range after the last point.
+def _ranges(before: HashRing, after: HashRing, points: Iterable[bytes]) -> Iterator[Move | None]:
+    """Yield the range that ends at each of these sorted points, then the one after the last point.
 
-    No range contains another point of the rings. Each comes with a position at which to look up its
-    owner.
+    No range contains another point of the rings. Each comes with its owner in both rings. None
+    marks the end of a step.
     """
-    width = rings[0].algorithm.width
-    for position in sorted({point[:width] for point in points}):
-        befores = [ring.circle.before(position) for ring in rings]
-        former = max((point[:width] for point in befores if point is not None), default=None)
-        first = 0 if former is None else int.from_bytes(former) + 1
-        yield Span(first, int.from_bytes(position)), position
-    lasts = [ring.circle.last for ring in rings]
-    last = max((int.from_bytes(point[:width]) for point in lasts if point is not None), default=0)
-    end = (1 << 8 * width) - 1
-    if any(lasts) and last < end:
-        yield Span(last + 1, end), b""
+    width, previous = after.algorithm.width, None
+    for number, point in enumerate(points, 1):
+        position = point[:width]
+        if position != previous:
+            previous = position
+            earlier_before, was = before.circle.around(position)
+            earlier_after, now = after.circle.around(position)
+            earlier = max(earlier_before, earlier_after)
+            first = int.from_bytes(earlier[:width]) + 1 if earlier else 0
+            former = was[width:].decode() if was else None
+            owner = now[width:].decode() if now else None
+            yield Move(first, int.from_bytes(position), former, owner)
+        if not number % STEP:
+            yield None
+    highest = max(before.circle.last or b"", after.circle.last or b"")
+    last, end = int.from_bytes(highest[:width]), (1 << 8 * width) - 1
+    if highest and last < end:
+        yield Move(last + 1, end, before.owner_at(b""), after.owner_at(b""))

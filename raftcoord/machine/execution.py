@@ -22,6 +22,7 @@ from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Savepoint, Store
+from raftcoord.steps import as_steps, finish
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096
@@ -51,7 +52,7 @@ class Executor:
         elections: Elections,
         fast_path: FastPath,
         handlers: dict[type, Handler],
-        due: dict[str, Callable[[Any], None]],
+        due: dict[str, Callable[[Any], Any]],
     ) -> None:
         self._store = store
         self._deadlines = deadlines
@@ -76,7 +77,7 @@ class Executor:
             (kind, which), events = entry[2], len(store.events)
             savepoint = store.savepoint()
             try:
-                self._due[kind](which)
+                finish(as_steps(self._due[kind](which)))
                 self._elections.follow(events)
                 if self._deadlines.is_armed(entry):
                     raise RuntimeError("the handler left its deadline armed")
@@ -186,9 +187,9 @@ class Executor:
             self._access.check(command, envelope.identity, envelope.credential)
             handler = self._handlers[type(command)]
             if envelope.key is None:
-                reply = handler(command, envelope)
+                reply: Reply = finish(as_steps(handler(command, envelope)))
             else:
-                reply = self._keys.once(envelope, handler)
+                reply = finish(self._keys.once(envelope, handler))
             self._elections.follow(events)
         except RaftcoordError as error:
             if store.change_count() > changes:

@@ -4,11 +4,15 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from raftcoord.commands import Command, Envelope, Reply
+from raftcoord.steps import Steps
 
-Handler = Callable[[Any, Envelope], Reply]
-"""Executes a command and returns its reply. It may raise a `RaftcoordError` before any change."""
+Handler = Callable[[Any, Envelope], Reply | Steps[Reply]]
+"""Executes a command and returns its reply. It may raise a `RaftcoordError` before any change.
 
-Method = TypeVar("Method", bound=Callable[[Any, Any, Envelope], Reply])
+A handler whose work can take long returns its reply in steps.
+"""
+
+Method = TypeVar("Method", bound=Callable[[Any, Any, Envelope], Reply | Steps[Reply]])
 
 _METHODS: dict[type[Command], tuple[str, str]] = {}
 """Command → names of the class and method that handle it."""

@@ -36,6 +36,7 @@ from raftcoord.machine.events import SessionEvent
 from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.steps import Steps, as_steps
 
 Holding = int | tuple[Any, ...]
 END_ORDER = ("wait", "transaction", "grant", "member", "former")
@@ -74,9 +75,9 @@ class Sessions:
         self.table: Table[int, Session] = Table("sessions", int, Session, ordered=True)
         self.revoked: Table[int, tuple[Revoked, ...]] = Table("revoked", int, tuple[Revoked, ...])
         self.holdings: dict[int, dict[Holding, bool]] = {}
-        self._ends: dict[str, Callable[..., None]] = {}
+        self._ends: dict[str, Callable[..., Steps[None] | None]] = {}
 
-    def on_end(self, kind: str, end: Callable[..., None]) -> None:
+    def on_end(self, kind: str, end: Callable[..., Steps[None] | None]) -> None:
         """Register the function that ends a resource of this kind when its session ends."""
         self._ends[kind] = end
 
@@ -206,16 +207,16 @@ class Sessions:
         return session.ttl
 
     @handles(CloseSession)
-    def close(self, command: CloseSession, envelope: Envelope) -> SessionClosed:
+    def close(self, command: CloseSession, envelope: Envelope) -> Steps[SessionClosed]:
         """End a session at its client's request."""
-        self._end(self.get(command.id), "closed")
+        yield from self._end(self.get(command.id), "closed")
         return SessionClosed(command.id)
 
-    def expire(self, number: int) -> None:
+    def expire(self, number: int) -> Steps[None]:
         """End an expired session."""
-        self._end(self.table.rows[number], "expired")
+        yield from self._end(self.table.rows[number], "expired")
 
-    def _end(self, session: Session, reason: str) -> None:
+    def _end(self, session: Session, reason: str) -> Steps[None]:
         store, number = self._store, session.id
         store.delete(self.table, number)
         if self.revoked.get(number) is not None:
@@ -227,7 +228,8 @@ class Sessions:
         ending = _by_kind(held)
         for kind in END_ORDER:
             for which in sorted(ending.get(kind, ())):
-                self._ends[kind](*which)
+                yield from as_steps(self._ends[kind](*which))
+                yield
 
     def rebuild(self) -> None:
         """Reset `holdings`. The other components then add their resources."""

@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, NamedTuple, TypeVar
 
 from raftcoord.commands import AnyCommand
@@ -21,6 +22,7 @@ from raftcoord.errors import (
 from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Auth
+from raftcoord.server.api.pacing import Pacer
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
@@ -98,6 +100,11 @@ class AppContext:
     def machine(self) -> Machine:
         """The state machine. Do not keep references to its tables: a snapshot replaces them."""
         return self.gateway.machine
+
+    @cached_property
+    def pacer(self) -> Pacer:
+        """The scheduler of all requests' long work."""
+        return Pacer(self.requests.now)
 
 
 class ReadResult(NamedTuple):

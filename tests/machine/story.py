@@ -49,6 +49,7 @@ from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
 from raftcoord.machine.requests.idempotency import KeyRecord
 from raftcoord.machine.store.tables import LEVEL
 from raftcoord.machine.transactions import listing
+from raftcoord.steps import as_steps, finish
 
 TERM = 1
 SHOWN = "election:"
@@ -247,7 +248,7 @@ class Story:
 
         def fail(*arguments: Any) -> None:
             handlers[key] = handler
-            handler(*arguments)
+            finish(as_steps(handler(*arguments)))
             raise ZeroDivisionError("a fault was injected")
 
         handlers[key] = fail

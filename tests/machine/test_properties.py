@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from raftcoord.machine import Machine, execution
 from raftcoord.machine.store.tables import Store
+from raftcoord.steps import as_steps, finish
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.judge import Judge
 from tests.machine.logs import Entry, LogMaker, make
@@ -94,7 +95,7 @@ def apply_with_fault(machine: Machine, entry: Entry, after: int) -> int:
             try:
                 if after == 0:
                     raise FaultError
-                return handler(*arguments)
+                return finish(as_steps(handler(*arguments)))
             finally:
                 for name in CHANGING:
                     delattr(store, name)
@@ -147,22 +148,22 @@ def test_a_failed_expiry_leaves_nothing_but_its_alarm(random: Random) -> None:
     if due is None:
         return
     before_any, later = copy_of(machine), copy_of(machine)
-    for copy, finish in ((before_any, False), (later, True)):
-        _fail_one_expiry(copy, finish)
+    for copy, runs in ((before_any, False), (later, True)):
+        _fail_one_expiry(copy, runs)
         copy.apply(maker._index + 1, 1, max(due, copy.clock), b"")
     if later.alarms[-1:] == before_any.alarms[-1:]:
         assert packed(later) == packed(before_any)
     check_indexes(later)
 
 
-def _fail_one_expiry(machine: Machine, finish: bool) -> None:
+def _fail_one_expiry(machine: Machine, runs: bool) -> None:
     handlers = dict(machine._executor._due)
 
     def faulty(handler: Any) -> Any:
         def run(which: Any) -> None:
             machine._executor._due.update(handlers)
-            if finish:
-                handler(which)
+            if runs:
+                finish(as_steps(handler(which)))
             raise FaultError
 
         return run

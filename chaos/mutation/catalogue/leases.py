@@ -74,12 +74,12 @@ MUTATIONS = (
             ),
             Edit(
                 "machine.sessions:Sessions.expire",
-                'self._end(self.table.rows[number], "expired")',
+                'yield from self._end(self.table.rows[number], "expired")',
                 "session = self.table.rows[number]\n"
                 "    if session.expires + 3000 > self._store.clock:\n"
                 '        self._deadlines.arm(("session", number), session.expires + 3000)\n'
                 "    else:\n"
-                '        self._end(session, "expired")',
+                '        yield from self._end(session, "expired")',
             ),
         ),
         within=10,

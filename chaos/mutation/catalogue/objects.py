@@ -185,9 +185,9 @@ MUTATIONS = (
         "A lookup uses the ring's previous version.",
         (
             Edit(
-                "machine.rings.points:PointCache.of",
-                "cached[0] is ring:",
-                "cached[0].version >= ring.version - 1:",
+                "machine.rings.points:PointCache.load",
+                "cached.ring is ring:",
+                "cached.ring.version >= ring.version - 1:",
             ),
         ),
         focus=RINGS,

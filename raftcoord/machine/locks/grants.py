@@ -110,13 +110,17 @@ class Grants:
 
     def all_of(self, name: str, lock: Lock) -> Iterator[tuple[int, Grant]]:
         """Yield all grants that occupy permits of the lock, closed ones last."""
+        return ((token, self.table[token]) for token in self.tokens_of(name, lock))
+
+    def tokens_of(self, name: str, lock: Lock) -> Iterator[int]:
+        """Yield the tokens of `all_of` without decoding their grants."""
         if lock.token:
-            yield lock.token, self.table[lock.token]
+            yield lock.token
             return
         for tokens in self._several.get(name) or ():
             for token, present in tokens.items():
                 if present:
-                    yield token, self.table[token]
+                    yield token
 
     def end_reason(self, token: int) -> str:
         """Return why an uncollected grant has ended."""

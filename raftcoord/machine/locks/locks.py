@@ -40,6 +40,7 @@ from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
+from raftcoord.steps import Steps
 
 MAX_HOLDERS = 1_000
 """Holders returned by one read of a lock."""
@@ -298,24 +299,28 @@ class Locks:
         return AcquireCancelled(name, "nothing")
 
     @handles(ForceRelease)
-    def force_release(self, command: ForceRelease, envelope: Envelope) -> ForceReleased:
+    def force_release(self, command: ForceRelease, envelope: Envelope) -> Steps[ForceReleased]:
         """Revoke the current grants. Waiters stay queued and may get the lock."""
         name, lock = command.name, self.table.get(command.name)
         if command.token is not None:
             grant = self.grants.table.get(command.token)
             tokens = [command.token] if grant is not None and grant.name == name else []
         else:
-            grants = () if lock is None else self.grants.all_of(name, lock)
-            tokens = [token for token, _ in islice(grants, MAX_FORCED + 1)]
+            found = () if lock is None else self.grants.tokens_of(name, lock)
+            tokens = list(islice(found, MAX_FORCED + 1))
         revoked: dict[int, list[int]] = {}
         for token in tokens[:MAX_FORCED]:
             grant = self.grants.live(token)
             if grant is not None and grant.holder.session is not None:
                 revoked.setdefault(grant.holder.session, []).append(token)
+            yield
         for session, its_tokens in revoked.items():
             self._sessions.revoke(session, name, its_tokens, envelope.identity)
+            self._store.add_to_digest()  # in this step: each record can list 1,024 grants
+            yield
         for token in tokens[:MAX_FORCED]:
             self.scheduler.free(token, "forced")
+            yield
         return ForceReleased(name, tuple(tokens[:MAX_FORCED]), len(tokens) > MAX_FORCED)
 
     # Expiry and the end of sessions.

@@ -35,8 +35,10 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine.events import RequestId
+from raftcoord.machine.handlers import Handler
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.steps import Steps, as_steps
 
 Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 """Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has
@@ -87,7 +89,7 @@ class IdempotencyKeys:
         record = None if number is None else self.table.rows[number]
         return record if record is not None and record.ends > self._store.clock else None
 
-    def once(self, envelope: Envelope, execute: Callable[[Any, Envelope], Reply]) -> Reply:
+    def once(self, envelope: Envelope, execute: Handler) -> Steps[Reply]:
         """Execute the command, or replay the reply stored under its key.
 
         Raises KeyReused, LimitReached, errors of the replay (GrantOver), and errors of `execute`.
@@ -96,20 +98,18 @@ class IdempotencyKeys:
         assert key is not None
         record = self.find(envelope.identity, key.name)
         if record is None:
-            return self._first(key, envelope, execute)
+            return (yield from self._first(key, envelope, execute))
         if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
         number = self._numbers[envelope.identity, key.name]
         if record.answer:
             return self._replay(number, record, envelope)
-        return self._join(number, record, envelope, execute)
+        return (yield from self._join(number, record, envelope, execute))
 
-    def _first(
-        self, key: Key, envelope: Envelope, execute: Callable[[Any, Envelope], Reply]
-    ) -> Reply:
+    def _first(self, key: Key, envelope: Envelope, execute: Handler) -> Steps[Reply]:
         self._check_capacity(envelope.identity)
         store, savepoint = self._store, self._store.savepoint()
-        reply = execute(envelope.command, envelope)
+        reply = yield from as_steps(execute(envelope.command, envelope))
         answer, ends = b"", store.time + bounds.KEY_MEMORY
         if isinstance(reply, Queued):
             ends = store.time + reply.ends_in
@@ -151,14 +151,11 @@ class IdempotencyKeys:
         return Replayed(encode_reply(reply))
 
     def _join(
-        self,
-        number: int,
-        record: KeyRecord,
-        envelope: Envelope,
-        execute: Callable[[Any, Envelope], Reply],
-    ) -> Replayed:
+        self, number: int, record: KeyRecord, envelope: Envelope, execute: Handler
+    ) -> Steps[Replayed]:
         left = record.ends - self._store.time
-        reply = execute(msgspec.structs.replace(envelope.command, wait=left), envelope)
+        command = msgspec.structs.replace(envelope.command, wait=left)
+        reply = yield from as_steps(execute(command, envelope))
         assert isinstance(reply, Queued), "the same holder joins its own wait"
         self._put(
             number, _with_attempts(record, joined(record.attempts, _request(envelope))), record

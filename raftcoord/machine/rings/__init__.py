@@ -2,5 +2,6 @@
 
 - `rings`, `reads`, `records`: commands, queries and stored records.
 - `history`, `points`: earlier versions, and the cache of computed points.
+- `ranges`: lists of owned and moved ranges.
 - `handoff`, `partitions`: exclusive ownership of keys while members change.
 """

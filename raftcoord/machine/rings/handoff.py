@@ -12,13 +12,14 @@
 - `since` is the fencing token. It is greater than that of all earlier owners of the partition.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
+from itertools import product
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftcoord.hashring import HashRing, moved, owned
+from raftcoord.hashring import HashRing, Span, moved_in_steps, owned
 from raftcoord.machine.rings.partitions import (
     BUCKETS,
     NO_OWNER,
@@ -29,6 +30,7 @@ from raftcoord.machine.rings.partitions import (
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.steps import Steps
 
 
 class Incarnation(Record, frozen=True):
@@ -75,6 +77,34 @@ class MemberChange(NamedTuple):
 Incarnations = Mapping[tuple[str, int], Incarnation]
 
 
+class FrozenHandoff:
+    """The partitions and incarnations of a ring at one moment, unaffected by later changes."""
+
+    def __init__(self, name: str, parts: PartitionEditor, incarnations: Incarnations) -> None:
+        self._name = name
+        self._parts = parts
+        self.incarnations = incarnations
+
+    def at(self, position: bytes) -> Partition:
+        """Return the partition that contains a position."""
+        return _cleaned(self._name, self.incarnations, self._parts.at(position))
+
+    def parts_of(
+        self, born: int, spans: Iterable[Span | None]
+    ) -> Iterator[tuple[int, int, int, bool] | None]:
+        """Yield (first, last, token, settled) for an incarnation's partitions, None between steps.
+
+        Args:
+            spans: the result of `owned_in_steps` for its member.
+        """
+        for span in filter(None, spans):
+            for first, last, part in self._parts.within(*span):
+                if part.owner == born:
+                    former = _cleaned(self._name, self.incarnations, part).former
+                    yield first, last, part.since, former == NO_OWNER
+                yield None
+
+
 class Handoff:
     """Tables of partitions and incarnations.
 
@@ -98,15 +128,14 @@ class Handoff:
 
     def at(self, name: str, position: bytes) -> Partition:
         """Return the partition that contains a position."""
-        part = next(self._editor(name).starting_at(position))
-        return _cleaned(name, self.incarnations.rows, part)
+        return _cleaned(name, self.incarnations.rows, self._editor(name).at(position))
 
-    def frozen(self, name: str) -> Callable[[str, bytes], Partition]:
-        """Return a version of `at` that is unaffected by later changes."""
-        rows, filled, known = self.parts.rows, self.filled[name], self._known(name)
-        kept = {(name, at): rows[name, at] for at in range(BUCKETS) if filled >> at & 1}
-        editor = PartitionEditor(kept, name, filled)
-        return lambda _, position: _cleaned(name, known, next(editor.starting_at(position)))
+    def frozen(self, name: str) -> FrozenHandoff:
+        """Return a copy of the ring's current handoff state."""
+        rows = self.parts.rows
+        kept = {key: parts for key in product((name,), range(BUCKETS)) if (parts := rows.get(key))}
+        editor = PartitionEditor(kept, name, self.filled[name])
+        return FrozenHandoff(name, editor, self._known(name))
 
     def _editor(self, name: str) -> PartitionEditor:
         clean = partial(_cleaned, name, self.incarnations.rows)
@@ -130,12 +159,6 @@ class Handoff:
         """Return the incarnation, if it is in the ring or owes an acknowledgement."""
         return (self.known[name].get(member) or {}).get(session)
 
-    def parts_of(self, name: str, born: int) -> Iterator[tuple[int, int, int, bool]]:
-        """Yield (first position, last position, token, settled) for an incarnation's partitions."""
-        rows, filled = self.parts.rows, self.filled[name]
-        buckets = [rows[name, number] for number in range(BUCKETS) if filled >> number & 1]
-        return _owned_by(buckets, born, partial(_cleaned, name, self._known(name)))
-
     # Changes.
 
     def begin(self, name: str, width: int, version: int) -> None:
@@ -153,7 +176,7 @@ class Handoff:
         self._store.unset(self.filled, name)
         self._store.unset(self.known, name)
 
-    def follow(self, name: str, change: MemberChange) -> None:
+    def follow(self, name: str, change: MemberChange) -> Steps[None]:
         """Apply a change of a member to the partitions."""
         was, now = change.was, change.members.get(change.id)
         left, came = _born(was), _born(now)
@@ -161,13 +184,16 @@ class Handoff:
             left = came = NO_OWNER
         if now is not None and now.session is not None and came:
             self._add_incarnation(name, change.id, now.session, came)
-        moves = [
-            (first, last, NO_OWNER if owner is None else _born(change.members[owner]))
-            for first, last, _, owner in moved(change.before, change.after)
-        ]
+        moves = []
+        for move in moved_in_steps(change.before, change.after):
+            if move is None:
+                yield
+            else:
+                owner = None if move.after is None else change.members[move.after]
+                moves.append((move.first, move.last, _born(owner)))
         if left and came:  # new session: the ranges that the member keeps change owner too
             moves += [(*span, came) for span in owned(change.after, change.id)]
-        self._reassign(name, change.version, moves, left if change.dead else NO_OWNER)
+        yield from self._reassign(name, change.version, moves, left if change.dead else NO_OWNER)
         if left and was is not None and was.session is not None:
             if change.dead or not self.incarnations.rows[name, left].waited_for:
                 self._forget(name, left)
@@ -217,7 +243,7 @@ class Handoff:
 
     def _reassign(
         self, name: str, version: int, moves: Iterable[tuple[int, int, int]], dead: int
-    ) -> None:
+    ) -> Steps[None]:
         """Assign ranges to new owners.
 
         Args:
@@ -233,7 +259,7 @@ class Handoff:
             return now
 
         for first, last, owner in moves:
-            editor.change(first, last, partial(taken, owner))
+            yield from editor.change(first, last, partial(taken, owner))
         for bucket, parts in editor.merged_buckets():
             if parts == (self.parts.get((name, bucket)) or ()):
                 continue
@@ -241,6 +267,8 @@ class Handoff:
                 self._store.put(self.parts, (name, bucket), parts)
             else:
                 self._store.delete(self.parts, (name, bucket))
+            self._store.add_to_digest()  # in this step, not all buckets at the end of the command
+            yield
         self._store.set(self.filled, name, editor.filled)
         for born in sorted(losers):
             known = self.incarnations.rows[name, born]
@@ -278,18 +306,6 @@ def _cleaned(name: str, incarnations: Incarnations, part: Partition) -> Partitio
     if former is not None and part.lost > former.released:
         return part
     return Partition(part.last, part.owner, part.since, NO_OWNER, 0)
-
-
-def _owned_by(
-    buckets: list[Partitions], born: int, clean: Callable[[Partition], Partition]
-) -> Iterator[tuple[int, int, int, bool]]:
-    first = 0
-    for parts in buckets:
-        for part in parts:
-            last = int.from_bytes(part.last)
-            if part.owner == born:
-                yield first, last, part.since, clean(part).former == NO_OWNER
-            first = last + 1
 
 
 def _with_owner(owner: int, version: int, dead: int, part: Partition) -> Partition:

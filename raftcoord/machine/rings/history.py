@@ -11,6 +11,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import HashChanged, UnknownVersion, VersionForgotten
 from raftcoord.hashring import HashRing
 from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
+from raftcoord.steps import Steps
 
 
 class RingVersion(NamedTuple):
@@ -101,22 +102,22 @@ def active_members(members: Mapping[str, Member | None]) -> tuple[dict[str, floa
     return weights, zones
 
 
-def points_at(name: str, then: RingVersion, points: HashRing) -> HashRing:
-    """Derive the points of one version from those of another.
-
-    Raises:
-        HashChanged: the versions use different algorithms, so positions are not comparable.
-    """
+def points_at(then: RingVersion, near: HashRing) -> Steps[HashRing]:
+    """Derive the points of one version from those of another, if their settings allow it."""
     settings = then.settings
-    if settings.hash != points.algorithm.id:
+    if (settings.virtual_nodes, settings.hash) != (near.virtual_nodes, near.algorithm.id):
+        near = HashRing((), settings.virtual_nodes, settings.hash)
+    return near.changed_in_steps(*active_members(then.members))
+
+
+def check_comparable(name: str, then: RingVersion, now: RingVersion) -> None:
+    """Raise HashChanged if the versions use different algorithms."""
+    before, after = then.settings.hash, now.settings.hash
+    if before != after:
         raise HashChanged(
-            f"ring {name} had {settings.hash} points in version {then.version}, and has"
-            f" {points.algorithm.id} points in the other; these cannot be compared",
+            f"ring {name} had {before} points in version {then.version}, and has"
+            f" {after} points in the other; these cannot be compared",
             ring=name,
-            before=settings.hash,
-            after=points.algorithm.id,
+            before=before,
+            after=after,
         )
-    weights, zones = active_members(then.members)
-    if settings.virtual_nodes != points.virtual_nodes:
-        return HashRing(weights, settings.virtual_nodes, settings.hash, zones)
-    return points.changed(weights, zones)

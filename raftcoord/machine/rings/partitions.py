@@ -4,11 +4,14 @@ Partitions are grouped into buckets by the first 12 bits of their last position.
 only the buckets that it touches: one in thirty for a ring with 1,000 members and 131,072 points.
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
+
+from raftcoord.steps import Steps
 
 BUCKETS = 1 << 12
 CROWDED = 512
@@ -36,11 +39,12 @@ class Partition(Struct, frozen=True, array_like=True, order=True, gc=False):
 
 
 Partitions = tuple[Partition, ...]
+_last = attrgetter("last")
 
 
 def place(parts: Sequence[Partition], position: bytes) -> int:
     """Return the index at which a position's partition is, or would be inserted."""
-    return bisect_left(parts, Partition(position, -1, 0, 0, 0))
+    return bisect_left(parts, position, key=_last)
 
 
 class PartitionEditor:
@@ -63,6 +67,7 @@ class PartitionEditor:
         self._touched: dict[int, list[Partition]] = {}
         self._clean = clean
         self.filled = filled
+        self._width = len(rows[name, BUCKETS - 1][-1].last)
 
     def bucket(self, number: int) -> list[Partition]:
         """Return a writable copy of a bucket."""
@@ -73,44 +78,53 @@ class PartitionEditor:
             self._touched[number] = touched
         return touched
 
-    def starting_at(self, position: bytes) -> Iterator[Partition]:
-        """Yield the partition that contains a position, and all later ones."""
+    def at(self, position: bytes) -> Partition:
+        """Return the partition that contains a position."""
         number = bucket_of(position)
         parts = self._seen(number)
-        yield from parts[place(parts, position) :]
-        yield from self.following(number + 1)
+        at = place(parts, position)
+        part = parts[at] if at < len(parts) else self._first_from(number + 1)
+        assert part is not None, "the last partition ends at the highest position"
+        return part
+
+    def within(self, first: int, last: int) -> Iterator[tuple[int, int, Partition]]:
+        """Yield the partitions that overlap a range, each with both ends of the overlap."""
+        while first <= last:
+            part = self.at(first.to_bytes(self._width))
+            end = min(int.from_bytes(part.last), last)
+            yield first, end, part
+            first = end + 1
 
     def _seen(self, number: int) -> list[Partition] | Partitions:
         touched = self._touched.get(number)
         return (self._rows.get((self._name, number)) or ()) if touched is None else touched
 
-    def following(self, number: int) -> Iterator[Partition]:
-        """Yield the partitions of this bucket and all later ones."""
-        while rest := self.filled >> number:
-            number += (rest & -rest).bit_length() - 1
-            yield from self._seen(number)
-            number += 1
+    def _first_from(self, number: int) -> Partition | None:
+        """Return the first partition of this bucket or a later one."""
+        if parts := self._seen(number):
+            return parts[0]
+        rest = self.filled >> number
+        return self._seen(number + (rest & -rest).bit_length() - 1)[0] if rest else None
 
-    def change(self, first: int, last: int, change: Callable[[Partition], Partition]) -> None:
+    def change(
+        self, first: int, last: int, change: Callable[[Partition], Partition]
+    ) -> Steps[None]:
         """Split the partitions at both ends of a range, and apply `change` to those inside."""
-        width = len(next(self.following(0)).last)
+        start, end = first.to_bytes(self._width), last.to_bytes(self._width)
         if first > 0:
-            self._cut((first - 1).to_bytes(width))
-        end = last.to_bytes(width)
+            self._cut((first - 1).to_bytes(self._width))
         self._cut(end)
-        found = []
-        for part in self.starting_at(first.to_bytes(width)):
-            found.append(part)
-            if part.last == end:
-                break
-        for part in found:
-            parts = self.bucket(bucket_of(part.last))
-            at = place(parts, part.last)
-            parts[at] = change(parts[at])
+        for number in range(bucket_of(start), bucket_of(end) + 1):
+            if seen := self._seen(number):
+                inside = slice(place(seen, start), bisect_right(seen, end, key=_last))
+                if inside.start < inside.stop:
+                    parts = self.bucket(number)
+                    parts[inside] = map(change, parts[inside])
+                    yield
 
     def _cut(self, position: bytes) -> None:
         """Split a partition so that one ends at this position."""
-        part = self._clean(next(self.starting_at(position)))
+        part = self._clean(self.at(position))
         if part.last != position:
             number = bucket_of(position)
             parts = self.bucket(number)
@@ -120,10 +134,11 @@ class PartitionEditor:
     def merged_buckets(self) -> Iterator[tuple[int, Partitions]]:
         """Yield the modified buckets, with equal neighbours merged."""
         for number in sorted(self._touched, reverse=True):
-            following = next(self.following(number + 1), None)
+            following = self._first_from(number + 1)
             kept: list[Partition] = []
             for part in reversed(self._touched[number]):
-                if following is None or not _alike(part, following):
+                # Most neighbours have different owners, so compare those without a call.
+                if not (following and part.owner == following.owner and _alike(part, following)):
                     kept.append(part)
                     following = part
             kept.reverse()

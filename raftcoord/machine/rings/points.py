@@ -1,57 +1,103 @@
 """Cache of the points of recently used rings.
 
 Points are derived from the tables and are not replicated. When a member changes, the others are not
-rehashed: 128,000 points take 0.2 s to compute and 0.0015 s to update.
+rehashed: 128,000 points take 0.2 s to compute and 0.0015 s to update. Both are done in steps, which
+the callers that need the same ring share.
 """
 
 from collections.abc import Mapping
+from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 from raftcoord.commands import bounds
 from raftcoord.hashring import HashRing, position
 from raftcoord.machine.rings.history import active_members
 from raftcoord.machine.rings.records import Member, Ring
+from raftcoord.steps import Shared, Steps, as_steps
 
-CACHE_POINTS = 4 * bounds.RING_POINTS
-"""Capacity of the cache in points. A point takes about 50 bytes plus its member's id."""
-RING_SIZE = 16
-"""Overhead per ring, in points. It bounds the number of empty rings in the cache."""
+POINT_BYTES = 80
+"""Memory of a point, without the id of its member."""
+RING_BYTES = 1_024
+"""Memory of an empty ring."""
+CACHE_BYTES = bounds.GUARDED_RINGS * (
+    bounds.RING_POINTS * (POINT_BYTES + bounds.NAME_BYTES) + RING_BYTES
+)
+"""Capacity of the cache: all rings that a transaction can guard. With short member ids, these
+168 MiB hold 15 rings of the largest size."""
 
 
 position("", "xxh64")  # Fail at start-up without xxhash: the node could not apply the log.
 
 
+class _Entry(NamedTuple):
+    """The points of the ring with this record. `size` is their memory in bytes."""
+
+    ring: Ring
+    points: HashRing
+    size: int
+
+
 class PointCache:
-    """LRU cache of ring points. `size` is their total number."""
+    """LRU cache of ring points. `size` is their memory in bytes."""
 
     def __init__(self) -> None:
-        self._cached: dict[str, tuple[Ring, HashRing]] = {}
+        self._cached: dict[str, _Entry] = {}
+        # Weak, so that a computation ends when all its callers have been cancelled.
+        self._computing: WeakValueDictionary[str, Shared[_Entry]] = WeakValueDictionary()
         self.size = 0
 
-    def of(self, name: str, ring: Ring, members: Mapping[str, Member | None]) -> HashRing:
-        """Return the points of a ring with these members."""
+    def load(self, name: str, ring: Ring, members: Mapping[str, Member | None]) -> Steps[HashRing]:
+        """Return the points of a ring with these members, which may change after this call."""
         cached = self._cached.get(name)
         # Compare records, not versions: a version number is reused after a rollback.
-        if cached is not None and cached[0] is ring:
+        if cached is not None and cached.ring is ring:
             self._cached[name] = self._cached.pop(name)
-            return cached[1]
-        settings = ring.settings
-        weights, zones = active_members(members)
-        self.drop(name)
-        if cached is not None and _alike(cached[0], ring):
-            points = cached[1].changed(weights, zones)
+            return as_steps(cached.points)
+        return self._load(name, ring, *active_members(members))
+
+    def _load(
+        self, name: str, ring: Ring, weights: dict[str, float], zones: dict[str, str]
+    ) -> Steps[HashRing]:
+        computing = self._computing.get(name)
+        entry = self._cached.get(name) if computing is None else (yield from computing.join())
+        if entry is None or entry.ring is not ring:
+            computing = Shared(self._compute(name, ring, weights, zones, entry))
+            self._computing[name] = computing
+            entry = yield from computing.join()
+        return entry.points
+
+    def _compute(
+        self,
+        name: str,
+        ring: Ring,
+        weights: dict[str, float],
+        zones: dict[str, str],
+        near: _Entry | None,
+    ) -> Steps[_Entry]:
+        if near is not None and _alike(near.ring, ring):
+            start = near.points
         else:
-            points = HashRing(weights, settings.virtual_nodes, settings.hash, zones)
-        self._cached[name] = ring, points
-        self.size += points.size + RING_SIZE
-        while self.size > CACHE_POINTS and len(self._cached) > 1:
+            start = HashRing((), ring.settings.virtual_nodes, ring.settings.hash)
+        points = yield from start.changed_in_steps(weights, zones)
+        self._computing.pop(name, None)
+        self.keep(name, ring, points)
+        return self._cached[name]
+
+    def keep(self, name: str, ring: Ring, points: HashRing) -> None:
+        """Cache the points of a ring as the most recently used ones."""
+        self.drop(name)
+        longest_id = max(map(len, map(str.encode, points.members)), default=0)
+        size = points.size * (POINT_BYTES + longest_id) + RING_BYTES
+        self._cached[name] = _Entry(ring, points, size)
+        self.size += size
+        while self.size > CACHE_BYTES and len(self._cached) > 1:
             self.drop(next(iter(self._cached)))
-        return points
 
     def drop(self, name: str) -> None:
         """Evict a ring."""
         cached = self._cached.pop(name, None)
         if cached is not None:
-            self.size -= cached[1].size + RING_SIZE
+            self.size -= cached.size
 
 
 def _alike(before: Ring, ring: Ring) -> bool:

@@ -1,6 +1,13 @@
-"""Ring queries: current and past versions, key lookups, and the ranges that move."""
+"""Ring queries: current and past versions, key lookups, and the ranges that move.
 
-from collections.abc import Callable, Iterator
+A query that needs a ring's points returns steps. It raises its errors and captures the ring when it
+is called, so the ring may change while the steps run.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+
+from msgspec.structs import replace
 
 from raftcoord.commands import bounds
 from raftcoord.commands.refusals import refuse
@@ -14,13 +21,20 @@ from raftcoord.hashring import (
     DEFAULT_BALANCE,
     HashRing,
     Spread,
-    moved,
-    owned,
+    moved_in_steps,
+    owned_in_steps,
 )
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
-from raftcoord.machine.rings.history import RingVersion, at_version, points_at, view
+from raftcoord.machine.rings.history import (
+    RingVersion,
+    at_version,
+    check_comparable,
+    points_at,
+    view,
+)
 from raftcoord.machine.rings.partitions import NO_OWNER, Partition
 from raftcoord.machine.rings.points import PointCache
+from raftcoord.machine.rings.ranges import Ranges, Shares, merged, shares
 from raftcoord.machine.rings.records import (
     Change,
     Found,
@@ -29,9 +43,14 @@ from raftcoord.machine.rings.records import (
     Plan,
     Ring,
     RingView,
+    Whole,
 )
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store, Table
+from raftcoord.steps import Shared, Steps, finish
+
+FEW_KEYS = 64
+"""Keys up to which a lookup reads their partitions at once, instead of copying all partitions."""
 
 
 class RingReads:
@@ -45,6 +64,7 @@ class RingReads:
         self.changes: Table[tuple[str, int], Change] = Table("changes", tuple[str, int], Change)
         self._members_by_ring: dict[str, dict[str, Member | None]] = {}
         self._points = PointCache()
+        self._last_plan: tuple[tuple[str, int, int], Shared[Ranges]] | None = None
         self.handoff = Handoff(store, sessions)
 
     # Reads.
@@ -58,67 +78,73 @@ class RingReads:
 
     def _at_version(self, name: str, version: int | None) -> RingVersion:
         ring = self._require(name)
-        return at_version(name, ring, dict(self._present(name)), self.changes.rows, version)
+        return at_version(name, ring, self.current_members(name), self.changes.rows, version)
+
+    def current_members(self, name: str) -> dict[str, Member]:
+        """Return the members of an existing ring, in the order of their ids."""
+        return dict(self._present(name))
+
+    def points(self, name: str) -> Steps[HashRing]:
+        """Return the points of a ring's current version. Raises UnknownRing."""
+        return self._points.load(name, self._require(name), self._members_by_ring[name])
 
     def owned(self, name: str, member_id: str) -> Owned:
         """Return the ranges that a member owns. Raises UnknownRing or UnknownMember."""
         ring = self._require(name)
-        member = self._require_member(name, member_id)
-        digits = 2 * ALGORITHMS[ring.settings.hash].width
-        if member.born is not None:
-            return Owned(ring.version, digits, self.handoff.parts_of(name, member.born))
-        points = self._points.of(name, ring, self._members_by_ring[name])
-        return Owned(ring.version, digits, owned(points, member_id))
+        born, loading = self._require_member(name, member_id).born, self.points(name)
+        handoff = self.handoff.frozen(name) if ring.settings.handoff else None
+
+        def ranges() -> Steps[Ranges]:
+            spans = owned_in_steps((yield from loading), member_id)
+            if handoff is None or born is None:
+                return (yield from merged(spans))
+            return (yield from merged(handoff.parts_of(born, spans)))
+
+        return Owned(ring.version, 2 * ALGORITHMS[ring.settings.hash].width, ranges())
 
     def plan(self, name: str, before: int, after: int | None = None) -> Plan:
         """Return the ranges that move between two versions; `after` defaults to the current one.
 
+        The last plan is kept, because a client reads a long one page by page.
+
         Raises UnknownRing, UnknownVersion, VersionForgotten or HashChanged.
         """
-        ring = self._require(name)
         then, now = self._at_version(name, before), self._at_version(name, after)
-        points = self._points.of(name, ring, self._members_by_ring[name])
-        if now.settings.hash != points.algorithm.id:
-            points = HashRing((), now.settings.virtual_nodes, now.settings.hash)
-        later = points_at(name, now, points)
-        moves = moved(points_at(name, then, later), later)
-        return Plan(then.version, now.version, 2 * later.algorithm.width, moves)
+        check_comparable(name, then, now)
+        key = name, then.version, now.version
+        if self._last_plan is None or self._last_plan[0] != key:
+            self._last_plan = key, Shared(_moves(then, now, self.points(name)))
+        digits = 2 * ALGORITHMS[now.settings.hash].width
+        return Plan(then.version, now.version, digits, self._last_plan[1].join())
 
-    def whole(self, name: str, version: int | None = None) -> Plan:
-        """Return all owned ranges of a version, as the moves from an empty ring.
+    def whole(self, name: str, version: int | None, samples: int) -> Whole:
+        """Return the members' shares of a version, and the owners of `samples` positions.
 
         Raises UnknownRing, UnknownVersion or VersionForgotten.
         """
-        then = self._at_version(name, version)
-        settings = then.settings
-        empty = HashRing((), settings.virtual_nodes, settings.hash)
-        points = self._points.of(name, self._require(name), self._members_by_ring[name])
-        near = points if settings.hash == points.algorithm.id else empty
-        moves = moved(empty, points_at(name, then, near))
-        return Plan(then.version, then.version, 2 * empty.algorithm.width, moves)
+        then, loading = self._at_version(name, version), self.points(name)
+        empty = HashRing((), then.settings.virtual_nodes, then.settings.hash)
+        size = 1 << 8 * empty.algorithm.width
+
+        def divide() -> Steps[Shares]:
+            points = yield from points_at(then, (yield from loading))
+            return (yield from shares(moved_in_steps(empty, points), size, samples))
+
+        return Whole(then.version, size, divide())
 
     def lookup(self, name: str, keys: tuple[str, ...], count: int | None = None) -> list[Found]:
+        """Return the result of `find` without a pause."""
+        return finish(self.find(name, keys, count))
+
+    def find(
+        self, name: str, keys: tuple[str, ...], count: int | None = None
+    ) -> Steps[list[Found]]:
         """Return `count` distinct members per key, by default the ring's number of replicas.
 
         Raises:
             UnknownRing: the ring does not exist.
             Malformed: keys times members exceeds the limit for one lookup.
         """
-        return list(self._find(name, keys, count, self.handoff.at))
-
-    def find(self, name: str, keys: tuple[str, ...], count: int | None = None) -> Iterator[Found]:
-        """Do a lazy `lookup` in the current version, unaffected by later changes to the ring."""
-        ring = self._require(name)
-        at = self.handoff.frozen(name) if ring.settings.handoff else self.handoff.at
-        return self._find(name, keys, count, at)
-
-    def _find(
-        self,
-        name: str,
-        keys: tuple[str, ...],
-        count: int | None,
-        at: Callable[[str, bytes], Partition],
-    ) -> Iterator[Found]:
         ring = self._require(name)
         wanted = ring.settings.replicas if count is None else count
         if len(keys) * wanted > bounds.LOOKUP_PLACES:
@@ -130,19 +156,27 @@ class RingReads:
                 limit=most,
                 allowed=f"keys times n up to {bounds.LOOKUP_PLACES}",
             )
-        points = self._points.of(name, ring, self._members_by_ring[name])
+        states = self._states(name, ring, keys)
+        return _found(self.points(name), zip(keys, states, strict=True), wanted)
+
+    def _states(self, name: str, ring: Ring, keys: tuple[str, ...]) -> Iterable[Found]:
+        """Return the result of a lookup of each key, without the members."""
         if not ring.settings.handoff:
-            return (Found(tuple(points.lookup(key, wanted)), ring.version) for key in keys)
-        locate = points.algorithm.locate
+            return [Found((), ring.version)] * len(keys)
+        locate = ALGORITHMS[ring.settings.hash].locate
 
-        def one(key: str) -> Found:
-            part = at(name, locate(key.encode()))
-            server, members = self._server(name, part), tuple(points.lookup(key, wanted))
-            if server is None:
-                return Found(members, ring.version, moving=True)
-            return Found(members, ring.version, token=part.since, session=server.session)
+        def states(at: Callable[[bytes], Partition]) -> Iterator[Found]:
+            for key in keys:
+                part = at(locate(key.encode()))
+                server = self._server(name, part)
+                if server is None:
+                    yield Found((), ring.version, moving=True)
+                else:
+                    yield Found((), ring.version, token=part.since, session=server.session)
 
-        return map(one, keys)
+        if len(keys) <= FEW_KEYS:
+            return list(states(partial(self.handoff.at, name)))
+        return states(self.handoff.frozen(name).at)
 
     def _server(self, name: str, part: Partition) -> Incarnation | None:
         """Return the incarnation that may serve a partition now, or None."""
@@ -152,9 +186,13 @@ class RingReads:
         return owner
 
     def spread(
-        self, name: str, loads: dict[str, int], balance: float = DEFAULT_BALANCE
-    ) -> tuple[Spread, int]:
-        """Return a bounded-load placement for the caller's loads, and the ring's version.
+        self,
+        name: str,
+        keys: Iterable[str],
+        loads: dict[str, int],
+        balance: float = DEFAULT_BALANCE,
+    ) -> tuple[Steps[dict[str, str | None]], int]:
+        """Return the member for each key under the caller's loads, and the ring's version.
 
         Raises UnknownRing.
         """
@@ -165,8 +203,18 @@ class RingReads:
                 field="loads",
                 allowed="a ring without handoff",
             )
-        points = self._points.of(name, ring, self._members_by_ring[name])
-        return Spread(points, loads, balance), ring.version
+        return _placed(self.points(name), keys, loads, balance), ring.version
+
+    def prepare_settled(self, names: list[str]) -> Steps[None]:
+        """Load the points that `settled` needs for these rings. They must not change meanwhile."""
+        loaded = []
+        for name in names:
+            ring = self.table.get(name)
+            if ring is not None and not ring.settings.handoff:
+                loaded.append((name, ring, (yield from self.points(name))))
+        if len(loaded) > 1:  # readers may have evicted the first ones during a pause
+            for name, ring, points in loaded:
+                self._points.keep(name, ring, points)
 
     def settled(self, name: str, key: str) -> str | None:
         """Return the member that may serve a key now; None if the key is moving or unowned."""
@@ -174,7 +222,7 @@ class RingReads:
         if ring is None:
             return None
         if not ring.settings.handoff:
-            return self._points.of(name, ring, self._members_by_ring[name]).owner(key)
+            return finish(self.points(name)).owner(key)
         position = ALGORITHMS[ring.settings.hash].locate(key.encode())
         server = self._server(name, self.handoff.at(name, position))
         return None if server is None else server.member
@@ -207,3 +255,32 @@ class RingReads:
         return sorted(
             (member_id, member) for member_id, member in inside.items() if member is not None
         )
+
+
+def _moves(then: RingVersion, now: RingVersion, current: Steps[HashRing]) -> Steps[Ranges]:
+    later = yield from points_at(now, (yield from current))
+    earlier = yield from points_at(then, later)
+    return (yield from merged(moved_in_steps(earlier, later)))
+
+
+def _found(
+    loading: Steps[HashRing], states: Iterable[tuple[str, Found]], count: int
+) -> Steps[list[Found]]:
+    """Add `count` members to the state of each key. A single key needs no further step."""
+    points = yield from loading
+    found: list[Found] = []
+    for key, state in states:
+        if found:
+            yield
+        found.append(replace(state, members=tuple(points.lookup(key, count))))
+    return found
+
+
+def _placed(
+    loading: Steps[HashRing], keys: Iterable[str], loads: dict[str, int], balance: float
+) -> Steps[dict[str, str | None]]:
+    spread, placed = Spread((yield from loading), loads, balance), {}
+    for key in keys:
+        yield
+        placed[key] = spread.place(key)
+    return placed

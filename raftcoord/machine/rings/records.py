@@ -1,13 +1,13 @@
 """Stored records of rings, and the views shown to callers."""
 
-from collections.abc import Iterator
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from raftcoord.commands import Meta
-from raftcoord.hashring import Move, Span
+from raftcoord.machine.rings.ranges import Ranges, Shares
 from raftcoord.machine.store.tables import Record
+from raftcoord.steps import Steps
 
 
 class Settings(Record, frozen=True):
@@ -100,18 +100,26 @@ class Owned(NamedTuple):
 
     Args:
         digits: hexadecimal digits per position.
-        spans: (first, last); in a handoff ring, (first, last, token, settled).
+        ranges: (first, last); in a handoff ring, (first, last, token, settled).
     """
 
     version: int
     digits: int
-    spans: Iterator[Span] | Iterator[tuple[int, int, int, bool]]
+    ranges: Steps[Ranges]
 
 
 class Plan(NamedTuple):
-    """Ranges that move between two versions."""
+    """Ranges that move between two versions, as (first, last, former owner, new owner)."""
 
     before: int
     after: int
     digits: int
-    moves: Iterator[Move]
+    ranges: Steps[Ranges]
+
+
+class Whole(NamedTuple):
+    """Division of the `size` positions of one version among its members."""
+
+    version: int
+    size: int
+    shares: Steps[Shares]

@@ -48,6 +48,7 @@ from raftcoord.machine.rings.records import (
 )
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
+from raftcoord.steps import Steps
 
 _encode = Encoder().encode
 
@@ -92,7 +93,7 @@ class Rings(RingReads):
         return RingChanged(name, changed.version, True)
 
     @handles(JoinRing)
-    def join(self, command: JoinRing, envelope: Envelope) -> RingChanged:
+    def join(self, command: JoinRing, envelope: Envelope) -> Steps[RingChanged]:
         """Add or update a member."""
         name, member_id, session = command.ring, command.member, command.session
         if not bounds.WEIGHT_MIN <= command.weight <= bounds.WEIGHT:
@@ -142,7 +143,7 @@ class Rings(RingReads):
             made = self._make(name, settings, points)
             self._place(name, member_id, None, member)
         else:
-            made = self._change(name, ring, points, member_id, before, member)
+            made = yield from self._change(name, ring, points, member_id, before, member)
         return RingChanged(name, made.version, True)
 
     def _born(
@@ -154,14 +155,15 @@ class Rings(RingReads):
         return self.handoff.known_as(name, member_id, session) or ring.version + 1
 
     @handles(LeaveRing)
-    def leave(self, command: LeaveRing, envelope: Envelope) -> RingChanged:
+    def leave(self, command: LeaveRing, envelope: Envelope) -> Steps[RingChanged]:
         """Remove a member."""
         ring = self._require(command.ring)
         self._check_version(command.ring, ring, command.if_version)
         member = self._members_by_ring[command.ring].get(command.member)
         if not _matches(member, command.if_session):
             return RingChanged(command.ring, ring.version, False)
-        return RingChanged(command.ring, self._remove(command.ring, command.member), True)
+        made = yield from self._remove(command.ring, command.member)
+        return RingChanged(command.ring, made.version, True)
 
     @handles(AcknowledgeRing)
     def acknowledge(self, command: AcknowledgeRing, envelope: Envelope) -> RingChanged:
@@ -204,9 +206,9 @@ class Rings(RingReads):
         store.emit("ring.deleted", name, ring.version)
         return RingDeleted(name, ring.version)
 
-    def session_ended(self, name: str, member_id: str) -> None:
+    def session_ended(self, name: str, member_id: str) -> Steps[None]:
         """Remove a member because its session has ended."""
-        self._remove(name, member_id, dead=True)
+        yield from self._remove(name, member_id, dead=True)
 
     def former_ended(self, name: str, born: int) -> None:
         """Stop waiting for a departed member because its session has ended."""
@@ -272,10 +274,10 @@ class Rings(RingReads):
         store.emit("ring.changed", name, version)
         return made
 
-    def _remove(self, name: str, member_id: str, *, dead: bool = False) -> int:
+    def _remove(self, name: str, member_id: str, *, dead: bool = False) -> Steps[Ring]:
         ring, member = self.table.rows[name], self.members.rows[name, member_id]
         points = ring.points - _point_count(ring.settings, member.weight)
-        return self._change(name, ring, points, member_id, member, None, dead=dead).version
+        return self._change(name, ring, points, member_id, member, None, dead=dead)
 
     def _change(
         self,
@@ -287,7 +289,7 @@ class Rings(RingReads):
         member: Member | None,
         *,
         dead: bool = False,
-    ) -> Ring:
+    ) -> Steps[Ring]:
         """Change one member, creating the next version.
 
         Args:
@@ -295,15 +297,15 @@ class Rings(RingReads):
             dead: the member leaves because its session has ended.
         """
         handoff, inside = ring.settings.handoff, self._members_by_ring[name]
-        before = self._points.of(name, ring, inside) if handoff else None
+        before = (yield from self._points.load(name, ring, inside)) if handoff else None
         made = self._next(
             name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id
         )
         self._place(name, member_id, was, member)
         if before is not None:
-            after = self._points.of(name, made, inside)
+            after = yield from self._points.load(name, made, inside)
             change = MemberChange(made.version, member_id, was, inside, before, after, dead)
-            self.handoff.follow(name, change)
+            yield from self.handoff.follow(name, change)
         return made
 
     def _place(

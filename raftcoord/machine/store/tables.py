@@ -303,6 +303,25 @@ class Store:
                 rows[key] = old
         del self.events[events:]
 
+    def hide(self) -> Callable[[], None]:
+        """Undo the current entry's changes to all rows. Return the function that redoes them.
+
+        Both directions keep the order of the rows. Nothing else may be changed in between.
+        """
+        undo_log, values = self.undo_log, []
+        for rows, key, old in reversed(undo_log):
+            values.append(rows[key])
+            if old is MISSING:
+                del rows[key]
+            else:
+                rows[key] = old
+
+        def redo() -> None:
+            for (rows, key, _), value in zip(undo_log, reversed(values), strict=True):
+                rows[key] = value
+
+        return redo
+
     def change_count(self) -> int:
         """Return the number of changes that the current entry has made."""
         return len(self.undo_log)

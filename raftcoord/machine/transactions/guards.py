@@ -7,17 +7,30 @@ A guard that already fails when the transaction begins is rejected: an outdated 
 never returns, and one that never existed is a mistake.
 """
 
+from functools import partial
 from typing import Any
 
 from msgspec import to_builtins
 from msgspec.structs import asdict
 
-from raftcoord.commands import Guard, bounds
+from raftcoord.commands import (
+    BeginTransaction,
+    CommitTransaction,
+    Envelope,
+    Guard,
+    Reply,
+    VoteTransaction,
+    bounds,
+)
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import GuardFailed, Malformed
+from raftcoord.machine.handlers import Handler
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.tables import Table
+from raftcoord.machine.transactions.records import Transaction
+from raftcoord.steps import Steps, as_steps
 
 MAX_LISTED = 10
 """Holders of a lock listed in an error."""
@@ -31,6 +44,25 @@ class Guards:
         self._rings = rings
         self._sessions = sessions
 
+    def prepare_handlers(
+        self, handlers: dict[type, Handler], table: Table[int, Transaction]
+    ) -> None:
+        """Make the commands that evaluate guards first load the points of the rings, in steps."""
+
+        def prepared(handler: Handler, command: Any, envelope: Envelope) -> Steps[Reply]:
+            if isinstance(command, BeginTransaction):
+                guards = command.guards
+            else:
+                record = table.get(command.id)
+                guards = () if record is None or record.decision else record.guards
+            rings = _rings_with_keys(guards)
+            if 0 < len(rings) <= bounds.GUARDED_RINGS:
+                yield from self._rings.prepare_settled(rings)
+            return (yield from as_steps(handler(command, envelope)))
+
+        for kind in (BeginTransaction, VoteTransaction, CommitTransaction):
+            handlers[kind] = partial(prepared, handlers[kind])
+
     def require(self, guards: tuple[Guard, ...]) -> None:
         """Validate the guards of a new transaction.
 
@@ -43,7 +75,7 @@ class Guards:
         for guard in guards:
             if not guard.complete:
                 raise refuse(Malformed, field="guards", reason="guard")
-        rings = {guard.ring for guard in guards if guard.key is not None}
+        rings = _rings_with_keys(guards)
         if len(rings) > bounds.GUARDED_RINGS:
             raise refuse(
                 Malformed,
@@ -92,3 +124,9 @@ class Guards:
         if guard.ring is not None:
             return {"version": self._version(guard.ring)}
         return {"session": None}
+
+
+def _rings_with_keys(guards: tuple[Guard, ...]) -> list[str]:
+    """Return the distinct rings in which the guards look up a key."""
+    rings = [guard.ring for guard in guards if guard.ring is not None and guard.key is not None]
+    return list(dict.fromkeys(rings))

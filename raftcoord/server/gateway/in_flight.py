@@ -78,6 +78,7 @@ class Submission:
         key: idempotency key of the request.
         mark: the client's request id and trace context, or ""; see `request_ids`.
         size: number of commands; always 1 except in a `PlainGroup`.
+        weight: places that each of its commands takes in a batch.
         entry: the log entry that carries the command; None until it is sent.
     """
 
@@ -94,6 +95,7 @@ class Submission:
         "priority",
         "seq",
         "size",
+        "weight",
     )
 
     def __init__(
@@ -117,7 +119,7 @@ class Submission:
         self.priority = priority
         self.gather = gather
         self.deadline = deadline
-        self.size = 1
+        self.size = self.weight = 1
         self.entry: SentEntry | None = None
         self.finished = False
 

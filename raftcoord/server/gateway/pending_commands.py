@@ -22,11 +22,18 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 
 from raftcoord.commands import (
+    AcquireLocks,
     AnyCommand,
+    CloseSession,
     Command,
+    DeleteRing,
     EncodedPart,
     Envelope,
+    ForceRelease,
+    JoinRing,
+    LeaveRing,
     Part,
+    ReleaseLocks,
     bounds,
     encode,
     encode_batch,
@@ -58,6 +65,12 @@ WINDOW = bounds.STORED_ANSWERS - 64
 BATCH = 256
 BATCH_BYTES = 64 << 10
 """Maximum commands and bytes per entry, so that applying it does not block the loop for long."""
+WEIGHTS: dict[type, int] = {
+    **dict.fromkeys((CloseSession, DeleteRing, ForceRelease), 64),
+    **dict.fromkeys((AcquireLocks, JoinRing, LeaveRing, ReleaseLocks), 8),
+}
+"""Places in a batch for the commands that can change thousands of records. An entry is applied in
+slices, but committing it and waking its waiters takes one turn."""
 RESERVED = 4
 """1/RESERVED of `WINDOW` is reserved for priority commands."""
 
@@ -225,6 +238,7 @@ class PendingCommands:
         deadline = now + timeout
         gather = command.gather and key is None  # a merged entry would lose the idempotency key
         submission = Submission(self, seq, encoded, on_done, priority, gather, deadline, key, mark)
+        submission.weight = WEIGHTS.get(type(command), 1)
         self._open[seq] = submission
         self._begun += 1
         if mark:
@@ -322,11 +336,12 @@ class PendingCommands:
                 continue
             encoded = submission.encoded
             more = len(encoded.data) if isinstance(encoded, EncodedPart) else 0
-            if batch and (size + more > BATCH_BYTES or count + submission.size > BATCH):
+            places = submission.size * submission.weight
+            if batch and (size + more > BATCH_BYTES or count + places > BATCH):
                 self.entry_of(batch).propose()
                 batch, count, size = [], 0, 0
             batch.append(submission)
-            count += submission.size
+            count += places
             size += more
         if batch:
             self._last_batch, entry = self._next, self.entry_of(batch)

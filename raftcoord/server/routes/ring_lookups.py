@@ -1,19 +1,19 @@
 """/v1/rings/{name}/lookup, /ranges, /plan and /shares: queries about the ownership of keys.
 
-The handlers iterate over an immutable version of the ring and regularly yield to the event loop, so
-a ring of 100,000 points does not delay other requests.
+The state machine returns these queries as steps over one version of the ring. The pacer runs them,
+so a ring of 100,000 points does not delay other requests.
 """
 
-import asyncio
-from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import Annotated, Any, Final, TypeVar
+from bisect import bisect_right
+from operator import itemgetter
+from typing import Annotated, Any, Final
 
 from msgspec import Meta, Struct
 
 from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
-from raftcoord.machine.rings.records import Found, Owned, Plan
+from raftcoord.machine.rings.ranges import Ranges
+from raftcoord.machine.rings.records import Found, Owned, Plan, Whole
 from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
@@ -24,23 +24,14 @@ from raftcoord.server.schemas import rings as schemas
 LOOKUP_KEYS = 10_000
 DEFAULT_BALANCE = 1.25
 MAX_BALANCE = 100
-LOOKUP_SLICE = 64
-"""Members looked up per event loop iteration."""
-SPREAD_SLICE = 8
-"""Keys placed by load per event loop iteration. If nearly all members are full, each key can visit
-a thousand of them.
-"""
 ADVICE: Final = "advice"
 """State of a key in a ring without handoff: its ownership is not exclusive."""
 SETTLED: Final = "settled"
 MOVING: Final = "moving"
-RANGE_SLICE = 256
-"""Ranges computed per event loop iteration, which takes half a millisecond."""
 OWNED, MOVED = ("token", "settled"), ("from", "to")
 """Additional fields of an owned range (only with handoff) and of a moved range."""
 SAMPLES = 720
 """Positions sampled for a drawing of the ring: two per degree."""
-_T = TypeVar("_T")
 
 
 class _Lookup(Struct, forbid_unknown_fields=True, gc=False):
@@ -69,9 +60,9 @@ async def look_up(context: AppContext, request: Request) -> Response:
         raise Malformed("key is missing", field="key", allowed="any text")
     count = parse_int(params, "n", None, 1, bounds.MEMBERS)
     result = await read(
-        context, params, lambda: context.machine.rings.lookup(name, (params["key"],), count)
+        context, params, lambda: context.machine.rings.find(name, (params["key"],), count)
     )
-    (place,) = result.value
+    (place,) = await context.pacer.run(result.value)
     view = {"members": list(place.members), "version": place.version, "state": _state(place)}
     return Response(view | _server(place), result.revision, headers=result.headers)
 
@@ -88,7 +79,7 @@ async def look_up_many(context: AppContext, request: Request) -> Response:
         return await _spread(context, params, name, body)
     keys = tuple(dict.fromkeys(body.keys))
     result = await read(context, params, lambda: context.machine.rings.find(name, keys, body.n))
-    places = [place async for place in _in_slices(result.value, LOOKUP_SLICE, _cost)]
+    places = await context.pacer.run(result.value)
     view = _many(dict(zip(keys, places, strict=True)))
     return Response(view, result.revision, headers=result.headers)
 
@@ -101,19 +92,15 @@ async def _spread(
     fields.number("balance", balance, 1, MAX_BALANCE)
     if body.n not in (None, 1):
         raise Malformed("n must be 1 when balancing by load", field="n", allowed="1")
-    loads = body.loads or {}
-    result = await read(context, params, lambda: context.machine.rings.spread(name, loads, balance))
-    spread, version = result.value
-    members: dict[str, list[str]] = {}
-    async for key in _in_slices(dict.fromkeys(body.keys), SPREAD_SLICE):
-        member = spread.place(key)
-        members[key] = [] if member is None else [member]
+    keys, loads = dict.fromkeys(body.keys), body.loads or {}
+    result = await read(
+        context, params, lambda: context.machine.rings.spread(name, keys, loads, balance)
+    )
+    placing, version = result.value
+    placed = await context.pacer.run(placing)
+    members = {key: [] if member is None else [member] for key, member in placed.items()}
     view = {"members": members, "version": version, "state": ADVICE}
     return Response(view, result.revision, headers=result.headers)
-
-
-def _cost(place: Found) -> int:
-    return max(len(place.members), 1)
 
 
 def _state(place: Found) -> schemas.State:
@@ -150,7 +137,7 @@ async def member_ranges(context: AppContext, request: Request) -> Response:
     limit = _limit(params)
     result = await read(context, params, lambda: context.machine.rings.owned(name, member))
     owned: Owned = result.value
-    ranges = await _merge_ranges(owned.spans)
+    ranges = await context.pacer.run(owned.ranges)
     view = {
         "member": member,
         "version": owned.version,
@@ -169,7 +156,7 @@ async def plan(context: AppContext, request: Request) -> Response:
     limit = _limit(params)
     result = await read(context, params, lambda: context.machine.rings.plan(name, before, after))
     planned: Plan = result.value
-    ranges = await _merge_ranges(planned.moves)
+    ranges = await context.pacer.run(planned.ranges)
     view = {
         "from": planned.before,
         "to": planned.after,
@@ -185,23 +172,12 @@ def _required(params: dict[str, str], field: str) -> str:
     return params[field]
 
 
-async def _merge_ranges(pieces: Iterator[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
-    """Collect ranges (first, last, *owners), merging adjacent ones that have the same owners."""
-    found: list[tuple[Any, ...]] = []
-    async for first, last, *owners in _in_slices(pieces, RANGE_SLICE):
-        if found and found[-1][1:] == (first - 1, *owners):
-            found[-1] = (found[-1][0], last, *owners)
-        else:
-            found.append((first, last, *owners))
-    return found
-
-
 def _limit(params: dict[str, str]) -> int:
     return parse_int(params, "limit", MAX_PAGE_SIZE, 1, MAX_PAGE_SIZE) or MAX_PAGE_SIZE
 
 
 def _page(
-    ranges: list[tuple[Any, ...]],
+    listed: Ranges,
     digits: int,
     limit: int,
     params: dict[str, str],
@@ -209,10 +185,10 @@ def _page(
 ) -> dict[str, Any]:
     """Return the total share of the ranges, and the page that follows the position `after`."""
     after = _position(params, digits)
-    rest = [found for found in ranges if found[0] > after]
-    share = sum(last - first + 1 for first, last, *_ in ranges)
+    start = bisect_right(listed.ranges, after, key=itemgetter(0))
+    rest = listed.ranges[start : start + limit + 1]
     return {
-        "share": share / (1 << 4 * digits),
+        "share": listed.length / (1 << 4 * digits),
         "ranges": [_range(found, digits, names) for found in rest[:limit]],
         "next": f"{rest[limit - 1][1]:0{digits}x}" if len(rest) > limit else None,
     }
@@ -240,44 +216,20 @@ async def shares(context: AppContext, request: Request) -> Response:
     params = request.query("version", *READ_PARAMS)
     name = fields.name("name", request.names[0])
     version = parse_int(params, "version", None, 0, MAX_REVISION)
-    result = await read(context, params, lambda: context.machine.rings.whole(name, version))
-    whole: Plan = result.value
-    size = 1 << 4 * whole.digits
-    lengths: Counter[str] = Counter()
-    samples: list[str] = []
-    async for first, last, _, owner in _in_slices(whole.moves, RANGE_SLICE):
-        assert owner is not None, "every range has an owner"
-        lengths[owner] += last - first + 1
-        # The ranges cover the whole ring, so every sample up to `last` now has an owner.
-        samples += [owner] * (last * SAMPLES // size + 1 - len(samples))
+    result = await read(
+        context, params, lambda: context.machine.rings.whole(name, version, SAMPLES)
+    )
+    whole: Whole = result.value
+    lengths, samples = await context.pacer.run(whole.shares)
     members = sorted(lengths)
     places = {member: place for place, member in enumerate(members)}
     view: schemas.Shares = {
         "name": name,
-        "version": whole.after,
-        "members": [{"id": member, "share": lengths[member] / size} for member in members],
+        "version": whole.version,
+        "members": [{"id": member, "share": lengths[member] / whole.size} for member in members],
         "around": [places[member] for member in samples],
     }
     return Response(view, result.revision, headers=result.headers)
-
-
-async def _in_slices(
-    items: Iterable[_T], size: int, cost: Callable[[_T], int] = lambda item: 1
-) -> AsyncIterator[_T]:
-    """Iterate over items, yielding to the event loop after every `size` of them.
-
-    The items must not depend on state that can change in between.
-
-    Args:
-        cost: returns how much an item counts towards `size`.
-    """
-    spent = 0
-    for item in items:
-        yield item
-        spent += cost(item)
-        if spent >= size:
-            spent = 0
-            await asyncio.sleep(0)
 
 
 ROUTES = (

@@ -84,7 +84,7 @@ def test_finding_12_an_exception_in_apply_does_not_block_the_log(
         join = machine.rings.join
 
         def fail(command: JoinRing, envelope: Envelope) -> Any:
-            reply = join(command, envelope)
+            reply = yield from join(command, envelope)
             if command.member == "poison":
                 raise KeyError(command.member)
             return reply

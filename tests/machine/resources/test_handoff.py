@@ -32,6 +32,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError, RingInUse, SessionGone
 from raftcoord.machine import Machine
+from raftcoord.steps import finish
 from tests.machine.resources.test_hashring import walked
 
 KEYS = tuple(f"key-{number}" for number in range(16))
@@ -260,9 +261,7 @@ class Handover(RuleBasedStateMachine):
     @invariant()
     def state_matches_model(self) -> None:
         incarnations = self.machine.rings.handoff.incarnations.rows
-        locate = self.machine.rings._points.of(
-            "r", self.machine.rings.table.rows["r"], self.machine.rings._members_by_ring["r"]
-        ).algorithm.locate
+        locate = finish(self.machine.rings.points("r")).algorithm.locate
         for key, known in self.keys.items():
             part = self.machine.rings.handoff.at("r", locate(key.encode()))
             owner, former = (incarnations.get(("r", born)) for born in (part.owner, part.former))

@@ -373,13 +373,14 @@ def test_ring_points_are_limited() -> None:
 
 
 def test_the_points_kept_for_all_rings_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ring_points, "CACHE_POINTS", 4 * 128)
+    one = 128 * (ring_points.POINT_BYTES + len("m")) + ring_points.RING_BYTES
+    monkeypatch.setattr(ring_points, "CACHE_BYTES", 3 * one)
     machine = Machine()
     apply(machine, *[JoinRing(f"r{number}", "m") for number in range(10)])
     kept = machine.rings._points
     for number in [*range(10), 0, 9, 5, 0]:
         assert list(machine.rings.lookup(f"r{number}", ("key",))[0].members) == ["m"]
-        assert kept.size == sum(128 + ring_points.RING_SIZE for _ in kept._cached) <= 4 * 128
+        assert kept.size == len(kept._cached) * one <= 3 * one
     assert list(kept._cached) == ["r9", "r5", "r0"]
     apply(machine, JoinRing("big", "m", 100.0))
     assert list(machine.rings.lookup("big", ("key",))[0].members) == ["m"]

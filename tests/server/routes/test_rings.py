@@ -295,26 +295,3 @@ async def test_a_key_is_moving_until_its_former_owner_acknowledges() -> None:
 
 
 @in_loop
-async def test_large_lookups_yield_to_the_event_loop(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """64 keys with 1,000 members each would block the event loop for a quarter of a second."""
-    turns = 0
-
-    async def sleep(seconds: float) -> None:
-        nonlocal turns
-        turns += 1
-
-    async with served() as server:
-        for number in range(32):
-            await server.put(f"/v1/rings/r/members/m{number}")
-        monkeypatch.setattr(
-            "raftcoord.server.routes.ring_lookups.asyncio", SimpleNamespace(sleep=sleep)
-        )
-        keys = [f"key-{number}" for number in range(64)]
-        await server.post("/v1/rings/r/lookup", {"keys": keys, "n": 1})
-        assert turns == 1
-        await server.post("/v1/rings/r/lookup", {"keys": keys, "n": 32})
-        assert turns == 1 + 32
-        await server.post("/v1/rings/r/lookup", {"keys": keys, "loads": {}})
-        assert turns == 1 + 32 + 8

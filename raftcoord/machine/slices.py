@@ -1,0 +1,91 @@
+"""Application of a long entry in slices, between which the node serves its peers and clients.
+
+The end of one session can take seconds, and it must be atomic. So whenever the entry pauses, its
+changes are undone through the undo log, and they are redone when it continues. Readers and
+snapshots see the state before the entry until all of it has been applied. Where an entry pauses
+has no effect on its result, so each node may pause at other steps.
+"""
+
+from collections.abc import Callable
+from typing import Generic, NamedTuple, TypeVar, cast
+
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import Store
+from raftcoord.steps import Steps
+
+_T = TypeVar("_T")
+
+
+class _Moment(NamedTuple):
+    """The parts of the state that the undo log does not cover."""
+
+    clock: int
+    time: int
+    digest: int
+    changes: list[tuple[object, ...]]
+
+
+class _Pause(NamedTuple, Generic[_T]):
+    """A paused entry, and what is needed to continue it."""
+
+    entry: int
+    steps: Steps[_T]
+    moment: _Moment
+    redo: Callable[[], None]
+
+
+class Slices(Generic[_T]):
+    """Runner of the steps of one entry at a time. `_T` is the result of an entry."""
+
+    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+        self._store = store
+        self._deadlines = deadlines
+        self._pause: _Pause[_T] | None = None
+        self._before = _Moment(0, 0, 0, [])
+        self._deadline_before: int | None = None
+
+    def next_deadline(self) -> int | None:
+        """Return the earliest deadline of the visible state."""
+        if self._pause is not None:
+            # `Deadlines.first` would drop the timers that the entry has armed, which are hidden.
+            return self._deadline_before
+        first = self._deadlines.first()
+        return None if first is None else first[0]
+
+    def run(
+        self, index: int, begin: Callable[[], Steps[_T]], is_over: Callable[[], bool]
+    ) -> _T | None:
+        """Begin or continue an entry. Return its result, or None if it has paused.
+
+        Args:
+            index: the entry's log index.
+            begin: returns the steps of the entry.
+            is_over: called after each step; returns whether to pause.
+        """
+        store = self._store
+        if self._pause is None:
+            self._before = _Moment(store.clock, store.time, store.digest, [])
+            self._deadline_before = self.next_deadline()
+            steps = begin()
+        else:
+            assert self._pause.entry == index, f"entry {self._pause.entry} is not complete"
+            (_, steps, moment, redo), self._pause = self._pause, None
+            redo()
+            self._switch_to(moment)
+        try:
+            next(steps)
+            while not is_over():
+                next(steps)
+        except StopIteration as end:
+            return cast(_T, end.value)
+        self._pause = _Pause(index, steps, self._switch_to(self._before), store.hide())
+        return None
+
+    def _switch_to(self, moment: _Moment) -> _Moment:
+        """Install a moment, and return the one that it replaces."""
+        store = self._store
+        # Set the changes aside first: reading the digest would add those of half a command.
+        changes, store.changes = store.changes, []
+        former = _Moment(store.clock, store.time, store.digest, changes)
+        store.clock, store.time, store.digest, store.changes = moment
+        return former

@@ -1,0 +1,85 @@
+"""One budget of time per turn of the event loop, shared by all requests with long work.
+
+Followers campaign after 0.4 s without a heartbeat. It is not enough for each request to yield
+regularly: a thousand of them would still fill one turn.
+"""
+
+import asyncio
+import math
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import TypeVar
+
+from raftcoord.steps import Steps
+
+BUDGET = 0.005
+"""Seconds after which a turn starts no further step."""
+WOKEN_PER_TURN = 32
+LONG_JOBS = 4
+"""Computations that may be under way beyond their first slice. Each can hold 100 MB."""
+
+_T = TypeVar("_T")
+
+
+class Pacer:
+    """Scheduler of long work.
+
+    Args:
+        now: monotonic clock in seconds, which must advance within a turn. uvloop's does not.
+    """
+
+    def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
+        self._now = now
+        self._until: float | None = None
+        self._is_scheduled = False
+        self._queue: deque[asyncio.Future[None]] = deque()
+        self._long_jobs = asyncio.Semaphore(LONG_JOBS)
+
+    async def run(self, steps: Steps[_T]) -> _T:
+        """Run a computation and return its result. Its first step never waits."""
+        result = self._advance(steps, -math.inf) or self._advance(steps, await self.next_turn())
+        if not result:
+            async with self._long_jobs:
+                while not result:
+                    result = self._advance(steps, await self.next_turn())
+        return result[0]
+
+    def _advance(self, steps: Steps[_T], until: float) -> list[_T]:
+        """Run at least one step, and more until a time. Return the result in a list, if any."""
+        try:
+            next(steps)
+            while self._now() < until:
+                next(steps)
+        except StopIteration as end:
+            return [end.value]
+        return []
+
+    async def next_turn(self) -> float:
+        """Wait until a turn has time left, which may be this one. Return when that time ends."""
+        loop, is_new = asyncio.get_running_loop(), True
+        while (is_new and self._queue) or (self._until is not None and self._now() >= self._until):
+            future: asyncio.Future[None] = loop.create_future()
+            # A request that was woken but found the budget spent stays at the front.
+            (self._queue.append if is_new else self._queue.appendleft)(future)
+            await future
+            is_new = False
+        if self._until is None:
+            self._until = self._now() + BUDGET
+            self._schedule_renewal()
+        return self._until
+
+    def _schedule_renewal(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._renew)
+
+    def _renew(self) -> None:
+        """Renew the budget, and wake the first requests in the queue."""
+        self._until, self._is_scheduled = None, False
+        for _ in range(min(len(self._queue), WOKEN_PER_TURN)):
+            future = self._queue.popleft()
+            if not future.done():
+                future.set_result(None)
+        if self._queue:
+            self._schedule_renewal()
