@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterable
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
+from functools import partial
 from threading import TIMEOUT_MAX
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from weakref import finalize
 
+from raftcoord.client.errors import Misused
 from raftcoord.client.leases import LeaseManager
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.owners import OwnerNames, parse_client_name, process_meta
 from raftcoord.client.locks.registry import LockRegistry
 from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.rings.cache import RingCache
+from raftcoord.client.rings.membership import Memberships
 from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.background import Background
 from raftcoord.client.transport.addresses import (
@@ -63,7 +67,10 @@ class Core:
         self.registry = LockRegistry()
         self.background = Background()
         self.connection = self.new_connection()
-        self.leases = LeaseManager(self.background, self.connection, process_meta(self.name))
+        meta = process_meta(self.name)
+        new_leases = partial(LeaseManager, self.background, self.connection, meta)
+        self.leases = new_leases()
+        self.members = Memberships(self.connection, new_leases)
         self.sweeper = Sweeper(self.connection, self.registry, self.background.submit)
         self.locker = self.locker_for(self.connection)
         self.leases.verify = self.locker.verify
@@ -71,9 +78,10 @@ class Core:
         self._in_children: dict[int, Core] = {}
         exits.add(self)
         # Stop the thread when the client and all its objects have been garbage-collected.
-        dropped = finalize(
-            self, _close_later, self.background, self.leases, self.connection, self._rings
+        self._parts = _Parts(
+            self.background, self.connection, self.leases, self.members, self._rings
         )
+        dropped = finalize(self, self._parts.close_later)
         dropped.atexit = False  # `exits` handles interpreter exit
 
     def for_process(self) -> Core:
@@ -116,22 +124,37 @@ class Core:
         return self._rings.setdefault(name, RingCache(self.connection, name))
 
     def close(self) -> None:
-        """Release everything and stop the thread. Further calls do nothing."""
-        if self.background.is_running:
-            limit = min(CLOSE_GRACE + self.retry_timeout, TIMEOUT_MAX)
+        """End the ring members, release everything else, and stop the thread.
+
+        Inside a member's block or callback, this returns at once and the rest happens afterwards.
+        """
+        stopping = self.stop_serving()
+        closing = self._parts.close_later()
+        if closing is not None:
+            if self.members.waits_for():
+                return
             with suppress(RaftcoordError, FutureTimeout):
-                self.background.submit(_close(*self._parts())).result(limit)
+                if stopping is not None:
+                    self.background.run(self.members.stop())  # refuses to block its own thread
+                closing.result(min(CLOSE_GRACE + self.retry_timeout, TIMEOUT_MAX))
         self.background.stop()
 
-    def _parts(self) -> tuple[LeaseManager, ClusterConnection, dict[str, RingCache]]:
-        return self.leases, self.connection, self._rings
+    def stop_serving(self) -> Future[None] | None:
+        """See `exits.Holder`."""
+        members = self.members.current()
+        if members and self.background.is_running:
+            for member in members:
+                member.served.is_closed = True
+            with suppress(Misused):  # another thread has just closed the client
+                return self.background.submit(self.members.stop())
+        return None
 
     def release_at_exit(self) -> Future[None] | None:
         """See `exits.Holder`."""
 
         async def release() -> None:
             self.background.end_with_process()
-            await self.leases.close()
+            await self._parts.release()
 
         return self.background.submit(release()) if self.background.is_running else None
 
@@ -154,35 +177,31 @@ class Forkable:
         self._original_core = core
 
 
-def _forget_rings() -> None:
-    """Make a forked child reload its rings: the thread that updates them is the parent's."""
-    for core in exits.holders():
-        if isinstance(core, Core):
-            for ring in core._rings.values():
-                ring.snapshot = None
+class _Parts(NamedTuple):
+    """What closing a core needs, without a reference that would keep the core alive."""
 
+    background: Background
+    connection: ClusterConnection
+    leases: LeaseManager
+    members: Memberships
+    rings: dict[str, RingCache]
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_forget_rings)
+    def close_later(self) -> Future[None] | None:
+        """Start closing, without blocking: the garbage collector may call this in any thread."""
+        if self.background.is_running:
+            with suppress(Misused):
+                closing = self.background.submit(self._close())
+                closing.add_done_callback(lambda _: self.background.stop())
+                return closing
+        return None
 
+    async def _close(self) -> None:
+        await self.members.stop()  # first: their blocks and callbacks may rely on locks
+        await self.release()
+        for ring in list(self.rings.values()):
+            await ring.close()
+        await self.connection.close()
 
-async def _close(
-    leases: LeaseManager, connection: ClusterConnection, rings: dict[str, RingCache]
-) -> None:
-    for ring in rings.values():
-        await ring.close()
-    await leases.close()
-    await connection.close()
-
-
-def _close_later(
-    background: Background,
-    leases: LeaseManager,
-    connection: ClusterConnection,
-    rings: dict[str, RingCache],
-) -> None:
-    """Close a client without blocking: the garbage collector may call this in any thread."""
-    if background.is_running:
-        with suppress(RaftcoordError):
-            closed = background.submit(_close(leases, connection, rings))
-            closed.add_done_callback(lambda _: background.stop())
+    async def release(self) -> None:
+        """End all sessions except those of members that may still be serving."""
+        await asyncio.gather(self.leases.close(), self.members.wait_until_left())

@@ -126,6 +126,9 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             self._core.background.run(self._end_session())
         self._running().close()
 
+    def stop_serving(self) -> None:
+        """Do nothing: groups have no handoff. See `exits.Holder`."""
+
     def release_at_exit(self) -> Future[None] | None:
         """Leave all groups when the process ends; see `exits.Holder`."""
         background = self._core.background
@@ -231,8 +234,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
         async def update() -> None:
             async def put(ring: dict[str, Any]) -> None:
-                if _name(self._member_id) not in _members(ring):
-                    raise coordination.MemberNotJoined(group_id, self._member_id)
+                self._check_joined(group_id, ring)
                 await self._put(group_id, capabilities, ring["version"])
 
             await self._change(group_id, put)
@@ -244,22 +246,29 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self, group_id: bytes, capabilities: coordination.Capabilities | None, version: int
     ) -> None:
         body = {"session": self._session, "meta": _packed(capabilities)}
-        target = f"{_ring(group_id)}/members/{quote(_name(self._member_id), safe='')}"
-        await self._request("PUT", target, body, key=self._new_key(), version=version)
+        await self._request("PUT", self._member(group_id), body, version=version)
+
+    def _member(self, group_id: bytes) -> str:
+        return f"{_ring(group_id)}/members/{quote(_name(self._member_id), safe='')}"
+
+    def _check_joined(self, group_id: bytes, ring: dict[str, Any]) -> None:
+        """Raise MemberNotJoined unless this coordinator, not another with its id, is a member."""
+        sessions = {member["id"]: member.get("session") for member in ring["members"]}
+        if sessions.get(_name(self._member_id)) != self._session:
+            raise coordination.MemberNotJoined(group_id, self._member_id)
 
     def leave_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
         """Leave a group. Raises GroupNotCreated, MemberNotJoined."""
 
+        async def delete(ring: dict[str, Any]) -> None:
+            self._check_joined(group_id, ring)
+            await self._request("DELETE", self._member(group_id), version=ring["version"])
+
         async def leave() -> None:
             self._joined.pop(group_id, None)
             self._joined_groups.discard(group_id)
-            target = f"{_ring(group_id)}/members/{quote(_name(self._member_id), safe='')}"
-            try:
-                left = await self._request("DELETE", target, key=self._new_key())
-            except UnknownRing:
-                raise coordination.GroupNotCreated(group_id) from None
-            if not left["changed"]:
-                raise coordination.MemberNotJoined(group_id, self._member_id)
+            self._to_rejoin.discard(group_id)
+            await self._change(group_id, delete)
 
         return self._submit(leave)
 

@@ -59,8 +59,8 @@ def test_a_member_rejoins_after_session_expiry(driver: Driver) -> None:
             await driver.until(lambda: len(served(member)) == len(KEYS))
             driver.cluster.advance(61)
             await driver.until(lambda: seen == ["assigned", "revoked", "assigned"])
+            await driver.until(lambda: len(served(member)) == len(KEYS))
             assert not member.lost.is_set()
-            assert len(served(member)) == len(KEYS)
 
     driver.run(scenario)
 

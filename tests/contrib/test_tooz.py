@@ -96,6 +96,28 @@ assert coordinator.get_members(b"g").get() == {b"worker-1"}
 """
 
 
+SHARES_ITS_ID = """
+import sys
+from tooz import coordination
+
+url = f"raftcoord://{sys.argv[1]}"
+old, new = (coordination.get_coordinator(url, b"worker-1") for _ in range(2))
+old.start()
+new.start()
+new.create_group(b"g").get()
+new.join_group(b"g", {"of": "new"}).get()
+for change in (old.update_capabilities(b"g", {"of": "old"}), old.leave_group(b"g")):
+    try:
+        change.get()
+    except coordination.MemberNotJoined:
+        continue
+    raise AssertionError("it changed another coordinator's membership")
+assert new.get_member_capabilities(b"g", b"worker-1").get() == {"of": "new"}
+new.leave_group(b"g").get()
+assert not new.get_members(b"g").get()
+"""
+
+
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     """Provide a virtual environment with the wheel and tooz."""
@@ -111,6 +133,12 @@ def test_the_end_of_a_process_ends_its_membership_and_locks(
     with raftcoord_cluster.client() as client:
         assert client.ring("tooz/g").members() == {}
         assert not client.lock("tooz/volume-7").locked()
+
+
+def test_a_coordinator_changes_only_its_own_membership(
+    environment: Environment, raftcoord_cluster: MemoryCluster
+) -> None:
+    environment.run("-W", "ignore", "-c", SHARES_ITS_ID, raftcoord_cluster.address)
 
 
 def test_a_secured_node_is_reached_by_the_options_of_the_url(

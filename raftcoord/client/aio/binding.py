@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any
 
 from raftcoord.client.core import Core
@@ -20,8 +22,9 @@ class LoopBinding:
         self._original_core = core
         self._entered: Core | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._locker: Locker | None = None
-        self._callback_tasks: set[asyncio.Task[Any]] = set()
+        # Keeps a parent's locker alive in a forked child: its cleanup would close shared sockets.
+        self._lockers: dict[Core, Locker] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
 
     @property
     def core(self) -> Core:
@@ -32,7 +35,7 @@ class LoopBinding:
         """Bind the client to the running loop. Raises Misused if it is bound to another one."""
         loop, core = asyncio.get_running_loop(), self.core
         if core is not self._entered:  # the first use, or the first in a forked child
-            self._entered, self._loop, self._locker = core, loop, None
+            self._entered, self._loop = core, loop
             # After the loop is closed, no code can release the locks: let them expire.
             core.leases.is_wanted = lambda: not loop.is_closed()
         elif loop is not self._loop:
@@ -43,48 +46,63 @@ class LoopBinding:
     def locker(self) -> Locker:
         """The locker of this event loop. Raises Misused in another loop."""
         self.enter()
-        if self._locker is None:
-            self._locker = self.core.locker_for(self.core.new_connection())
-        return self._locker
+        core = self._entered
+        assert core is not None
+        if core not in self._lockers:
+            self._lockers[core] = core.locker_for(core.new_connection())
+        return self._lockers[core]
 
     @property
     def connection(self) -> ClusterConnection:
         """The cluster connection of this event loop."""
         return self.locker.connection
 
+    def can_run(self) -> bool:
+        """Return False if the loop is closed, or has stopped and the main thread has ended."""
+        loop = self._loop
+        if loop is None or loop.is_closed():
+            return False
+        return loop.is_running() or threading.main_thread().is_alive()
+
     def call_soon(self, call: Callable[..., object], *args: Any) -> None:
         """Schedule a function or coroutine function from any thread, unless the loop is closed."""
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._call, call, *args)
 
-    def run(self, call: Callable[..., object], *args: Any) -> Future[None]:
-        """Run a function or coroutine function in the loop, and return a future for its completion.
+    def run(self, work: Coroutine[Any, Any, None]) -> Future[None]:
+        """Run a coroutine in the loop, and return a future for its completion.
 
         Call it from another thread. Raises RuntimeError if the loop is closed.
         """
         assert self._loop is not None
-
-        async def done() -> None:
-            result = call(*args)
-            if asyncio.iscoroutine(result):
-                await result
-
-        running = done()
         try:
-            return asyncio.run_coroutine_threadsafe(running, self._loop)
+            return asyncio.run_coroutine_threadsafe(work, self._loop)
         except RuntimeError:
-            running.close()
+            work.close()
             raise
 
     def _call(self, call: Callable[..., object], *args: Any) -> None:
         result = call(*args)
         if asyncio.iscoroutine(result):
-            task = asyncio.get_running_loop().create_task(result)
-            self._callback_tasks.add(task)
-            task.add_done_callback(self._callback_tasks.discard)
+            self._spawn(result)
+
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     async def close(self) -> None:
-        """Release everything the client holds, and close its connections."""
-        if self._locker is not None:
-            await self._locker.connection.close()
-        await asyncio.get_running_loop().run_in_executor(None, self.core.close)
+        """Close the client; see `Core.close`. Closing continues if the caller is cancelled."""
+        core = self.core
+        closing = self._spawn(self._close(core, core.stop_serving()))
+        if not core.members.waits_for(asyncio.current_task()):
+            await asyncio.shield(closing)
+
+    async def _close(self, core: Core, stopping: Future[None] | None) -> None:
+        if stopping is not None:
+            with suppress(Misused):  # another call has closed the client meanwhile
+                await asyncio.wrap_future(stopping)
+        if core in self._lockers and core.background.is_own_process:
+            await self._lockers[core].connection.close()
+        await asyncio.get_running_loop().run_in_executor(None, core.close)

@@ -301,7 +301,11 @@ class AsyncClient(Handle):
         return AsyncWatch(WatchStream(self._binding.connection, prefix, since))
 
     async def close(self) -> None:
-        """Release everything the client holds, and close its connections."""
+        """Release everything the client holds, and close its connections.
+
+        Ring members leave first, so this waits for their `serving` blocks and callbacks. Inside
+        one of those it returns at once, and the client closes afterwards.
+        """
         await self._binding.close()
 
     async def __aenter__(self) -> Self:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterable
+import inspect
+import os
+from collections.abc import Callable, Generator, Iterable, Mapping
+from concurrent.futures import Future
 from typing import Any, Self, Unpack
 
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import (
+    Duration,
     MemberFields,
     MemberOptions,
     RingOptions,
@@ -16,8 +20,10 @@ from raftcoord.client.options import (
     parse_member_options,
 )
 from raftcoord.client.rings.cache import RingCache, RingSnapshot
-from raftcoord.client.rings.membership import Hooks, Membership, RangeHook
+from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
+from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
+from raftcoord.client.rings.serving import Serving
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.handles import Handle
 
@@ -36,50 +42,64 @@ class AsyncMember(Handle):
     ) -> None:
         self.lost = asyncio.Event()
         self._binding = binding
-        self._ttl, fields, callbacks = parse_member_options(options)
-        for option, call in callbacks.items():
+        self._ring, self._name = cache.name, name
+        self._ttl, self._fields, given = parse_member_options(options)
+        for option, call in given.items():
             check_callback(option, call, awaited=True)
-        self._on_lost = callbacks["on_lost"]
-        hooks = Hooks(
-            self._as_hook(callbacks["on_assigned"]),
-            self._as_hook(callbacks["on_revoked"]),
-            self._handle_loss,
-        )
-
-        async def join() -> Membership:
-            core = binding.core
-            membership = Membership(core.connection, core.leases, cache, name, fields, hooks)
-            await membership.join(self._ttl)
-            return membership
-
-        self._join = join
+        self._callbacks = _LoopCallbacks(binding, self.lost, given)
+        self._core = binding.core
         self._membership: Membership | None = None
-
-    def _handle_loss(self, _: str) -> None:
-        self._binding.call_soon(self.lost.set)
-        if self._on_lost is not None:
-            self._binding.call_soon(self._on_lost)
-
-    def _as_hook(self, call: Callable[[Ranges], object] | None) -> RangeHook:
-        async def notify(ranges: Ranges) -> None:
-            if call is not None:
-                await asyncio.wrap_future(self._binding.run(call, ranges))
-
-        return notify
 
     async def _joined(self) -> Self:
         if self._membership is None:
             self._binding.enter()
-            joining = self._binding.core.background.submit(self._join())
-            self._membership = await asyncio.wrap_future(joining)
+            core = self._core = self._binding.core
+            cache, fields = core.ring(self._ring), self._fields
+            membership = self._membership = Membership(
+                core.members, cache, self._name, fields, self._ttl, self._callbacks
+            )
+            try:
+                await asyncio.wrap_future(core.background.submit(membership.join()))
+            except BaseException:  # after a cancellation, the background thread still joins
+                self._membership = None
+                with ignoring_closed_client():
+                    core.background.submit(membership.leave())
+                raise
         return self
+
+    @property
+    def _active(self) -> Membership:
+        """The membership. Raises Misused before the member has joined."""
+        if self._membership is None:
+            text = "the member has not joined yet: use `async with ring.join(...)`, or await it"
+            raise Misused(text, reason="not-joined")
+        return self._membership
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self._joined().__await__()
 
+    def serving(self, key: str) -> Serving:
+        """Return a block in which this member serves a key; the key's handover waits for it.
+
+        Example:
+            async with member.serving("job:7") as mine:
+                await write(token=mine.token)
+
+        Entering the block sends no request, and yields the key's range. Plain `with` works too, in
+        any thread.
+
+        Raises:
+            NotOwner: on entry, if the key is moving or belongs to another member.
+            Misused: on entry, if the ring has no `handoff`.
+        """
+        return Serving(self._active.served, key)
+
     def range_of(self, key: str) -> Range | None:
-        """Return the key's range, with its token, or None if this member may not serve it now."""
-        return None if self._membership is None else self._membership.range_of(key)
+        """Return the key's range, with its token, or None if this member may not serve it now.
+
+        The range may move at the next `await`, or earlier. To work on the key, use `serving`.
+        """
+        return None if self._membership is None else self._membership.served.range_of(key)
 
     async def update(self, **fields: Unpack[MemberFields]) -> None:
         """Change fields of the member. A value of None removes the field.
@@ -90,26 +110,72 @@ class AsyncMember(Handle):
         Raises:
             Malformed: a value is invalid.
             SessionGone: the member's session has just ended. It rejoins automatically, so retry.
-            UnknownMember: the member has left the ring.
+            UnknownMember: the member has left the ring, or was removed or replaced.
         """
         check_options(fields, MemberFields)
-        if self._membership is None:
-            text = "the member has not joined yet: use `async with ring.join(...)`, or await it"
-            raise Misused(text, reason="not-joined")
-        updating = self._binding.core.background.submit(self._membership.update(fields))
-        await asyncio.wrap_future(updating)
+        await asyncio.wrap_future(self._core.background.submit(self._active.update(fields)))
+
+    async def drain(self, timeout: Duration | None = None) -> None:
+        """Set `state="draining"`, and wait until this member has handed all its ranges over.
+
+        It stays in the ring, and `update(state="active")` gives it keys again.
+
+        Args:
+            timeout: seconds to wait; None waits forever.
+
+        Raises:
+            TimeoutError: a block or a callback is still running. The drain continues.
+            Misused: the caller is inside such a block or callback.
+        """
+        draining = self._active.drain(timeout, asyncio.current_task())
+        await asyncio.wrap_future(self._core.background.submit(draining))
 
     async def leave(self) -> None:
-        """Stop serving all ranges and leave the ring."""
+        """Wait for the open `serving` blocks and for `on_revoked`, then leave the ring.
+
+        Inside such a block or a callback, this returns at once, and the member leaves afterwards.
+        """
         if self._membership is not None:
-            leaving = self._binding.core.background.submit(self._membership.leave())
-            await asyncio.shield(asyncio.wrap_future(leaving))
+            served = self._membership.served
+            served.is_closed = True
+            with ignoring_closed_client():
+                leaving = self._core.background.submit(self._membership.leave())
+                if not served.waits_for(asyncio.current_task()):
+                    await asyncio.shield(asyncio.wrap_future(leaving))
 
     async def __aenter__(self) -> Self:
         return await self._joined()
 
     async def __aexit__(self, *error: object) -> None:
         await self.leave()
+
+
+class _LoopCallbacks(Callbacks):
+    """A member's callbacks, run in the program's event loop."""
+
+    def __init__(
+        self, binding: LoopBinding, lost: asyncio.Event, options: Mapping[str, Any]
+    ) -> None:
+        super().__init__(options)
+        self._binding = binding
+        self._lost = lost
+
+    def start(self, call: RangeCallback, ranges: Ranges, scope: Scope) -> Future[None]:
+        async def run() -> None:
+            with scope:
+                result = call(ranges)
+                if inspect.isawaitable(result):
+                    await result
+
+        return self._binding.run(run())
+
+    def report_loss(self) -> None:
+        self._binding.call_soon(self._lost.set)
+        if self.on_lost is not None:
+            self._binding.call_soon(self.on_lost)
+
+    def can_run(self) -> bool:
+        return self._binding.can_run()
 
 
 class AsyncRing(Handle):
@@ -124,25 +190,27 @@ class AsyncRing(Handle):
     def __init__(self, binding: LoopBinding, cache: RingCache) -> None:
         self._binding = binding
         self._last_cache = cache
+        self._process = os.getpid()
 
     @property
     def _cache(self) -> RingCache:
-        self._last_cache = self._binding.core.ring(
-            self._last_cache.name
-        )  # a forked child has its own cache
+        """The ring's cache in this process: only the parent's thread updates the parent's."""
+        if self._process != os.getpid():
+            self._last_cache = self._binding.core.ring(self._last_cache.name)
+            self._process = os.getpid()
         return self._last_cache
 
     def _label(self) -> str:
         return self._cache.name
 
     async def _snapshot(self) -> RingSnapshot:
-        if self._last_cache.is_closed:
+        cache = self._cache
+        if cache.is_closed:
             raise Misused("the client is closed", reason="closed")
-        snapshot = self._last_cache.snapshot
+        snapshot = cache.snapshot
         if snapshot is None:
-            background = self._binding.core.background
-            await asyncio.wrap_future(background.submit(self._cache.load()))
-            snapshot = self._last_cache.snapshot
+            await asyncio.wrap_future(self._binding.core.background.submit(cache.load()))
+            snapshot = cache.snapshot
         assert snapshot is not None
         return snapshot
 

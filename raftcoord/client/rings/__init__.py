@@ -1,5 +1,10 @@
 """Consistent-hash rings, shared by the blocking and asyncio clients.
 
 - `cache`: the local copy that serves lookups.
-- `membership`: joining a ring, and handing off key ranges.
+- `membership`: the life cycle of a member.
+- `assignments`, `records`: reads and writes of a member's state in the cluster.
+- `subscription`: the updates that `cache` and `assignments` receive.
+- `handover`: the order of a member's callbacks and blocks.
+- `serving`: the ranges that a member may serve, and its open blocks.
+- `ranges`: intervals of ring positions.
 """

@@ -1,9 +1,13 @@
-"""Ring membership, and tracking of the key ranges that a member may serve.
+"""The life cycle of a ring member: joining, following its assignments, and ending.
 
-With `handoff`, a key never has two owners. A member that loses a range stops serving it, calls
-`on_revoked`, and only then acknowledges. A stale view is safe: the range is not reassigned until
-the member acknowledges or its session expires, and the member notices expiry before the cluster
+With `handoff`, a key never has two owners. A member acknowledges the loss of a range only after its
+program has stopped serving it; see `handover`. A stale view is safe: the range is not reassigned
+until the member acknowledges or its session ends, and the member notices expiry before the cluster
 does.
+
+Each member has a session of its own. Closing that session removes exactly this incarnation of the
+name and acknowledges all its ranges, in one step. A member whose program may still be serving lets
+the session expire instead, which affects no lock and no other member.
 
 Source: docs/rings.md.
 """
@@ -12,235 +16,391 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+import math
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any, Final
 
 from raftcoord import arguments
-from raftcoord.client.leases import Lease, LeaseManager
-from raftcoord.client.options import check_fields
+from raftcoord.client.errors import Misused
+from raftcoord.client.leases import RENEWALS_PER_TTL, Lease, LeaseManager
+from raftcoord.client.options import Duration, check_fields
 from raftcoord.client.rings.assignments import AssignmentReader
 from raftcoord.client.rings.cache import RingCache
-from raftcoord.client.rings.ranges import Range, Ranges, find, intersect, subtract
+from raftcoord.client.rings.handover import Callbacks, Handover
+from raftcoord.client.rings.records import MemberRecord
+from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember
-from raftcoord.hashring import position
+from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember, UnknownSession
 
 RETRY_DELAY: Final = 1.0
 """Seconds before a failed request or callback is retried."""
 _log = logging.getLogger("raftcoord.client")
 
-RangeHook = Callable[[Ranges], Awaitable[None]]
-
-
-class Hooks(NamedTuple):
-    """Callbacks of a member, called in the background thread.
-
-    Attributes:
-        assigned: receives ranges that the member may serve from now on.
-        revoked: receives lost ranges, and returns when the member has stopped serving them.
-        lost: receives the reason why the membership ended.
-    """
-
-    assigned: RangeHook
-    revoked: RangeHook
-    lost: Callable[[str], None]
-
 
 class Membership:
-    """One member of a ring, maintained in the background thread.
+    """One member of a ring. Its coroutines run in the background thread.
 
     Args:
         fields: weight, state, zone, address and meta, as in the HTTP API.
+        ttl: time to live of the member's session, in seconds.
 
     Attributes:
-        lost: why the membership ended, or None.
+        has_stopped: set when an ending member no longer waits for its program.
     """
 
     def __init__(
         self,
-        connection: ClusterConnection,
-        leases: LeaseManager,
+        group: Memberships,
         cache: RingCache,
         member: str,
         fields: Mapping[str, Any],
-        hooks: Hooks,
+        ttl: float,
+        callbacks: Callbacks,
     ) -> None:
-        self.lost: str | None = None
-        self._connection = connection
-        self._leases = leases
-        self._cache = cache
         self._member = arguments.name("member", member)
-        self._reader = AssignmentReader(connection, cache, self._member)
+        self.served = ServedRanges(cache.name, self._member)
+        self.leases = group.new_leases()
+        self.has_stopped = asyncio.Event()
+        self._group = group
+        self._connection = group.connection
+        self._cache = cache
         self._fields = dict(fields)
-        self._updating = asyncio.Lock()  # each PUT sends all fields, so updates must not overlap
-        self._hooks = hooks
-        self._target = f"/v1/rings/{quote(cache.name, safe='')}"
-        self._ttl = 0.0
+        self._ttl = ttl
+        self._callbacks = callbacks
+        self._handover = Handover(self.served, callbacks)
+        self._record = MemberRecord(self._connection, cache, self._member)
+        self._writing = asyncio.Lock()  # each PUT sends all fields, so they must not overlap
         self._lease: Lease | None = None
-        self._ranges: Ranges = ()
+        self._own_sessions: set[int] = set()  # those under which the ring may list the member
+        self._reader: AssignmentReader | None = None  # None until the ring lists `_lease`
         self._acknowledged = 0
         self._changed = asyncio.Event()
+        self._drains: list[asyncio.Future[None]] = []
         self._task: asyncio.Task[None] | None = None
+        self._end_reason: str | None = None
+        self._ending: asyncio.Task[RaftcoordError | None] | None = None
 
-    def range_of(self, key: str) -> Range | None:
-        """Return the key's range if the member may serve it now, or None. Thread-safe."""
-        ranges, snapshot, lease = self._ranges, self._cache.snapshot, self._lease
-        if not ranges or snapshot is None or lease is None or lease.remaining() <= 0:
-            return None
-        return find(ranges, position(key, snapshot.ring.algorithm.id))
+    # Joining.
 
-    async def join(self, ttl: float) -> None:
+    async def join(self) -> None:
         """Join the ring, and wait until the local copy contains the member.
 
-        Raises Malformed, LimitReached, and as `ClusterConnection.request`.
+        Raises Malformed, LimitReached, Misused, and as `ClusterConnection.request`.
         """
-        self._ttl = ttl
-        version = await self._enter()
         try:
-            await self._reader.start(version, self._changed.set)
+            self._group.add(self)
+            self._task = asyncio.create_task(self._start())
+            await self._task
         except BaseException:
-            await self.leave()
+            self.end("it could not join")
             raise
-        self._changed.set()
-        self._task = asyncio.get_running_loop().create_task(self._follow())
 
-    async def update(self, fields: Mapping[str, Any]) -> None:
-        """Change fields; None removes one. Raises Malformed, and as `ClusterConnection.request`."""
-        async with self._updating:
-            changed = {**self._fields, **fields}
-            changed = {field: value for field, value in changed.items() if value is not None}
-            check_fields(changed)
-            lease = self._lease
-            if self.lost is not None or lease is None:
-                text = f"{self._member} is not a member of {self._cache.name}: {self.lost}"
-                raise UnknownMember(text, ring=self._cache.name, member=self._member)
-            response = await self._connection.request(
-                "PUT", self._path, {**changed, "session": lease.id}
-            )
-            self._fields = changed
-        await self._cache.catch_up(response.value["version"])
+    async def _start(self) -> None:
+        while True:
+            lease = await self._open_session()
+            try:
+                version = await self._record.replace({**self._fields, "session": lease.id})
+                break
+            except SessionGone:
+                lease.end("the cluster ended its session")
+        reader = await self._start_reader(version)
+        assignment = await reader.fetch(lease.id)
+        if assignment is not None:  # `serving` must know at once whether the ring has handoff
+            self.served.view = View(handoff=assignment.handoff)
+        await self._cache.catch_up(version)
+        self._task = asyncio.create_task(self._follow())
 
-    async def _enter(self) -> int:
-        """Join under a live session. Returns the ring's version."""
+    async def _open_session(self) -> Lease:
+        """Open a session for the member, which must hold no ranges."""
         loop = asyncio.get_running_loop()
-        self._acknowledged = 0
 
         def ended(_: str) -> None:
             loop.call_soon_threadsafe(self._changed.set)
 
-        while True:
-            lease = await self._leases.get(self._ttl, self)
-            try:
-                body = {**self._fields, "session": lease.id}
-                response = await self._connection.request("PUT", self._path, body)
-            except SessionGone:
-                lease.detach(self)
-                lease.end("the cluster ended its session")
-                continue
-            except BaseException:
-                lease.detach(self)
-                raise
-            if lease.transfer(self, (self, "joined"), ended):
-                self._lease = lease
-                return int(response.value["version"])
+        await self._stop_reader()
+        lease = await self.leases.get(self._ttl, self)
+        lease.transfer(self, self, ended)
+        self._lease, self._acknowledged = lease, 0
+        self._own_sessions.add(lease.id)
+        return lease
 
-    @property
-    def _path(self) -> str:
-        return f"{self._target}/members/{quote(self._member, safe='')}"
+    async def _start_reader(self, version: int) -> AssignmentReader:
+        reader = AssignmentReader(self._connection, self._cache, self._member)
+        try:
+            await reader.start(version, self._changed.set)
+        except BaseException:
+            await reader.stop()
+            raise
+        self._reader = reader
+        return reader
+
+    async def _stop_reader(self) -> None:
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            await reader.stop()
+
+    # Following.
 
     async def _follow(self) -> None:
-        while self.lost is None:
-            await self._changed.wait()
+        while self._ending is None:
             self._changed.clear()
+            drains = list(self._drains)  # this pass sees the change that they have made
             try:
-                if self._lease is not None and self._lease.end_reason is not None:
-                    await self._rejoin()
-                if self.lost is None:
-                    await self._reconcile()
+                is_done = await self._reconcile()
             except RaftcoordError as error:
                 _log.warning("member %s cannot fetch its ranges, retrying: %s", self._member, error)
-                await asyncio.sleep(RETRY_DELAY)
-                self._changed.set()
+                is_done = False
+            if is_done and not self._handover.held:
+                self._finish_drains(drains)
+            await (self._wait_for_change() if is_done else asyncio.sleep(RETRY_DELAY))
+            if not self._callbacks.can_run():
+                self.end("its event loop has ended")
 
-    async def _rejoin(self) -> None:
-        """Revoke all ranges after the session ended, and rejoin unless the name is taken."""
-        lease, (revoked, self._ranges) = self._lease, (self._ranges, ())
-        assert lease is not None
-        if revoked:
-            await self._call_hook(self._hooks.revoked, revoked)
-        entry = await self._reader.entry()
-        if entry.exists and entry.session != lease.id:
-            self._mark_lost("another client joined under its name")
-        else:
-            await self._enter()
+    async def _wait_for_change(self) -> None:
+        while not self._changed.is_set() and self._callbacks.can_run():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._ttl / RENEWALS_PER_TTL):
+                    await self._changed.wait()
 
-    async def _reconcile(self) -> None:
-        """Fetch the member's ranges, then revoke, acknowledge and assign, in that order."""
-        lease = self._lease
-        assert lease is not None
-        assignment = await self._reader.fetch(lease.id)
-        if assignment is None:
-            await self._leases.renew(lease)
-            if lease.end_reason is None:
-                self._mark_lost("it was removed from the ring or replaced")
-            self._changed.set()
-            return
-        version, current = assignment.version, assignment.ranges
-        before = self._ranges
-        self._ranges = intersect(before, current)
-        revoked = subtract(before, current)
-        if revoked:
-            await self._call_hook(self._hooks.revoked, revoked)
-        if assignment.handoff and version > self._acknowledged:
-            await self._acknowledge(lease, version)
-        self._ranges = current
-        assigned = subtract(current, before)
-        if assigned:
-            await self._call_hook(self._hooks.assigned, assigned)
-
-    async def _acknowledge(self, lease: Lease, version: int) -> None:
-        body = {"version": version, "session": lease.id}
-        await self._connection.request("POST", f"{self._path}/ack", body)
-        self._acknowledged = version
-
-    async def _call_hook(self, hook: RangeHook, ranges: Ranges) -> None:
-        """Call a hook until it succeeds: after a failure, the member may still be serving."""
-        while self.lost is None:
+    async def _reconcile(self) -> bool:
+        """Revoke, acknowledge and assign, in that order. Return False if this must be repeated."""
+        while True:
+            lease = self._lease
+            assert lease is not None
+            if lease.end_reason is not None:
+                if not await self._handover.revoke():
+                    return False
+                await self._open_session()
+                continue
             try:
-                await hook(ranges)
-            except Exception:  # noqa: BLE001  # user code may raise anything
-                _log.exception("a range callback of member %s failed, retrying", self._member)
-                await asyncio.sleep(RETRY_DELAY)
-            else:
-                return
+                return await self._apply_assignment(lease)
+            except (SessionGone, UnknownSession):
+                lease.end("the cluster ended its session")
 
-    def _mark_lost(self, reason: str) -> None:
-        if self.lost is None:
-            self.lost, self._ranges = reason, ()
-            if self._lease is not None:
-                self._lease.detach((self, "joined"))
+    async def _apply_assignment(self, lease: Lease) -> bool:
+        reader = self._reader or await self._rejoin(lease)
+        if reader is None:
+            self._lose("another client joined under its name")
+            return False
+        assignment = await reader.fetch(lease.id)
+        if assignment is None:
+            await self._check_session(lease)
+            self._lose("it was removed from the ring or replaced")
+            return False
+        if not await self._handover.revoke(kept=assignment.ranges):
+            return False
+        if assignment.awaited and assignment.version > self._acknowledged:
+            await self._record.acknowledge(lease.id, assignment.version)
+            self._acknowledged = assignment.version
+        return await self._handover.assign(lease, assignment)
+
+    async def _rejoin(self, lease: Lease) -> AssignmentReader | None:
+        """Join under a new session. Return None if another member has taken the name."""
+        async with self._writing:
+            body = {**self._fields, "session": lease.id}
+            version = await self._record.reclaim(body, self._own_sessions)
+            if version is None:
+                return None
+            self._own_sessions = {lease.id}
+            return await self._start_reader(version)
+
+    async def _check_session(self, lease: Lease) -> None:
+        """Raise SessionGone if the member is missing from the ring because its session ended."""
+        try:
+            await self._connection.request("POST", f"/v1/sessions/{lease.id}/keepalive")
+        except UnknownSession as error:
+            raise self._rejoining() from error
+
+    def _rejoining(self) -> SessionGone:
+        text = f"the session of member {self._member} has ended; retry when it has rejoined"
+        return SessionGone(text, session=self._lease and self._lease.id)
+
+    # Changes.
+
+    async def update(self, fields: Mapping[str, Any]) -> None:
+        """Change fields; None removes one. Raises as `Member.update`."""
+        async with self._writing:
+            changed = {**self._fields, **fields}
+            changed = {field: value for field, value in changed.items() if value is not None}
+            check_fields(changed)
+            lease = self._lease
+            if self._end_reason is not None:
+                raise self._not_a_member(self._end_reason)
+            if lease is None or self._reader is None:
+                raise self._rejoining()
+            version = await self._record.change("PUT", lease.id, {**changed, "session": lease.id})
+            if version is None:
+                await self._check_session(lease)
+                raise self._not_a_member("it was removed from the ring or replaced")
+            self._fields = changed
+        await self._cache.catch_up(version)
+
+    def _not_a_member(self, reason: str) -> UnknownMember:
+        text = f"{self._member} is not a member of {self._cache.name}: {reason}"
+        return UnknownMember(text, ring=self._cache.name, member=self._member)
+
+    def drain(
+        self, timeout: Duration | None, caller: asyncio.Task[Any] | None
+    ) -> Coroutine[Any, Any, None]:
+        """Return a coroutine that gives up all ranges. Raises as `Member.drain`.
+
+        Call it in the thread that will wait.
+
+        Args:
+            caller: see `ServedRanges.waits_for`.
+        """
+        if self.served.waits_for(caller):
+            text = (
+                "drain would wait forever for the serving block or callback that calls it:"
+                ' use update(state="draining") here'
+            )
+            raise Misused(text, reason="own-work")
+        seconds = None if timeout is None else arguments.seconds("timeout", timeout, high=math.inf)
+        return self._wait_for_drain(seconds)
+
+    async def _wait_for_drain(self, seconds: float | None) -> None:
+        draining = asyncio.create_task(self._drain())
+        # Mark an exception as retrieved: the drain outlives a caller that stops waiting.
+        draining.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await asyncio.wait([draining], timeout=seconds)
+        if not draining.done():
+            text = f"member {self._member} is still draining after {seconds:g} s"
+            raise TimeoutError(f"{text}; call drain again to keep waiting")
+        draining.result()
+
+    async def _drain(self) -> None:
+        while True:
+            try:
+                with suppress(UnknownMember):  # then it gives up its ranges anyway
+                    await self.update({"state": "draining"})
+                break
+            except SessionGone:
+                await asyncio.sleep(RETRY_DELAY)
+        if self._reader is not None:
+            with suppress(Misused):  # the reader was stopped, after all ranges were revoked
+                await self._reader.refresh()
+        if self._ending is None or not self._ending.done():
+            self._drains.append(drained := asyncio.get_running_loop().create_future())
             self._changed.set()
-            self._hooks.lost(reason)
+            await drained
+
+    def _finish_drains(self, drains: list[asyncio.Future[None]]) -> None:
+        for drained in drains:
+            self._drains.remove(drained)
+            if not drained.done():
+                drained.set_result(None)
+
+    # Ending.
 
     async def leave(self) -> None:
-        """Stop serving all ranges and leave the ring."""
-        if self.lost is not None or self._lease is None:
+        """Stop serving all ranges and leave the ring. Raises as `ClusterConnection.request`."""
+        was_over = self._ending is not None and self._ending.done()
+        error = await asyncio.shield(self.end("it left"))
+        if was_over:
             return
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-        revoked, self._ranges = self._ranges, ()
-        lease, self.lost = self._lease, "it left"
-        if revoked:
-            try:  # no retry: the member leaves even if the callback fails
-                await self._hooks.revoked(revoked)
-            except Exception:  # noqa: BLE001  # user code may raise anything
-                _log.exception("on_revoked of leaving member %s failed", self._member)
+        if error is not None:
+            raise error
+        if self._cache.snapshot is not None:
+            with suppress(RaftcoordError):  # the member has left, and the lookups will follow
+                await self._cache.catch_up((await self._record.read()).version)
+
+    def _lose(self, reason: str) -> None:
+        if self._ending is None:
+            self.end(reason)
+            self._callbacks.report_loss()
+
+    def end(self, reason: str) -> asyncio.Task[RaftcoordError | None]:
+        """Start to end the membership, once. The task returns the error of its last request."""
+        if self._ending is None:
+            self.served.is_closed, self._end_reason = True, reason
+            self._ending = asyncio.create_task(self._end())
+        return self._ending
+
+    async def _end(self) -> RaftcoordError | None:
         try:
-            left = (await self._connection.request("DELETE", self._path)).value
-            if self._cache.snapshot is not None and self._cache.snapshot.handoff:
-                await self._acknowledge(lease, left["version"])
-            await self._cache.catch_up(left["version"])
+            if self._task is not None:
+                async with self._handover.turn:
+                    self._task.cancel()
+                await asyncio.wait([self._task])
+            is_revoked = await self._handover.revoke()
+            self.has_stopped.set()
+            self.leases.stop_renewing()
+            await self._stop_reader()
+            if self._lease is not None:
+                await self._withdraw(self._lease, is_revoked=is_revoked)
+        except RaftcoordError as error:
+            _log.warning("member %s stays until its session expires: %s", self._member, error)
+            return error
         finally:
-            lease.detach((self, "joined"))
+            self.has_stopped.set()
+            self._callbacks.close()
+            self._group.discard(self)
+            self._finish_drains(list(self._drains))
+        return None
+
+    async def _withdraw(self, lease: Lease, *, is_revoked: bool) -> None:
+        """Remove the member. Unless `is_revoked`, its keys move only when the session expires."""
+        if is_revoked or not self.served.view.handoff:
+            with suppress(SessionGone, UnknownSession):
+                await self._connection.request("DELETE", f"/v1/sessions/{lease.id}")
+        else:
+            await self._record.change("DELETE", lease.id)
+
+
+class Memberships:
+    """All members of one client that have not finished ending.
+
+    Args:
+        new_leases: creates the manager of one member's sessions.
+    """
+
+    def __init__(
+        self, connection: ClusterConnection, new_leases: Callable[[], LeaseManager]
+    ) -> None:
+        self.connection = connection
+        self.new_leases = new_leases
+        self._members: set[Membership] = set()
+        self._is_closed = False
+
+    def current(self) -> set[Membership]:
+        """Return the members. Thread-safe."""
+        return self._members.copy()
+
+    def waits_for(self, task: asyncio.Task[Any] | None = None) -> bool:
+        """Return whether `stop` would wait for the caller; see `ServedRanges.waits_for`."""
+        return any(member.served.waits_for(task) for member in self.current())
+
+    def add(self, member: Membership) -> None:
+        """Add a member. Raises Misused after `stop`."""
+        if self._is_closed:
+            raise Misused("the client is closed", reason="closed")
+        self._members.add(member)
+
+    def discard(self, member: Membership) -> None:
+        self._members.discard(member)
+
+    async def stop(self) -> None:
+        """End all members, and wait for their blocks and callbacks."""
+        self._is_closed = True
+        members = self.current()
+        for member in members:
+            member.end("its client was closed")
+        for member in members:
+            await member.has_stopped.wait()
+
+    async def wait_until_left(self) -> None:
+        """Wait until the members that have stopped have also told the cluster."""
+        stopped = [member for member in self.current() if member.has_stopped.is_set()]
+        if stopped:
+            await asyncio.wait([member.end("its client was closed") for member in stopped])
+
+
+@contextmanager
+def ignoring_closed_client() -> Iterator[None]:
+    """Ignore that the client is closed, in a call that leaves: closing has ended all members."""
+    try:
+        yield
+    except Misused as error:
+        if error.fields["reason"] != "closed":
+            raise

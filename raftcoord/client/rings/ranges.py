@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from raftcoord.hashring import position
 
 
 class Range(NamedTuple):
     """An interval of ring positions that belongs to one member.
+
+    `key in range` tests the key's position under the hash of the range's ring. A range that you
+    construct yourself assumes the default hash, `md5`.
 
     Attributes:
         first: first position, inclusive.
@@ -20,8 +25,56 @@ class Range(NamedTuple):
     last: int
     token: int | None
 
+    def __contains__(self, key: object) -> bool:
+        if key is None or isinstance(key, int):
+            return tuple.__contains__(self, key)
+        return self.first <= self._position(key) <= self.last  # type: ignore[arg-type]
 
+    def _position(self, key: str) -> int:
+        return position(key, "md5")
+
+
+# The hash is part of the type, because programs unpack and compare a range as three fields.
+class Xxh64Range(Range):
+    """A range of a ring with the hash `xxh64`."""
+
+    __slots__ = ()
+
+    def _position(self, key: str) -> int:
+        return position(key, "xxh64")
+
+
+class KetamaRange(Range):
+    """A range of a ring with the hash `ketama`."""
+
+    __slots__ = ()
+
+    def _position(self, key: str) -> int:
+        return position(key, "ketama")
+
+
+_TYPES: Final[Mapping[str, type[Range]]] = {
+    "md5": Range,
+    "xxh64": Xxh64Range,
+    "ketama": KetamaRange,
+}
 Ranges = tuple[Range, ...]
+
+
+class RangeSet(Ranges):
+    """Sorted ranges of one ring. `key in ranges` tests whether one of them contains the key."""
+
+    __slots__ = ()
+
+    def __contains__(self, key: object) -> bool:
+        if not isinstance(key, str):
+            return super().__contains__(key)
+        return bool(self) and find(self, self[0]._position(key)) is not None
+
+
+def with_hash(ranges: Iterable[Range], algorithm: str) -> RangeSet:
+    """Return copies of sorted ranges that locate keys with the given hash algorithm."""
+    return RangeSet(map(_TYPES[algorithm]._make, ranges))
 
 
 def find(ranges: Ranges, point: int) -> Range | None:

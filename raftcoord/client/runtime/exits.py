@@ -3,6 +3,9 @@
 Clients end their sessions at the interpreter's exit, at the end of a `multiprocessing` worker, and
 on SIGTERM and SIGHUP unless the program handles or ignores these itself. After SIGKILL, `os._exit`
 or a crash, other clients have to wait until the lease expires.
+
+The end has two steps. First ring members stop serving, while the program still runs and holds its
+locks. Then all sessions are closed, except those of members that have not stopped in time.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from pathlib import Path
@@ -22,6 +26,8 @@ from weakref import WeakSet
 
 from raftcoord.client.errors import Misused
 
+STOP_TIMEOUT: Final = 10.0
+"""Seconds that the blocks and callbacks of ring members may delay the end of the process."""
 RELEASE_TIMEOUT: Final = 1.5
 """Seconds that the release may delay the end of the process."""
 _SIGNALS: Final = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
@@ -35,6 +41,12 @@ _AFTER_CHILDREN: Final = -100
 class Holder(Protocol):
     """An object with sessions to close at exit."""
 
+    def stop_serving(self) -> Future[Any] | None:
+        """Start ending all ring members without blocking. Return None if there are none.
+
+        The future completes when their blocks and callbacks have ended.
+        """
+
     def release_at_exit(self) -> Future[Any] | None:
         """Start closing all sessions without blocking. Return None if there are none."""
 
@@ -42,6 +54,8 @@ class Holder(Protocol):
 _holders: WeakSet[Any] = WeakSet()
 _workers: set[int] = set()
 """Process ids of the `multiprocessing` workers that release their locks at the exit."""
+_stopping: dict[int, bool] = {}
+"""By id of a process that a signal is ending: whether it still waits for its ring members."""
 
 
 def add(holder: Holder) -> None:
@@ -68,8 +82,17 @@ def holders() -> list[Any]:
 
 
 def release_all() -> None:
-    """Close the sessions of all clients, waiting at most `RELEASE_TIMEOUT`."""
+    """End the ring members and close the sessions of all clients, within the time limits."""
+    if os.getpid() in _stopping:
+        threading.Event().wait()  # `_signal_again` ends the process, with the signal's status
+    wait(_stops(), STOP_TIMEOUT)
     wait(_releases(), RELEASE_TIMEOUT)
+
+
+def _stops() -> list[Future[Any]]:
+    """Start ending the ring members of all clients."""
+    stops = [holder.stop_serving() for holder in holders()]
+    return [stop for stop in stops if stop is not None]
 
 
 def _releases() -> list[Future[Any]]:
@@ -132,6 +155,14 @@ def _is_unhandled(number: signal.Signals) -> bool:
 
 
 def _terminated(number: int, frame: object) -> None:
+    process = os.getpid()
+    if process not in _stopping and (stops := _stops()):
+        # The handler must return: this thread may be inside a serving block, run the event loop
+        # of `on_revoked`, or hold a mutex that the callback needs.
+        _stopping[process] = True
+        _thread.start_new_thread(_signal_again, (number, stops))
+    if _stopping.get(process):
+        return
     releases = _releases()
     if not releases or isinstance(_thread.start_new_thread, BuiltinFunctionType):
         _exit_by_signal(number, releases)
@@ -139,6 +170,18 @@ def _terminated(number: int, frame: object) -> None:
         # gevent or eventlet has patched `_thread`. They may call signal handlers between two
         # greenlets, when blocking is impossible.
         _thread.start_new_thread(_exit_by_signal, (number, releases))
+
+
+def _signal_again(number: int, stops: list[Future[Any]]) -> None:
+    """Wait for the ring members, then repeat the signal.
+
+    Its handler then releases the locks, and keeps the main thread from running on without them.
+    """
+    wait(stops, STOP_TIMEOUT)
+    _stopping[os.getpid()] = False
+    os.kill(os.getpid(), number)
+    time.sleep(2 * RELEASE_TIMEOUT)
+    os._exit(128 + number)  # the handler has not run, as during a long C call; the leases expire
 
 
 def _exit_by_signal(number: int, releases: list[Future[Any]]) -> None:

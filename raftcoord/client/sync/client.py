@@ -294,7 +294,11 @@ class Client(Forkable, Handle):
         return Watch(self._core, prefix, since)
 
     def close(self) -> None:
-        """Release everything the client holds, and close its connections."""
+        """Release everything the client holds, and close its connections.
+
+        Ring members leave first, so this waits for their `serving` blocks and callbacks. Inside
+        one of those it returns at once, and the client closes afterwards.
+        """
         self._core.close()
 
     def __enter__(self) -> Self:

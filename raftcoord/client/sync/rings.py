@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
+import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
+from queue import Queue
 from typing import Any, Self, Unpack
 
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import (
+    Duration,
     MemberFields,
     MemberOptions,
     RingOptions,
@@ -18,8 +21,10 @@ from raftcoord.client.options import (
     parse_member_options,
 )
 from raftcoord.client.rings.cache import RingCache, RingSnapshot
-from raftcoord.client.rings.membership import Hooks, Membership, RangeHook
+from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
+from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
+from raftcoord.client.rings.serving import Serving
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 
@@ -38,29 +43,43 @@ class Member(Handle):
     def __init__(self, core: Core, cache: RingCache, name: str, options: MemberOptions) -> None:
         self.lost = threading.Event()
         self._core = core
-        ttl, fields, callbacks = parse_member_options(options)
-        for option, call in callbacks.items():
+        ttl, fields, given = parse_member_options(options)
+        for option, call in given.items():
             check_callback(option, call, awaited=False)
-        self._on_lost = callbacks["on_lost"]
-        hooks = Hooks(
-            _as_hook(callbacks["on_assigned"]), _as_hook(callbacks["on_revoked"]), self._handle_loss
+        callbacks = _CallbackThread(self, given)
+        membership = self._membership = Membership(
+            core.members, cache, name, fields, ttl, callbacks
         )
+        self._served = membership.served
 
         async def join() -> Membership:
-            membership = Membership(core.connection, core.leases, cache, name, fields, hooks)
-            await membership.join(ttl)
+            callbacks.open()
+            await membership.join()
             return membership
 
-        self._membership = core.background.run(join(), Membership.leave)
+        core.background.run(join(), Membership.leave)
 
-    def _handle_loss(self, _: str) -> None:
-        self.lost.set()
-        if self._on_lost is not None:
-            threading.Thread(target=self._on_lost, name="raftcoord-lost", daemon=True).start()
+    def serving(self, key: str) -> Serving:
+        """Return a block in which this member serves a key; the key's handover waits for it.
+
+        Example:
+            with member.serving("job:7") as mine:
+                write(token=mine.token)
+
+        Entering the block sends no request, and yields the key's range.
+
+        Raises:
+            NotOwner: on entry, if the key is moving or belongs to another member.
+            Misused: on entry, if the ring has no `handoff`.
+        """
+        return Serving(self._served, key)
 
     def range_of(self, key: str) -> Range | None:
-        """Return the key's range, with its token, or None if this member may not serve it now."""
-        return self._membership.range_of(key)
+        """Return the key's range, with its token, or None if this member may not serve it now.
+
+        The range may move right after the call. To work on the key, use `serving`.
+        """
+        return self._served.range_of(key)
 
     def update(self, **fields: Unpack[MemberFields]) -> None:
         """Change fields of the member. A value of None removes the field.
@@ -71,14 +90,36 @@ class Member(Handle):
         Raises:
             Malformed: a value is invalid.
             SessionGone: the member's session has just ended. It rejoins automatically, so retry.
-            UnknownMember: the member has left the ring.
+            UnknownMember: the member has left the ring, or was removed or replaced.
         """
         check_options(fields, MemberFields)
         self._core.background.run(self._membership.update(fields))
 
+    def drain(self, timeout: Duration | None = None) -> None:
+        """Set `state="draining"`, and wait until this member has handed all its ranges over.
+
+        It stays in the ring, and `update(state="active")` gives it keys again.
+
+        Args:
+            timeout: seconds to wait; None waits forever.
+
+        Raises:
+            TimeoutError: a block or a callback is still running. The drain continues.
+            Misused: the caller is inside such a block or callback.
+        """
+        self._core.background.run(self._membership.drain(timeout, None))
+
     def leave(self) -> None:
-        """Stop serving all ranges and leave the ring."""
-        self._core.background.run_shielded(self._membership.leave())
+        """Wait for the open `serving` blocks and for `on_revoked`, then leave the ring.
+
+        Inside such a block or a callback, this returns at once, and the member leaves afterwards.
+        """
+        self._served.is_closed = True
+        with ignoring_closed_client():
+            if self._served.waits_for():
+                self._core.background.submit(self._membership.leave())
+            else:
+                self._core.background.run_shielded(self._membership.leave())
 
     def __enter__(self) -> Self:
         return self
@@ -87,13 +128,50 @@ class Member(Handle):
         self.leave()
 
 
-def _as_hook(call: Callable[[Ranges], object] | None) -> RangeHook:
-    async def notify(ranges: Ranges) -> None:
-        if call is not None:  # run it in another thread: this one renews leases
-            loop = asyncio.get_running_loop()
-            ensure_finished(call, await loop.run_in_executor(None, call, ranges))
+class _CallbackThread(Callbacks):
+    """A member's callbacks, run in a thread of their own: the background thread renews leases.
 
-    return notify
+    The thread starts with the member, because Python 3.12 starts none during interpreter exit.
+    """
+
+    def __init__(self, member: Member, options: Mapping[str, Any]) -> None:
+        super().__init__(options)
+        self._member = member  # so the client is not garbage-collected while it has members
+        self._jobs: Queue[Callable[[], None] | None] = Queue()
+
+    def open(self) -> None:
+        """Start the thread, if the member has a callback for it."""
+        if self.on_assigned is not None or self.on_revoked is not None:
+            threading.Thread(target=self._serve, name="raftcoord-member", daemon=True).start()
+
+    def _serve(self) -> None:
+        for job in iter(self._jobs.get, None):
+            job()
+
+    def start(self, call: RangeCallback, ranges: Ranges, scope: Scope) -> Future[None]:
+        ended: Future[None] = Future()
+
+        def job() -> None:
+            try:
+                with scope:
+                    ensure_finished(call, call(ranges))
+            except BaseException as error:  # noqa: BLE001  # `sys.exit` must not end the thread
+                failure = RuntimeError(f"it raised {error!r}")
+                failure.__cause__ = error
+                ended.set_exception(failure)
+            else:
+                ended.set_result(None)
+
+        self._jobs.put(job)
+        return ended
+
+    def report_loss(self) -> None:
+        self._member.lost.set()
+        if self.on_lost is not None:
+            threading.Thread(target=self.on_lost, name="raftcoord-lost", daemon=True).start()
+
+    def close(self) -> None:
+        self._jobs.put(None)
 
 
 class Ring(Forkable, Handle):
@@ -108,24 +186,27 @@ class Ring(Forkable, Handle):
     def __init__(self, core: Core, cache: RingCache) -> None:
         self._core = core
         self._last_cache = cache
+        self._process = os.getpid()
 
     @property
     def _cache(self) -> RingCache:
-        self._last_cache = self._core.ring(
-            self._last_cache.name
-        )  # a forked child has its own cache
+        """The ring's cache in this process: only the parent's thread updates the parent's."""
+        if self._process != os.getpid():
+            self._last_cache = self._core.ring(self._last_cache.name)
+            self._process = os.getpid()
         return self._last_cache
 
     def _label(self) -> str:
         return self._cache.name
 
     def _snapshot(self) -> RingSnapshot:
-        if self._last_cache.is_closed:
+        cache = self._cache
+        if cache.is_closed:
             raise Misused("the client is closed", reason="closed")
-        snapshot = self._last_cache.snapshot
+        snapshot = cache.snapshot
         if snapshot is None:
-            self._core.background.run(self._cache.load())
-            snapshot = self._last_cache.snapshot
+            self._core.background.run(cache.load())
+            snapshot = cache.snapshot
         assert snapshot is not None
         return snapshot
 

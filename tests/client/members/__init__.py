@@ -1,0 +1,1 @@
+"""Ring members: serving keys, ending, and sharing a name."""

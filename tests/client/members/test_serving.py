@@ -1,0 +1,188 @@
+"""Serving blocks, drains, and the ranges that callbacks receive."""
+
+from __future__ import annotations
+
+import pickle
+from typing import Any
+
+import pytest
+
+from raftcoord.client import Malformed, Misused, NotOwner, Range, Ring
+from raftcoord.hashring import ALGORITHMS
+from tests.client.harness import Driver
+from tests.client.members.scenes import (
+    KEY,
+    KEYS,
+    SlowCallback,
+    listed,
+    serves_all,
+    serves_none,
+    sole_owner,
+    stays_true,
+)
+
+
+def test_handover_waits_for_open_blocks_then_for_on_revoked(
+    driver: Driver, elsewhere: Ring
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        revoked: list[Any] = []
+        old = await sole_owner(driver, on_revoked=revoked.append)
+        async with driver.inside(old.serving(KEY)) as mine:
+            assert mine == old.range_of(KEY)
+            await driver.call(old.update(state="draining"))
+            new = elsewhere.join("new")
+            await driver.until(lambda: serves_none(old))
+            with pytest.raises(NotOwner, match="old of ring r may not serve 'job:7'"):
+                async with driver.inside(old.serving(KEY)):
+                    pass
+            await stays_true(driver, lambda: serves_none(new) and not revoked)
+        await driver.until(lambda: serves_all(new))
+        assert KEY in revoked[0]
+        with new.serving(KEY) as theirs:
+            assert theirs.token > mine.token  # type: ignore[operator]
+
+    driver.run(scenario)
+
+
+def test_a_block_does_not_delay_the_handover_of_other_keys(driver: Driver, elsewhere: Ring) -> None:
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver)
+        with elsewhere.join("new"):
+            kept = next(key for key in KEYS if elsewhere.get(key) == "old")
+        await driver.until(lambda: serves_all(old))
+        with old.serving(kept):
+            new = elsewhere.join("new")
+            await driver.until(lambda: not serves_none(new))
+
+    driver.run(scenario)
+
+
+@pytest.mark.parametrize("ending", ["exception", "abandoned"])
+def test_a_block_that_ends_abnormally_frees_its_key(driver: Driver, ending: str) -> None:
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver)
+        if ending == "abandoned":  # as when a signal handler raises at the start of `__exit__`
+            old.serving(KEY).__enter__()
+        else:
+            with pytest.raises(ZeroDivisionError), old.serving(KEY):
+                raise ZeroDivisionError
+        await driver.call(old.drain())
+
+    driver.run(scenario)
+
+
+def test_no_key_is_served_before_on_assigned_returns(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        ring, load = driver.client.ring("r"), SlowCallback(driver)
+        await driver.call(ring.configure(handoff=True))
+        member = await driver.call(ring.join("m", on_assigned=load.function))
+        await load.started()
+        assert serves_none(member)
+        with pytest.raises(NotOwner), member.serving(KEY):
+            pass
+        load.finish.set()
+        await driver.until(lambda: serves_all(member))
+
+    driver.run(scenario)
+
+
+def test_a_failing_on_assigned_does_not_block_a_drain(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        ring, seen = driver.client.ring("r"), list[str]()
+
+        def fail(_: object) -> None:
+            seen.append("assigned")
+            raise SystemExit if not hasattr(driver.client, "__aenter__") else OSError
+
+        await driver.call(ring.configure(handoff=True))
+        options = {"on_assigned": fail, "on_revoked": lambda _: seen.append("revoked")}
+        member = await driver.call(ring.join("m", **options))
+        await driver.until(lambda: len(seen) > 1)
+        assert serves_none(member)
+        await driver.call(member.drain())
+        assert seen[-1] == "revoked"
+
+    driver.run(scenario)
+
+
+def test_serving_needs_handoff(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.ring("r").join("m")) as member:
+            for _ in ("before its first ranges", "with ranges"):
+                with pytest.raises(Misused, match="handoff=True"), member.serving(KEY):
+                    pass
+                await driver.until(lambda: serves_all(member))
+
+    driver.run(scenario)
+
+
+def test_serving_refuses_keys_when_the_session_has_ended(driver: Driver, elsewhere: Ring) -> None:
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver)
+        with old.serving(KEY):
+            driver.cluster.end_sessions()
+            with pytest.raises(NotOwner), old.serving(KEY):
+                pass
+            await stays_true(driver, lambda: not elsewhere.members())
+        await driver.until(lambda: serves_all(old))
+
+    driver.run(scenario)
+
+
+def test_drain_returns_when_the_ranges_are_handed_over(driver: Driver, elsewhere: Ring) -> None:
+    async def scenario(driver: Driver) -> None:
+        flush = SlowCallback(driver)
+        old = await sole_owner(driver, on_revoked=flush.function)
+        elsewhere.join("new")
+        with pytest.raises(TimeoutError, match="still draining"):
+            await driver.call(old.drain(0.05))
+        flush.finish.set()
+        for _ in ("draining", "drained"):
+            await driver.call(old.drain())
+            assert not driver.cluster.do(lambda s: s.machine.rings.handoff.waited_for("r"))
+        assert listed(driver.cluster)["old"]["state"] == "draining"
+        await driver.call(old.update(state="active"))
+        await driver.until(lambda: not serves_none(old))
+
+    driver.run(scenario)
+
+
+def test_drain_rejects_a_call_that_could_never_return(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver)
+        with old.serving(KEY), pytest.raises(Misused, match="would wait forever"):
+            await driver.call(old.drain())
+        with pytest.raises(Malformed, match="timeout"):
+            await driver.call(old.drain(-1))
+        assert serves_all(old)
+
+    driver.run(scenario)
+
+
+@pytest.mark.parametrize("algorithm", ALGORITHMS)
+def test_key_in_range_uses_the_hash_of_the_ring(driver: Driver, algorithm: Any) -> None:
+    async def scenario(driver: Driver) -> None:
+        ring, assigned, revoked = driver.client.ring("r"), list[Any](), list[Any]()
+        await driver.call(ring.configure(handoff=True, hash=algorithm))
+        options = {"on_assigned": assigned.append, "on_revoked": revoked.append}
+        old = await driver.call(ring.join("old", **options))
+        await driver.until(lambda: serves_all(old))
+        new = await driver.call(ring.join("new"))
+        await driver.until(lambda: all(old.range_of(key) or new.range_of(key) for key in KEYS))
+        await driver.until(lambda: not serves_none(new))
+        for key in KEYS:
+            has_moved = new.range_of(key) is not None
+            assert key in assigned[0]
+            assert (key in revoked[0]) == has_moved
+            assert sum(key in each for each in revoked[0]) == has_moved
+            assert key in pickle.loads(pickle.dumps(new.range_of(key) or old.range_of(key)))
+        first, last, token = mine = revoked[0][0]
+        assert isinstance(mine, Range)
+        assert mine == Range(first, last, token) == (first, last, token)
+        assert mine in revoked[0]
+        assert token in mine
+        with pytest.raises(TypeError, match="key"):
+            assert KEY.encode() in mine
+
+    driver.run(scenario)
