@@ -2,10 +2,7 @@
 
 import math
 from collections import Counter
-from types import SimpleNamespace
 from typing import Any
-
-import pytest
 
 from raftcoord.hashring import HashRing, position_hex
 from tests.server.harness import Harness, in_loop, served
@@ -292,6 +289,3 @@ async def test_a_key_is_moving_until_its_former_owner_acknowledges() -> None:
             assert (rejected.status, rejected.json()["type"]) == (409, "ring-in-use")
         loads = await server.post("/v1/rings/r/lookup", {"keys": keys, "loads": {}})
         assert (loads.status, loads.json()["field"]) == (400, "loads")
-
-
-@in_loop
