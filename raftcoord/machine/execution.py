@@ -3,6 +3,9 @@
 Each expiry and each command runs under its own savepoint. A handler must raise its `RaftcoordError`
 before it changes anything. Any other exception is a bug: every node rolls back to the savepoint and
 raises an alarm. A failed expiry is then skipped, and a failed command gets `internal-error`.
+
+An entry is executed in steps: after each expiry and command, and within the long ones. The node may
+pause it after any step (`slices`), so no iterator over a table or index may live across a step.
 """
 
 import traceback
@@ -21,12 +24,14 @@ from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Savepoint, Store
-from raftcoord.steps import as_steps, finish
+from raftcoord.machine.store.tables import AHEAD, Savepoint, Store
+from raftcoord.steps import Steps, as_steps
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096
 """Expiries beyond these two limits are deferred to the next entry."""
+
+_Outcome = Reply | RaftcoordError | None
 
 
 class LateRefusalError(Exception):
@@ -52,7 +57,7 @@ class Executor:
         elections: Elections,
         fast_path: FastPath,
         handlers: dict[type, Handler],
-        due: dict[str, Callable[[Any], Any]],
+        due: dict[str, Callable[[Any], Steps[None] | None]],
     ) -> None:
         self._store = store
         self._deadlines = deadlines
@@ -65,7 +70,22 @@ class Executor:
         self._handlers = handlers
         self._due = due
 
-    def run_due(self, index: int) -> bool:
+    def execute(
+        self, index: int, envelope: Envelope | None, revision: int
+    ) -> Steps[tuple[_Outcome, tuple[int, ...]]]:
+        """Execute an entry, which may have no command. The result is that of `execute_batch`."""
+        yield from self.run_due(index)
+        if envelope is None:
+            return None, ()
+        if not isinstance(envelope.command, Batch):
+            return (yield from self.execute_single(index, envelope)), ()
+        reply, ends = yield from self.execute_batch(index, envelope, revision)
+        if len(ends) > 1:
+            counters = self._store.counters
+            self._store.set(counters, AHEAD, counters.get(AHEAD, 0) + len(ends) - 1)
+        return reply, ends
+
+    def run_due(self, index: int) -> Steps[bool]:
         """Run expired deadlines, within the per-entry limits. Return whether none is left."""
         store = self._store
         for _ in range(EXPIRIES_PER_ENTRY):
@@ -77,7 +97,7 @@ class Executor:
             (kind, which), events = entry[2], len(store.events)
             savepoint = store.savepoint()
             try:
-                finish(as_steps(self._due[kind](which)))
+                yield from as_steps(self._due[kind](which))
                 self._elections.follow(events)
                 if self._deadlines.is_armed(entry):
                     raise RuntimeError("the handler left its deadline armed")
@@ -87,24 +107,27 @@ class Executor:
             except Exception as error:  # noqa: BLE001 - a bug must not block the other expiries
                 self._roll_back(savepoint, index, f"{kind} {which}", error)
                 self._deadlines.disarm(entry[2])
+            yield
         return False
 
-    def execute_single(self, index: int, envelope: Envelope) -> Reply | RaftcoordError:
+    def execute_single(self, index: int, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
         """Execute an entry with a single command."""
         keyed = envelope.seq != 0
         if keyed:
-            known = self._run_guarded(index, self._dedup.begin, envelope)
+            known = yield from self._run_guarded(index, self._dedup.begin, envelope)
             if known is not None:
                 return known
-        reply = self._run_guarded(index, self._execute, envelope)
+        reply = yield from self._run_guarded(index, self._execute, envelope)
         assert reply is not None
         if keyed and isinstance(reply, InternalError):
-            self._run_guarded(index, lambda it: self._dedup.remember(it, reply), envelope)
+            yield from self._run_guarded(
+                index, lambda it: self._dedup.remember(it, reply), envelope
+            )
         return reply
 
     def execute_batch(
         self, index: int, envelope: Envelope, first: int
-    ) -> tuple[Reply | RaftcoordError, tuple[int, ...]]:
+    ) -> Steps[tuple[Reply | RaftcoordError, tuple[int, ...]]]:
         """Execute the commands of a batch.
 
         Args:
@@ -115,7 +138,7 @@ class Executor:
                 command. The counts are empty if the batch is a duplicate or was not executed.
         """
         assert isinstance(envelope.command, Batch)
-        known = self._run_guarded(index, self._dedup.begin, envelope)
+        known = yield from self._run_guarded(index, self._dedup.begin, envelope)
         if known is not None:
             return self._dedup.replay_batch(envelope, known), ()
         store, savepoint = self._store, self._store.savepoint()
@@ -124,10 +147,13 @@ class Executor:
         ends: list[int] = []
         parts = envelope.command.parts
         while (at := len(replies)) < len(parts):
+            if at:
+                yield
             if store.clock < store.time and not parts[at].command.priority:
                 store.clock = store.time  # the priority commands, which come first, are done
             # The fast path expires nothing between its commands, so no expiry may be pending.
-            if self.run_due(index) and (fast := self._fast_path.apply(envelope, low, parts[at:])):
+            none_due = yield from self.run_due(index)
+            if none_due and (fast := self._fast_path.apply(envelope, low, parts[at:])):
                 replies += fast.replies
                 ends += fast.ends
                 continue
@@ -135,7 +161,7 @@ class Executor:
             single = envelope.single(part)
             reply = self._dedup.check_part(single, low)
             if reply is None:
-                reply = self._run_guarded(index, self._execute_part, single)
+                reply = yield from self._run_guarded(index, self._execute_part, single)
             replies.append(reply)
             ends.append(len(store.events))
         done = BatchDone(first, tuple(replies))
@@ -153,13 +179,13 @@ class Executor:
     def _run_guarded(
         self,
         index: int,
-        action: Callable[[Envelope], Reply | RaftcoordError | None],
+        action: Callable[[Envelope], Steps[_Outcome] | _Outcome],
         envelope: Envelope,
-    ) -> Reply | RaftcoordError | None:
+    ) -> Steps[_Outcome]:
         """Run the action, and roll it back if it hits a bug."""
         savepoint = self._store.savepoint()
         try:
-            reply = action(envelope)
+            reply: _Outcome = yield from as_steps(action(envelope))
             self._store.add_to_digest()
         except MemoryError:
             raise
@@ -168,28 +194,28 @@ class Executor:
             return refuse(InternalError, index=index)
         return reply
 
-    def _execute(self, envelope: Envelope) -> Reply | RaftcoordError:
-        reply = self._dispatch(envelope)
+    def _execute(self, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
+        reply = yield from self._dispatch(envelope)
         if envelope.seq:
             self._dedup.remember(envelope, reply)
         return reply
 
-    def _execute_part(self, envelope: Envelope) -> Reply | RaftcoordError:
-        reply = self._dispatch(envelope)
+    def _execute_part(self, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
+        reply = yield from self._dispatch(envelope)
         if isinstance(reply, CHANGING):
             self._dedup.remember(envelope, reply)
         return reply
 
-    def _dispatch(self, envelope: Envelope) -> Reply | RaftcoordError:
+    def _dispatch(self, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
         command, store = envelope.command, self._store
         changes, events = store.change_count(), len(store.events)
         try:
             self._access.check(command, envelope.identity, envelope.credential)
             handler = self._handlers[type(command)]
             if envelope.key is None:
-                reply: Reply = finish(as_steps(handler(command, envelope)))
+                reply: Reply = yield from as_steps(handler(command, envelope))
             else:
-                reply = finish(self._keys.once(envelope, handler))
+                reply = yield from self._keys.once(envelope, handler)
             self._elections.follow(events)
         except RaftcoordError as error:
             if store.change_count() > changes:

@@ -65,6 +65,7 @@ from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.simple import Simple
+from raftcoord.machine.slices import Slices
 from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
@@ -73,6 +74,7 @@ from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, clear_in_
 from raftcoord.machine.transactions.dtm import DtmTransactions
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
+from raftcoord.steps import Steps
 
 PRIORITY_GRACE = 1_000
 """Milliseconds by which the clock lags behind the time of a priority command."""
@@ -151,6 +153,7 @@ class Machine:
         self.applied = 0
         self._store = store = Store()
         self._deadlines = Deadlines(self._store)
+        self._slices: Slices[Applied] = Slices(store, self._deadlines)
         self._alarms = Alarms(self._store)
         self.backups = Backups(store)
         self.feed = Feed()
@@ -183,7 +186,7 @@ class Machine:
             },
         )
         self.dedup.on_settle = self.keys.settle
-        due: dict[str, Callable[[Any], None]] = {
+        due: dict[str, Callable[[Any], Steps[None] | None]] = {
             "session": self.sessions.expire,
             "grant": self.locks.expire_grant,
             "wait": self.locks.expire_wait,
@@ -209,6 +212,7 @@ class Machine:
             self.backups,
             changes,
         )
+        guards.prepare_handlers(handlers, self.transactions.table)
         self._executor = Executor(
             store,
             self._deadlines,
@@ -255,6 +259,20 @@ class Machine:
             CannotApply: the command is unknown or the entry was already applied. Nothing changed.
             MemoryError: the entry was rolled back.
         """
+        applied = self.apply_slice(index, term, time, payload, lambda: False)
+        assert applied is not None
+        return applied
+
+    def apply_slice(
+        self, index: int, term: int, time: int, payload: bytes, is_over: Callable[[], bool]
+    ) -> Applied | None:
+        """Do the same as `apply`, but pause and return None as soon as `is_over()` is true.
+
+        Until a later call with the same entry completes it, the state is that before the entry.
+        """
+        return self._slices.run(index, lambda: self._apply(index, term, time, payload), is_over)
+
+    def _apply(self, index: int, term: int, time: int, payload: bytes) -> Steps[Applied]:
         if index <= self.applied:
             raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
         envelope = decode(payload, self.levels) if payload else None
@@ -270,23 +288,14 @@ class Machine:
                 return Applied(ClockAdvanced(self.clock), (), envelope, revision)
             else:
                 priority = command.priority
-        store, executor = self._store, self._executor
-        reply: Reply | RaftcoordError | None = None
-        ends: tuple[int, ...] = ()
+        store = self._store
         start = store.savepoint()
         try:
             store.time = max(store.clock, time)
             store.clock = max(store.clock, store.time - (PRIORITY_GRACE if priority else 0))
-            executor.run_due(index)
-            if envelope is None:
-                pass
-            elif isinstance(envelope.command, Batch):
-                reply, ends = executor.execute_batch(index, envelope, revision)
-                if len(ends) > 1:
-                    ahead = store.counters.get(AHEAD, 0) + len(ends) - 1
-                    store.set(store.counters, AHEAD, ahead)
-            else:
-                reply = executor.execute_single(index, envelope)
+            reply, ends = yield from self._executor.execute(index, envelope, revision)
+        except GeneratorExit:
+            raise  # a snapshot has replaced the state during a pause
         except BaseException:
             store.rollback(start)
             store.time = store.clock
@@ -303,8 +312,7 @@ class Machine:
 
     def next_deadline(self) -> int | None:
         """Return the earliest deadline in cluster time (ms). It may already have passed."""
-        first = self._deadlines.first()
-        return None if first is None else first[0]
+        return self._slices.next_deadline()
 
     def digest(self) -> int:
         """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
