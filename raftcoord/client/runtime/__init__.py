@@ -4,6 +4,8 @@
 - `clock`: the clock that measures leases.
 - `exits`: release at process exit and on signals.
 - `logs`: escaping of names in log records.
+- `forks`: detection of forked children.
+- `jitter`: random delays and orders.
 - `callables`: checks for user-supplied functions.
 - `handles`: base class of objects that cannot leave their process.
 """
