@@ -3,7 +3,6 @@
 import http.client
 import json
 import os
-import random
 import secrets
 import ssl
 import time
@@ -108,7 +107,8 @@ class Server:
         return time.monotonic()
 
     def uniform(self, least: float, most: float) -> float:
-        return random.uniform(least, most)
+        # Not the shared generator: uWSGI does not reseed it in its forked workers.
+        return secrets.SystemRandom().uniform(least, most)
 
     def value(self) -> str:
         """Return 128 random bits as hex."""

@@ -16,7 +16,7 @@ from typing import Any, cast
 from aiohttp import client, web_protocol
 from aiohttp.http_websocket import WebSocketWriter
 
-from raftcoord.client.runtime import clock
+from raftcoord.client.runtime import clock, jitter
 from raftcoord.server.api import auth, response
 
 _LOGS = ("raftcoord", "asyncio", "aiohttp")
@@ -77,6 +77,8 @@ def _seeded_randomness(seed: int) -> Iterator[None]:
         token_urlsafe=lambda size: drawn.randbytes(size).hex(),
     )
     random.seed(seed)
+    real_jitter = jitter.uniform, jitter.shuffle
+    jitter.uniform, jitter.shuffle = random.uniform, random.shuffle
     module.os = SimpleNamespace(urandom=random.randbytes)
     # All WebSockets of the process share one generator for their masks.
     signature(WebSocketWriter).parameters["random"].default.seed(seed)
@@ -84,6 +86,7 @@ def _seeded_randomness(seed: int) -> Iterator[None]:
         yield
     finally:
         module.os, auth_module.secrets = real, real_secrets
+        jitter.uniform, jitter.shuffle = real_jitter
         random.setstate(state)
 
 

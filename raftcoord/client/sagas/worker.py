@@ -8,7 +8,6 @@ a retry occupies no worker.
 
 import json
 import logging
-import random
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
@@ -19,6 +18,7 @@ from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import TrackedOptions
+from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction, resolve
 from raftcoord.client.sagas.messages import Message
@@ -82,7 +82,7 @@ class _Retry:
         position = (view["decision"], view.get("step"))
         again, self._position = position == self._position, position
         self._delay = min(self._delay * 2, MAX_BACKOFF) if again else MIN_BACKOFF
-        self._due = now() + self._delay * random.uniform(0.75, 1.0)
+        self._due = now() + self._delay * jitter.uniform(0.75, 1.0)
 
     def remaining(self, view: Mapping[str, Any]) -> float:
         moved = (view["decision"], view.get("step")) != self._position

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import random
 import secrets
 import threading
 from collections.abc import Callable, Coroutine
@@ -24,6 +23,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftcoord.client.errors import Misused, Unavailable
+from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider, peer_url
@@ -368,7 +368,7 @@ class ClusterConnection:
         are shuffled to spread clients over the nodes.
         """
         others = [url for url in self._urls if url not in (self._leader_url, self._failed_url)]
-        random.shuffle(others)
+        jitter.shuffle(others)
         if self._leader_url is not None and self._leader_url != self._failed_url:
             others.insert(0, self._leader_url)
         if self._failed_url is not None:
@@ -394,7 +394,7 @@ class ClusterConnection:
                 if leader is not None:
                     self._replace(connection, leader)
                     return
-            await asyncio.sleep(LEADER_CHECK_INTERVAL * random.uniform(0.8, 1.2))
+            await asyncio.sleep(LEADER_CHECK_INTERVAL * jitter.uniform(0.8, 1.2))
             if connection.is_fallback:
                 again = await self._try_open(connection.url)
                 if again is not None:

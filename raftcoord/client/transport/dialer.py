@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import ssl
 from collections.abc import Callable
 from functools import partial
@@ -12,6 +11,7 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 
 from raftcoord.client.errors import Misused
+from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import TlsProvider
 from raftcoord.client.transport.http_connection import (
     HttpConnection,
@@ -143,7 +143,7 @@ class Dialer:
             delay = STATUS_RETRY_DELAY
             while response.status == TOO_MANY_REQUESTS:  # reconnecting would cost another request
                 wanted = rest_wanted(error_of(response))
-                await asyncio.sleep(max(delay, wanted) * random.uniform(1.0, 2.0))
+                await asyncio.sleep(max(delay, wanted) * jitter.uniform(1.0, 2.0))
                 delay *= 2
                 response = await connection.request("GET", "/v1/status")
         except NotFromNode as error:

@@ -7,11 +7,11 @@ each client watches at a random node, and moves on when that node rejects a watc
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import peer_url
 from raftcoord.client.transport.stream import (
     CONNECT_TIMEOUT,
@@ -111,7 +111,7 @@ class WatchNodes:
             self._release()
             if not self._order:
                 self._order = list(self._urls)
-                random.shuffle(self._order)
+                jitter.shuffle(self._order)
             # A load balancer may lead a new connection to another node than the rejecting one.
             can_share = main.is_open and main is not self._rejecting and main.url not in tried
             for url in [url for url in self._order if url not in tried]:
@@ -159,7 +159,7 @@ class WatchNodes:
         except (*self._dialer.UNREACHABLE, RaftcoordError):
             return
         found = [peer_url(connection.url, peer["http"]) for peer in peers if peer["http"]]
-        random.shuffle(found)
+        jitter.shuffle(found)
         kept = [url for url in self._order if url in (*self._urls, *found)]
         self._order = list(dict.fromkeys([*kept, *found]))
 
