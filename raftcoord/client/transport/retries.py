@@ -39,7 +39,7 @@ class Backoff:
             wanted: delay requested by a node, in seconds. Jitter keeps clients that were rejected
                 together from retrying together.
         """
-        seconds = max(self._next * jitter.uniform(0.5, 1.0), wanted * random.uniform(1.0, 2.0))
+        seconds = max(self._next * jitter.uniform(0.5, 1.0), wanted * jitter.uniform(1.0, 2.0))
         self._next = min(self._next * 2, MAX_DELAY)
         await asyncio.sleep(min(seconds, max(until - now(), 0.0)))
 
