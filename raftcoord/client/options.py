@@ -161,9 +161,9 @@ class MemberOptions(MemberFields, total=False):
         address: address that other clients see with the member.
         meta: JSON object that other clients see with the member.
         ttl: seconds after which the member is removed if this process dies. Defaults to 15.
-        on_assigned: called with the ranges that the member may serve from now on.
-        on_revoked: called with the ranges that the member has lost. With `handoff`, no other member
-            serves them until the callback has returned.
+        on_assigned: called with new ranges, which the member may serve once it has returned.
+        on_revoked: called with the ranges that the member has lost, after their `serving` blocks.
+            With `handoff`, no other member serves them until the callback has returned.
         on_lost: called if the member was removed by force, or another client joined under its name.
             After an expired session the member rejoins automatically instead.
     """
