@@ -11,9 +11,9 @@ from tests.project.runner import ROOT
 
 PROGRAM = """
 import asyncio, os, sys, time, traceback
-import aiohttp, concurrent.futures.thread, logging, random, threading
-os.register_at_fork = lambda **hooks: None
+os.register_at_fork = lambda **hooks: None  # for the modules that are not imported yet
 from raftcoord.client import AsyncClient, Client, Misused
+from raftcoord.client.runtime import jitter
 
 def refused(use):
     try:
@@ -53,14 +53,17 @@ while not member.range_of("key"):
     time.sleep(0.01)
 loop = asyncio.new_event_loop()
 loop.run_until_complete(prepare())
+reading, writing = os.pipe()
 if not os.fork():
     try:
+        os.write(writing, b"%r" % jitter.uniform(0, 1))
         child()
     except BaseException:
         traceback.print_exc()
         os._exit(1)
     os._exit(0)
 assert os.wait()[1] == 0
+assert float(os.read(reading, 100)) != jitter.uniform(0, 1)
 assert "old" in ring.members() and not member.lost.is_set()
 assert loop.run_until_complete(idle.once("job", "after"))
 assert loop.run_until_complete(async_grant.release())
