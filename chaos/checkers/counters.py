@@ -18,6 +18,8 @@ from chaos.history import History, Operation
 KEY = "idempotency_key"
 FRESH = "fresh"
 """Key in `History.run`; true if the cluster was new."""
+RANDOM_BASE = 10**12
+"""Ids from here on follow a cluster's random base, so gaps count only from the lowest one seen."""
 
 COUNTERS = {
     "token": {
@@ -79,8 +81,10 @@ def _missing(
     counter: str, created: dict[int, Operation], unacked: list[Operation]
 ) -> Iterator[Violation]:
     begins = [item.begin for item in unacked]
-    for answered, (number, item) in enumerate(sorted(created.items()), 1):
-        missing = number - answered
+    lowest = min(created, default=0)
+    first = lowest if lowest >= RANDOM_BASE else 1
+    for expected, (number, item) in enumerate(sorted(created.items()), first):
+        missing = number - expected
         sent = bisect_left(begins, item.end)
         if missing > sent:
             text = (

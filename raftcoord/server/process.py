@@ -36,6 +36,7 @@ from raftcoord.server.operations.certificates import CertificateHealth, Certific
 from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
+    founding_payload,
     merge_keepalives,
     request_of,
 )
@@ -138,6 +139,7 @@ def node_settings(
             trailing_entries=config.raft.keep_entries,
             advance=advance_payload,
             features=features(levels),
+            founding=partial(founding_payload, first_token=config.first_token),
             merge=partial(merge_keepalives, levels=levels),
             slow=config.log.slow,
             name=partial(request_of, levels=levels),

@@ -173,6 +173,7 @@ class Config:
         spans: the `endpoint` argument of `operations.traces.open_traces`.
         is_initial: False if `cluster.initial` leaves this node out.
         stop_wait: maximum seconds for which a stop waits while the quorum needs this node.
+        first_token: lowest fencing token of a new or restored cluster.
     """
 
     id: str
@@ -191,6 +192,7 @@ class Config:
     is_initial: bool = True
     stop_wait: float = 0.0
     health: HealthConfig = field(default_factory=HealthConfig)
+    first_token: int = 1
 
 
 def load(
@@ -343,6 +345,7 @@ def _build(
         spans=found[SPANS].value if SPANS in found else None,
         is_initial="cluster.initial" not in found or me in get("cluster.initial"),
         stop_wait=get("node.stop_wait"),
+        first_token=get("cluster.first_token"),
     )
 
 

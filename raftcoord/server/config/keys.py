@@ -301,6 +301,15 @@ KEYS = _table(
     ),
     Key("cluster", "initial", "names", "with cluster.domain, the ids of a new cluster's members"),
     Key(
+        "cluster",
+        "first_token",
+        "count",
+        "lowest fencing token of a new or restored cluster; no effect after its first start",
+        1,
+        1,
+        1 << 52,
+    ),
+    Key(
         "audit",
         "file",
         "path",

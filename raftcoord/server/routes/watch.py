@@ -21,6 +21,9 @@ from raftcoord.server.gateway.watches import Watch
 from raftcoord.server.routes import elections, locks, once, rings, sessions, transactions
 
 HEARTBEAT = 15.0
+MAX_AHEAD = 1 << 20
+"""Revisions by which a position may exceed the current one. No cluster advances this far while a
+watch waits for its position, so a higher one comes from another cluster."""
 
 LISTS: dict[str, tuple[Handler, str]] = {
     "locks": (locks.list_locks, "name"),
@@ -57,8 +60,21 @@ async def watch(context: AppContext, request: Request) -> Response:
         since = parse_int(params, "since", None, 0, MAX_REVISION)
     # A partitioned node must reject the watch: its silence would look as if nothing had changed.
     _, now = await context.gateway.read(lambda: None)
-    if since is None:
+    first = context.machine.founding.first_revision
+    if since is not None and last:
+        # A node has sent this id, so it is from an earlier cluster of this name if out of range.
+        needs_resync = not first <= since <= now
+    elif since == 0 and not ancestors:
+        since = first  # 0 asks for all events
+    if since is None or needs_resync:
         since = now
+    elif not first <= since <= now + MAX_AHEAD:
+        raise RevisionForgotten(
+            f"revision {since} is not of this cluster, which is at {now}; read the state and watch"
+            " from its revision",
+            revision=since,
+            oldest=context.machine.feed.forgotten,
+        )
     await context.gateway.reads.wait_for_revision(since, SUBMIT_TIMEOUT)
     subscription = context.gateway.watches.open(prefix, since)
     messages = _Messages(context, subscription, cluster, request.caller, needs_resync=needs_resync)

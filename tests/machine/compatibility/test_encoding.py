@@ -109,6 +109,7 @@ def test_tags_are_unique_and_name_a_resource() -> None:
         "access",
         "backup",
         "clock",
+        "cluster",
         "credential",
         "identity",
         "level",
