@@ -1,4 +1,4 @@
-"""Commands that the leader issues for the whole cluster: its clock and its feature level."""
+"""Commands for the whole cluster: its clock, its feature level and its first numbers."""
 
 from typing import ClassVar
 
@@ -33,3 +33,22 @@ class LevelRaised(Reply, frozen=True, tag="level.raised"):
     """The cluster's feature level after the entry."""
 
     level: int
+
+
+class FoundCluster(Command, frozen=True, tag="cluster.found"):
+    """First command in the log of a new or restored cluster; see `machine.founding`.
+
+    Args:
+        random: number below 2^48 that the first leader has drawn.
+        first_token: lowest fencing token and ring version that the cluster may issue.
+    """
+
+    internal: ClassVar[bool] = True
+    random: int
+    first_token: int = 1
+
+
+class ClusterFounded(Reply, frozen=True, tag="cluster.founded"):
+    """Confirmation that the cluster has skipped `skipped` ids and revisions."""
+
+    skipped: int

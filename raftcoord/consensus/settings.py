@@ -41,6 +41,7 @@ class CoreSettings:
         forward_timeout: how long a follower waits for the response to a forwarded proposal.
         advance: builds the command that only advances the clock, given the leader's term.
         features: the feature levels of commands; None disables level checks.
+        founding: builds a cluster's first command, given a random number below 2^48.
         merge: combines several commands proposed with `gather` into one.
         slow: duration at which an operation is logged as slow; 0 disables this.
         name: returns the request name of a payload, for log lines.
@@ -64,6 +65,7 @@ class CoreSettings:
     forward_timeout: float = 2.0
     advance: Callable[[int], bytes] | None = None
     features: Features | None = None
+    founding: Callable[[int], bytes] | None = None
     merge: Callable[[list[bytes]], bytes | None] | None = None
     slow: float = 0.0
     name: Callable[[bytes], str] | None = None

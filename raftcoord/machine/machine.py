@@ -14,8 +14,8 @@ release) still counts from the entry's time: counted from the clock, it would en
 Running out of memory is not treated as a bug in a command. The whole entry is rolled back, and the
 error propagates and stops the node.
 
-Each command has its own revision, and so has each entry without a command. Without batches, the
-revision equals the log index.
+Each command has its own revision, and so has each entry without a command. The revision is the log
+index, plus the further commands of batches, plus the numbers that `founding` skips.
 
 Do not keep references to the machine's components: `become` replaces them.
 """
@@ -40,7 +40,7 @@ from raftcoord.commands import (
     decode,
 )
 from raftcoord.commands.cluster import LevelRaised, RaiseLevel
-from raftcoord.commands.versions import COMPARED, LEVELS, Levels
+from raftcoord.commands.versions import LEVELS, Levels
 from raftcoord.errors import (
     CannotApply,
     DataDamaged,
@@ -54,7 +54,9 @@ from raftcoord.machine.backups import Backups
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
 from raftcoord.machine.fast_path import FastPath
+from raftcoord.machine.founding import Founding
 from raftcoord.machine.handlers import bind_handlers, handles
+from raftcoord.machine.levels import raise_level
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.multi_locks import MultiLocks
@@ -133,12 +135,8 @@ class ClusterCommands:
     @handles(RaiseLevel)
     def raise_level(self, command: RaiseLevel, envelope: Envelope) -> LevelRaised:
         """Raise the feature level, unless it is already as high."""
-        store = self._store
-        if command.level > store.level:
-            if store.level < COMPARED <= command.level:
-                store.digest = 0  # at level 1, builds may have stored different messages
-            store.set(store.counters, LEVEL, command.level)
-        return LevelRaised(store.level)
+        raise_level(self._store, command.level)
+        return LevelRaised(self._store.level)
 
 
 class Machine:
@@ -157,6 +155,7 @@ class Machine:
         self._alarms = Alarms(self._store)
         self.backups = Backups(store)
         self.feed = Feed()
+        self.founding = Founding(store, self.feed)
         self.dedup = RequestDedup(self._store, self._deadlines)
         self.sessions = Sessions(self._store, self._deadlines)
         self.access = Access(self.sessions)
@@ -200,6 +199,7 @@ class Machine:
         }
         self._handlers = handlers = bind_handlers(
             ClusterCommands(store),
+            self.founding,
             self.sessions,
             self.locks,
             self.multi_locks,
@@ -228,7 +228,7 @@ class Machine:
 
     @property
     def revision(self) -> int:
-        """Number of commands and empty entries applied so far."""
+        """Revision of the last command or empty entry that was applied."""
         return self.applied + self._store.counters.get(AHEAD, 0)
 
     @property

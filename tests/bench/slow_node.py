@@ -17,9 +17,8 @@ def slow_down() -> None:
     apply = Machine.apply
 
     def applied(self: Machine, *entry: Any) -> Any:
-        before = self.revision
         result = apply(self, *entry)
-        for number in range(EXTRA * (self.revision - before)):
+        for number in range(EXTRA * max(len(result.ends), 1)):
             unit(number, {})
         return result
 

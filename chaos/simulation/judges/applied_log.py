@@ -22,6 +22,7 @@ from raftcoord.commands import (
     CancelAcquire,
     CancelWait,
     CloseSession,
+    ClusterFounded,
     CommitTransaction,
     Envelope,
     ForceRelease,
@@ -257,6 +258,8 @@ class AppliedLog(Observer):
         if len(revisions) == len(expected) and revisions != expected:
             text = f"the commands of entry {index} have the revisions {revisions}"
             raise Violation(SAFETY, f"{text}; expected {expected}")
+        if isinstance(applied.reply, ClusterFounded):
+            self.revision += applied.reply.skipped
         if machine.revision != self.revision:
             text = f"after entry {index} the revision should be {self.revision}, not"
             raise Violation(SAFETY, f"{text} {machine.revision}")

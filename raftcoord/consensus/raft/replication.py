@@ -13,6 +13,7 @@ from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER, REGULAR, Core
 from raftcoord.consensus.raft.deferral import DeferredAppends
 from raftcoord.consensus.raft.elections import Elections
+from raftcoord.consensus.raft.first_command import FirstCommand
 from raftcoord.consensus.raft.reads import ReadRounds
 from raftcoord.consensus.rules import replication
 from raftcoord.consensus.rules.digests import Digests
@@ -32,6 +33,7 @@ class Replication:
         """Last term in which this node caught up with the leader's commit index."""
         self.reads = ReadRounds()
         self.digests = Digests()
+        self._first_command = FirstCommand(core)
         self.awaited_commits: dict[str, int] = {}
         self.peer_full: dict[str, bool] = {}
         self._in_flight: dict[str, int] = {}
@@ -59,6 +61,7 @@ class Replication:
         self._recount = True
         self.deferred_appends = DeferredAppends(core.settings.deferral)
         core.start_leading()
+        self._first_command.become_leader()
         core.host.leader_changed()
 
     def synced(self) -> None:
@@ -173,13 +176,14 @@ class Replication:
         """Return whether an append was sent. With `broadcast`, send even without new entries."""
         core = self._core
         next_index = core.next_index[node]
-        if next_index <= core.entries[0][1]:
+        is_withheld = self._first_command.needs_snapshot(node)
+        if is_withheld or next_index <= core.entries[0][1]:
             if broadcast:
                 core.send(
                     node,
                     msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
                 )
-            core.hooks.send_snapshot(node)
+            core.hooks.send_snapshot(node, self._first_command.index if is_withheld else 0)
             return False
         full = self.peer_full.get(node.id, False)
         if next_index <= last and (beat or not full):

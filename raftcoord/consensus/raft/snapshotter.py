@@ -223,10 +223,17 @@ class Snapshotter:
         self._marked = (core.log.position, marker)
         core.host.wake()
 
-    def send_snapshot(self, node: PeerNode) -> None:
-        """Start a transfer unless one is running. Appends pause meanwhile (findings 4, 5)."""
-        if self._core.log.snapshot is not None and not self.sender.sends_to(node.id):
-            self.sender.start(node.id, self._core.log.snapshot)
+    def send_snapshot(self, node: PeerNode, index: int) -> None:
+        """Start a transfer unless one is running. Appends pause meanwhile (findings 4, 5).
+
+        If no snapshot includes `index`, write one for a later call.
+        """
+        marker = self._core.log.snapshot
+        if marker is None or marker.index < index:
+            if self._core.applied >= index:
+                self.take_snapshot()
+        elif not self.sender.sends_to(node.id):
+            self.sender.start(node.id, marker)
 
     def _send_chunk(self, member: str, marker: SnapshotMarker, offset: int, data: bytes) -> None:
         core = self._core

@@ -2,7 +2,8 @@
 
 Consensus appends an entry to advance the clock if a deadline has passed and no other entry carries
 the time. It also raises the feature level once all members support a higher one, and merges
-keepalives. These commands have no request id, because executing them twice is harmless.
+keepalives. These commands have no request id, because executing them twice is harmless. A cluster's
+first command has none either: the leader appends it only to a log without commands.
 """
 
 from raftcoord.commands import (
@@ -10,6 +11,7 @@ from raftcoord.commands import (
     AdvanceClock,
     Batch,
     Envelope,
+    FoundCluster,
     KeepAlive,
     Levels,
     RaiseLevel,
@@ -24,6 +26,11 @@ from raftcoord.errors import CannotApply
 def advance_payload(term: int) -> bytes:
     """Return a command that only advances the clock. It has no effect in another term."""
     return encode(Envelope("", 0, 0, 0, "", AdvanceClock(term)))
+
+
+def founding_payload(random: int, first_token: int = 1) -> bytes:
+    """Return the first command of a cluster; see `FoundCluster`."""
+    return encode(Envelope("", 0, 0, 0, "", FoundCluster(random, first_token)))
 
 
 def features(levels: Levels) -> Features:

@@ -33,7 +33,7 @@ from raftcoord.errors import (
     TransactionDecided,
     UnknownTransaction,
 )
-from raftcoord.machine.transactions import listing
+from raftcoord.machine.transactions import errors, listing
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.machine.transactions.views import ParticipantView, TransactionView
 from raftcoord.server.api import fields
@@ -311,6 +311,8 @@ async def _read(
     context: AppContext, request: Request, params: dict[str, str], number: int
 ) -> ReadResult:
     def query() -> schemas.Transaction:
+        if context.machine.founding.skipped_transaction(number):
+            raise errors.unknown(number)
         return _view(context, request.caller, context.machine.transactions.get(number))
 
     try:
@@ -373,6 +375,12 @@ def _wait(params: dict[str, str]) -> float:
 
 def _respond(context: AppContext, request: Request, result: CommandResult) -> Response:
     """Build the response to a command, omitting a guard that the caller may not read."""
+    # Commands report a skipped id as forgotten, as they do in commit 44adf4c, which may apply the
+    # same log. A participant would take that for an abort.
+    if isinstance(result.reply, Forgotten):
+        number = result.reply.fields["id"]
+        if context.machine.founding.skipped_transaction(number):
+            result = result._replace(reply=errors.unknown(number))
     response = to_response(result, _decided)
     guard = response.value.get("guard")
     if guard is not None and not _may_read(context, request.caller, guard):

@@ -344,5 +344,5 @@ def test_a_callback_is_delivered_after_a_crash(started: Any, tmp_path: Path) -> 
             assert time.monotonic() < until
             time.sleep(0.05)
         server.shutdown()
-    expected = {"cluster": "t", "transaction": 1, "participant": "a", "decision": "commit"}
-    assert Receiver.received == [{**expected, "vote": "commit"}]
+    expected = {"cluster": "t", "transaction": begun["id"], "participant": "a"}
+    assert Receiver.received == [{**expected, "decision": "commit", "vote": "commit"}]

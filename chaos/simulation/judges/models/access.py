@@ -21,6 +21,7 @@ from raftcoord.commands import (
     Batch,
     CancelAcquire,
     CancelWait,
+    FoundCluster,
     KeepAlive,
     NoteCallbacks,
     Queued,
@@ -46,7 +47,7 @@ from raftcoord.machine.events import RequestId
 ACCESS = "access"
 _RANK = {"read": 1, "write": 2, "admin": 3}
 _ALL = Rule("admin", "*")
-_BY_NODES = (AdvanceClock, RaiseLevel, NoteCallbacks, CancelAcquire)
+_BY_NODES = (AdvanceClock, FoundCluster, RaiseLevel, NoteCallbacks, CancelAcquire)
 _VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
 
 

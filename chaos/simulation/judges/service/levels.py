@@ -1,6 +1,6 @@
 """Feature levels: an old build never finds an unsupported command in the log.
 
-- No entry needs a higher level than the log's.
+- No entry needs a higher level than the log's, except the cluster's first command.
 - The level rises only as far as every member supports, and gets there in a healthy cluster.
 - A node exits as too old only if the log's level exceeds its own.
 
@@ -15,7 +15,7 @@ from typing import Any
 from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.commands import RaiseLevel, decode, level_of
+from raftcoord.commands import BATCHED, FoundCluster, RaiseLevel, decode, level_of
 from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
 
 SAFETY = "feature levels"
@@ -56,7 +56,14 @@ class FeatureLevels(Observer):
         if needed <= level:
             return
         says = f"{member} leads a log of feature level {level} and appends entry {index}"
-        if type(decode(payload, NEW).command) is not RaiseLevel:
+        kind = type(decode(payload, NEW).command)
+        if kind is FoundCluster:
+            if any(one[:1] == REGULAR and 0 < at < index for one, at, _ in node.core.entries):
+                raise Violation(SAFETY, f"{says}, which founds a cluster that has commands")
+            self._risen = max(self._risen, needed)
+            self._raises[index, term] = BATCHED
+            return
+        if kind is not RaiseLevel:
             raise Violation(SAFETY, f"{says}, which needs {needed}")
         for name in sorted(node.core.history.current.members):
             if self._knew(time, name) < needed:

@@ -1,0 +1,66 @@
+"""The numbers at which a cluster starts.
+
+Clients keep session ids, transaction ids and revisions, and may present them to a later cluster of
+the same name. Each cluster therefore skips a random range of them with its first command. Tokens
+and ring versions are not random, because users compare them and keep them in 32-bit columns.
+
+The command changes only counters, so commit 44adf4c can continue from a snapshot of the result.
+"""
+
+from typing import Final
+
+from raftcoord.commands import BATCHED, ClusterFounded, Envelope, FoundCluster
+from raftcoord.machine.handlers import handles
+from raftcoord.machine.levels import raise_level
+from raftcoord.machine.store.feed import Feed
+from raftcoord.machine.store.tables import AHEAD, Store
+
+NEW_BASES: Final = range(10**12, 9 * 10**12)
+"""Numbers that a new cluster may skip. All ids then have 13 digits, which Lua and spreadsheets
+print exactly."""
+RESTORED_BASES: Final = range(1 << 30)
+"""Further numbers that a restored cluster may skip. They are a quarter of `fork.LEAP`, so that a
+restore with `--after` still starts above this cluster."""
+
+_FIRST_REVISION: Final = "first-revision"
+_SKIPPED_AFTER: Final = "skipped-after:"
+"""Prefix of counters that hold the length of a range of transaction ids, one per founding."""
+
+
+class Founding:
+    """Handler of a cluster's first command, and record of the numbers that it skipped."""
+
+    def __init__(self, store: Store, feed: Feed) -> None:
+        self._store = store
+        self._feed = feed
+
+    @property
+    def first_revision(self) -> int:
+        """Revision below which all watch positions belong to other clusters."""
+        return self._store.counters.get(_FIRST_REVISION, 0)
+
+    def skipped_transaction(self, number: int) -> bool:
+        """Return whether this cluster or one that it was restored from skipped the id."""
+        return any(
+            0 < number - int(name.removeprefix(_SKIPPED_AFTER)) <= length
+            for name, length in self._store.counters.items()
+            if name.startswith(_SKIPPED_AFTER)
+        )
+
+    @handles(FoundCluster)
+    def found(self, command: FoundCluster, envelope: Envelope) -> ClusterFounded:
+        """Skip a random range of ids and revisions, and the tokens below the first one."""
+        store, counters = self._store, self._store.counters
+        last_transaction = counters.get("transaction", 0)  # never 0 after a restore
+        bases = RESTORED_BASES if last_transaction else NEW_BASES
+        base = bases[command.random % len(bases)]
+        store.set(counters, f"{_SKIPPED_AFTER}{last_transaction}", base)
+        for name in ("session", "transaction", AHEAD):
+            store.set(counters, name, counters.get(name, 0) + base)
+        self._feed.forgotten += base
+        store.set(counters, _FIRST_REVISION, self._feed.forgotten)
+        for name in ("token", "ring"):
+            store.set(counters, name, max(counters.get(name, 0), command.first_token - 1))
+        # A build of level 1 would take the log index for the revision.
+        raise_level(store, BATCHED)
+        return ClusterFounded(base)

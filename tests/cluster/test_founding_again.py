@@ -1,0 +1,157 @@
+"""Real nodes that found a cluster in place of an earlier one, or together with a released build."""
+
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from cluster.data.layout import free_port
+from raftcoord.cli import main
+from raftcoord.client import Client
+from tests.cluster.harness import wait_for
+from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.released import LATEST, released_build
+from tests.server.process.test_process import NodeProcess, request
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[OwnNodes]:
+    made = OwnNodes(tmp_path)
+    made.configure()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def start_released(nodes: OwnNodes) -> Iterator[Callable[[str, str], subprocess.Popen[bytes]]]:
+    """Return a function that starts a node of the latest release with one flag."""
+    started: list[subprocess.Popen[bytes]] = []
+
+    def start(name: str, flag: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "raftcoord", "serve", "--config", f"{name}.toml", flag]
+        environment = {"PYTHONPATH": str(released_build(LATEST))}
+        started.append(subprocess.Popen(command, cwd=nodes.folder, env=environment))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()
+
+
+def open_session(port: int) -> int:
+    return int(request(port, "/v1/sessions", {"ttl": 600})[1]["id"])
+
+
+def is_ready(nodes: OwnNodes, name: str) -> bool:
+    try:
+        return nodes.ask(name, "/readyz")[0] == 200
+    except OSError:
+        return False
+
+
+@pytest.mark.parametrize(
+    ("flag", "names"),
+    [("--init", NAMES[:2]), pytest.param("--auto", NAMES, marks=pytest.mark.slow)],
+    ids=["init-by-a-majority", "auto"],
+)
+def test_a_client_of_the_lost_cluster_loses_its_lock_and_resyncs(
+    nodes: OwnNodes, flag: str, names: tuple[str, ...]
+) -> None:
+    address = f"127.0.0.1:{nodes.ports['n1'][1]}"
+    nodes.start(*names, flags=(flag,))
+    nodes.ready(*names)
+    with Client(address) as old:
+        for member in "abc":
+            old._core.request("PUT", f"/v1/rings/r/members/{member}", {})
+        ring = old.ring("r")
+        grant = old.lock("job", ttl=600).acquire()
+        assert ring.get("key") in ("a", "b", "c")
+        changes = iter(old.watch("locks/", since=0))
+        assert next(changes).kind == "lock.granted"
+
+        nodes.stop(*names)
+        for name in names:
+            shutil.rmtree(nodes.folder / f"data-{name}")
+        nodes.start(*names, flags=(flag,))
+        nodes.ready(*names)
+
+        with Client(address) as new:
+            assert new.lock("job", ttl=600).acquire().token == grant.token == 1
+            new.ring("r").join("z")
+            old._core.background.submit(old._core.leases.renew_all()).result()
+            assert grant.lost.is_set()
+            assert next(changes).kind == "resync"
+            wait_for(lambda: ring.get("key") == "z", "the ring of the new cluster")
+
+
+@pytest.mark.slow
+def test_two_restores_of_one_backup_issue_different_ids(tmp_path: Path) -> None:
+    port, backup = free_port(1), str(tmp_path / "backup")
+    sessions: list[int] = []
+    for data in ("original", "first", "second"):
+        if sessions:
+            # In its own process, because the data folder stays locked until that exits.
+            words = ["snapshot", "restore", backup, "--dev", str(tmp_path / data)]
+            subprocess.run([sys.executable, "-m", "raftcoord", *words], check=True)
+        node = NodeProcess(tmp_path, "--dev", "--data", data, "--port", str(port))
+        try:
+            node.ready(port)
+            if not sessions:
+                words = ["snapshot", "save", backup, "--nodes", f"127.0.0.1:{port}"]
+                assert CliRunner().invoke(main, words).exit_code == 0
+            sessions.append(open_session(port))
+        finally:
+            node.process.kill()
+            node.ended()
+    original, first, second = sessions
+    assert 1 < original < min(first, second)
+    assert first != second
+
+
+def test_first_token_applies_only_to_the_first_start(tmp_path: Path) -> None:
+    port, tokens = free_port(1), []
+    for first in ("700", "900"):
+        node = NodeProcess(tmp_path, "--dev", "--port", str(port), "--cluster-first-token", first)
+        try:
+            node.ready(port)
+            granted = request(port, f"/v1/locks/{first}/acquire", {"owner": "w", "ttl": 600})
+            tokens.append(granted[1]["token"])
+        finally:
+            node.process.kill()
+            node.ended()
+    assert tokens == [700, 701]
+
+
+@pytest.mark.slow
+def test_a_released_node_that_starts_late_continues_from_the_base(
+    nodes: OwnNodes, start_released: Callable[[str, str], object]
+) -> None:
+    nodes.start("n1", "n2", flags=("--init",))
+    nodes.ready("n1", "n2")
+    first = open_session(nodes.ports["n1"][1])
+    start_released("n3", "--init")
+    wait_for(lambda: is_ready(nodes, "n3") and nodes.status("n3")["level"] == LATEST.level, "n3")
+    assert nodes.status("n3")["knows_level"] == LATEST.level
+    assert open_session(nodes.ports["n3"][1]) == first + 1 > 2
+    assert nodes.ask("n3", f"/v1/sessions/{first + 1}")[0] == 200
+    assert nodes.status("n3")["revision"] > first
+
+
+@pytest.mark.slow
+def test_the_founding_file_of_a_released_node_opens(
+    nodes: OwnNodes, start_released: Callable[[str, str], subprocess.Popen[bytes]]
+) -> None:
+    released, file = start_released("n1", "--auto"), nodes.folder / "data-n1" / "founding"
+    wait_for(file.exists, "the founding file")
+    released.send_signal(signal.SIGKILL)
+    released.wait()
+    nodes.start(*NAMES, flags=("--auto",))
+    nodes.ready(*NAMES)
+    assert open_session(nodes.ports["n1"][1]) > 1
+    assert not file.exists()
