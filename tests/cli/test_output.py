@@ -1,19 +1,27 @@
 """Commands print complete lists, escape names, and report the most informative error."""
 
 import json
+import ssl
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from socketserver import ThreadingTCPServer
+from threading import Thread
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
 from cluster.data.layout import free_port
-from raftcoord.cli import main, views
+from raftcoord.cli import main, members, views
 from raftcoord.cli.reports import distinct_problems
+from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
+from tests.certificates import CertificateFolder
 from tests.cli.test_views import Cli
 from tests.client.harness import InspectedCluster
+from tests.cluster.harness import wait_for
 from tests.server.operations.stuck_sagas import apply
 from tests.server.operations.test_health import DOWN, configure
 from tests.server.operations.test_members import status
@@ -129,3 +137,33 @@ def test_the_failure_of_each_unreachable_node_is_reported(tmp_path: Path) -> Non
 def test_a_problem_that_two_nodes_time_differently_is_shown_once() -> None:
     texts = [f"transaction {at} has been open for {age}" for at in (1, 2) for age in ("9 s", "2 h")]
     assert distinct_problems(texts) == texts[::2]
+
+
+@pytest.mark.parametrize("flags", [(), ("--json",)])
+def test_watch_escapes_names(cli: Cli, flags: tuple[str, ...], monkeypatch) -> None:
+    change = Change(revision=1, kind="lock.granted", path=f"locks/{NAME}", data={"meta": TEXT})
+    monkeypatch.setattr(Client, "watch", lambda *_, **__: [change])
+    output = cli.run("watch", *flags).removesuffix("\n")
+    assert (output.isprintable(), "locks/a\\u202e" in output) == (True, True)
+
+
+def test_a_member_with_an_expired_certificate_is_a_problem(tmp_path: Path) -> None:
+    """Its peer connections stay open, so the other nodes report nothing."""
+    files = CertificateFolder(tmp_path).wrong("expired")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files.cert, files.key)
+
+    def handshake(connection: Any, *_: object) -> None:
+        with suppress(OSError):
+            tls.wrap_socket(connection, server_side=True).close()
+
+    with ThreadingTCPServer(("127.0.0.1", 0), handshake) as node:
+        Thread(target=node.serve_forever, args=(0.01,), daemon=True).start()
+        member = {"id": "n1", "http": f"127.0.0.1:{node.server_address[1]}", "connected": True}
+        with Client(f"https://{member['http']}", ca=files.ca) as client:
+
+            def problems() -> str:
+                return str(list(members._explain([member], members._views(client)[1])))
+
+            wait_for(lambda: "has expired" in problems(), "the certificate is reported")
+        node.shutdown()

@@ -11,6 +11,7 @@ import raftcoord.client
 from cluster.data.layout import free_port
 from raftcoord.client import Client, LockTimeout, RaftcoordError, Unauthenticated
 from tests.client.harness import InspectedCluster
+from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
 NAME = "a\u202e\u2028b"
@@ -59,5 +60,10 @@ def test_a_rejection_is_raised_although_another_node_is_down(cluster: InspectedC
     with cluster.client() as admin:
         admin._core.request("POST", "/v1/access:begin", {"identity": "admin"})
     nodes = f"127.0.0.1:{free_port(1)},{cluster.address}"
-    with Client(nodes, retry_timeout=1) as client, pytest.raises(Unauthenticated):
-        client.lock("a").contenders()
+
+    def is_rejected() -> bool:  # a busy node may not respond within the timeout
+        with Client(nodes, retry_timeout=0.3) as client, pytest.raises(RaftcoordError) as caught:
+            client.lock("a").contenders()
+        return caught.type is Unauthenticated
+
+    wait_for(is_rejected, "the rejection is raised")

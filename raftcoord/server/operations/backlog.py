@@ -6,7 +6,8 @@ The scans yield to the event loop, and their results have a bounded size.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
-from heapq import nlargest
+from itertools import compress
+from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
 from raftcoord.machine.machine import Machine
@@ -15,6 +16,8 @@ from raftcoord.server.gateway.gateway import Gateway
 
 SCAN_STEP: Final = 5_000
 """Rows examined per iteration of the event loop."""
+ROWS_PER_SECOND: Final = 20_000
+"""A survey is reused for one second per this many rows, which take 8 to 60 ms to scan."""
 LISTED_HANDOFFS: Final = 10
 PERSISTENT: Final = 3
 """Failed attempts from which a callback is a problem. With the backoff they take about 3 s."""
@@ -69,24 +72,41 @@ class Backlog(NamedTuple):
     failures: Failures
 
 
-async def survey(gateway: Gateway, max_handoff_age: float) -> Backlog:
-    """Scan the ring members and callbacks. With `max_handoff_age` 0, no handoff is overdue."""
-    return Backlog(await _handoffs(gateway, max_handoff_age), await _failures(gateway.machine))
+class Surveyor:
+    """Source of surveys, which reuses the result of a large one: the console polls every 2 s."""
+
+    def __init__(self) -> None:
+        self._running = asyncio.Lock()
+        self._last: Backlog | None = None
+        self._valid_until = 0.0
+
+    async def survey(self, gateway: Gateway, max_handoff_age: float) -> Backlog:
+        """Scan the ring members and callbacks. With `max_handoff_age` 0, no handoff is overdue."""
+        machine, now = gateway.machine, asyncio.get_running_loop().time
+        async with self._running:
+            if self._last is None or now() >= self._valid_until:
+                handoffs = await _handoffs(gateway, max_handoff_age)
+                self._last = Backlog(handoffs, await _failures(machine))
+                members, callbacks = machine.rings.handoff, machine.transactions.callbacks
+                rows = len(members.incarnations) + len(callbacks.table)
+                self._valid_until = now() + rows // ROWS_PER_SECOND
+            return self._last
 
 
 async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
     machine, ages = gateway.machine, gateway.handoff_ages
     owed = overdue = 0
     oldest: list[OwedHandoff] = []
-    async for rows in _slices(machine.rings.handoff.incarnations.rows):
-        found = [
-            OwedHandoff(ages.of(ring, one), ring, one.member, one.session)
-            for (ring, _), one in rows
-            if one.waited_for and machine.sessions.live(one.session) is not None
-        ]
-        owed += len(found)
-        overdue += sum(0 < max_age < one.seconds for one in found)
-        oldest = nlargest(LISTED_HANDOFFS, oldest + found)
+    async for rows in _slices(machine.rings.handoff.incarnations.rows, "waited_for"):
+        for (ring, _), one in rows:
+            if machine.sessions.live(one.session) is None:
+                continue
+            age = ages.of(ring, one)
+            owed += 1
+            overdue += 0 < max_age < age
+            if len(oldest) < LISTED_HANDOFFS or age > oldest[-1].seconds:
+                oldest.append(OwedHandoff(age, ring, one.member, one.session))
+                oldest = sorted(oldest, reverse=True)[:LISTED_HANDOFFS]
     return Handoffs(owed, overdue, oldest)
 
 
@@ -94,28 +114,33 @@ async def _failures(machine: Machine) -> Failures:
     callbacks = 0
     numbers: set[int] = set()
     first = None
-    async for rows in _slices(machine.transactions.callbacks.table.rows):
+    async for rows in _slices(machine.transactions.callbacks.table.rows, "attempts"):
         for (number, participant), callback in rows:
-            if callback.attempts:
-                callbacks += 1
-                if callback.attempts >= PERSISTENT and callback.error not in STILL_WORKING:
-                    numbers.add(number)
-                    if first is None or number < first[0]:
-                        first = number, participant, callback
+            callbacks += 1
+            if callback.attempts >= PERSISTENT and callback.error not in STILL_WORKING:
+                numbers.add(number)
+                if first is None or number < first[0]:
+                    first = number, participant, callback
     return Failures(callbacks, len(numbers), first)
 
 
-async def _slices(rows: Mapping[_K, _V]) -> AsyncIterator[Iterator[tuple[_K, _V]]]:
-    """Yield the present rows in slices, and run the event loop between them."""
+async def _slices(rows: Mapping[_K, _V], having: str) -> AsyncIterator[Iterator[tuple[_K, _V]]]:
+    """Yield the rows whose attribute `having` is true, and run the event loop between slices."""
     keys, values = list(rows), list(rows.values())  # a list of pairs would allocate each pair
-    while keys:
-        yield zip(keys[-SCAN_STEP:], values[-SCAN_STEP:], strict=True)
-        del keys[-SCAN_STEP:], values[-SCAN_STEP:]
-        if keys:
+    for start in range(0, len(keys), SCAN_STEP):
+        if start:
             await asyncio.sleep(0)
+        part = slice(start, start + SCAN_STEP)
+        pairs = zip(keys[part], values[part], strict=True)
+        yield compress(pairs, map(attrgetter(having), values[part]))
 
 
 def backup_age(machine: Machine) -> float:
     """Return the seconds since the last recorded backup; infinity if there is none."""
     last = machine.backups.last
     return float("inf") if last is None else max(time.time() - last / 1000, 0.0)
+
+
+async def survey(gateway: Gateway, max_handoff_age: float) -> Backlog:
+    """Return a new survey."""
+    return await Surveyor().survey(gateway, max_handoff_age)
