@@ -230,6 +230,7 @@ class LeaseManager:
 
     Attributes:
         is_wanted: returns whether user code can still release its resources. If not, renewal stops.
+        check_holders: starts a check for resources of a session whose holder is gone.
         verify: checks a grant with the cluster and notifies its holder if it is gone. Used while
             renewal responses do not list revoked grants.
     """
@@ -240,6 +241,7 @@ class LeaseManager:
         self, background: Submitter, connection: ClusterConnection, meta: dict[str, Any]
     ) -> None:
         self.is_wanted: Callable[[], bool] = lambda: True
+        self.check_holders: Callable[[Lease], None] = lambda _: None
         self._background = background
         self._connection = connection
         self._meta = meta
@@ -310,6 +312,7 @@ class LeaseManager:
             lease.expect_turn(within=_attempt_timeout(lease))
             if lease.end_if_idle() or not self.is_wanted():
                 break
+            self.check_holders(lease)
             if pause == until_renewal:
                 await self._renew(lease)
         self._forget(lease)
@@ -376,7 +379,9 @@ class LeaseManager:
             await self._renew(lease)
 
     async def renew_all(self) -> None:
-        """Renew all leases now, which detects those that have ended."""
+        """Renew all leases now, which detects those that have ended, and check their holders."""
+        for lease in self._renewers:
+            self.check_holders(lease)
         await asyncio.gather(*(self._renew(lease) for lease in list(self._renewers)))
         await asyncio.gather(*self._verifying.values())
 

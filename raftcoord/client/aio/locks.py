@@ -6,14 +6,17 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
+from weakref import ref
 
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import LockTimeout
 from raftcoord.client.locks import fast_path
 from raftcoord.client.locks.grants import BaseGrant, BaseLock
+from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
+from raftcoord.client.runtime.blocks import Block, tracked_exit
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.errors import RaftcoordError
 
@@ -32,21 +35,16 @@ class AsyncGrant(BaseGrant):
         lost: event that is set if the lock is lost before it is released.
     """
 
-    def __init__(
-        self,
-        held: HeldLock,
-        key: object,
-        names: tuple[str, ...],
-        binding: LoopBinding,
-        on_lost: OnLost,
-    ) -> None:
-        super().__init__(held, key, names)
+    def __init__(self, held: HeldLock, hold: Hold, binding: LoopBinding, on_lost: OnLost) -> None:
+        super().__init__(held, hold)
         self.lost = asyncio.Event()
         self._binding = binding
         self._locker = binding.locker
         self._on_lost = on_lost
         self._scope: _CancelScope | None = None
-        held.add_listener(self, lambda _: binding.call_soon(self._handle_loss))
+
+    def _notify_loss(self) -> None:
+        self._binding.call_soon(self._handle_loss)
 
     def _handle_loss(self) -> Any:
         self.lost.set()
@@ -76,12 +74,21 @@ class AsyncGrant(BaseGrant):
 
         If the calling task is cancelled, the release still completes first.
         """
-        if not self._mark_released():
-            return False
-        was_held = await fast_path.release(self._locker, self._held, self._key)
+        try:
+            if not self._mark_released():
+                return False
+            was_held = await fast_path.release(self._locker, self._held, self._hold)
+        except BaseException as error:
+            self._abandon_after(error)
+            raise
         if not was_held:
             self.lost.set()
         return was_held
+
+    def _abandon_after(self, error: BaseException) -> None:
+        """Release the lock in the background, unless the release goes on despite `error`."""
+        if not isinstance(error, RaftcoordError | asyncio.CancelledError):
+            self._locker.sweeper.orphans.abandon(self._hold, self._held)
 
     async def __aenter__(self) -> Self:
         """Enter a block that releases the lock on exit: `async with await lock.acquire(wait=1):`.
@@ -92,7 +99,18 @@ class AsyncGrant(BaseGrant):
         self._scope = _CancelScope()
         return self
 
-    async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
+    @tracked_exit
+    async def __aexit__(
+        self, kind: Any, error: BaseException | None, trace: Any, *, _block: Block | None = None
+    ) -> None:
+        try:
+            await self._leave(error)
+        except BaseException as interruption:
+            self._abandon_after(interruption)
+            raise
+
+    async def _leave(self, error: BaseException | None) -> None:
+        """End a block that raised `error`, or None."""
         assert self._scope is not None
         is_cancelled_by_loss = self._scope.exit() and isinstance(error, asyncio.CancelledError)
         if error is None and self._is_released:
@@ -120,7 +138,7 @@ class AsyncAcquirable(BaseLock[G]):
         self,
         binding: LoopBinding,
         options: AcquireOptions,
-        grant: Callable[[HeldLock, object, tuple[str, ...], LoopBinding, OnLost], G],
+        grant: Callable[[HeldLock, Hold, LoopBinding, OnLost], G],
     ) -> None:
         super().__init__(options.spec)
         self._binding = binding
@@ -147,15 +165,25 @@ class AsyncAcquirable(BaseLock[G]):
             Unavailable: the cluster cannot be reached; nothing was executed.
             OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        wait = parse_wait(options) if options else self._options.wait
-        key = object()
-        locker, owner = self._binding.locker, self._owners.current()
-        held = await self._waits.watch(
-            self._spec.names[0], lambda: fast_path.acquire(locker, self._spec, owner, wait, key)
-        )
-        grant = self._grant_class(held, key, self._spec.names, self._binding, self._options.on_lost)
-        self._track(grant)
-        return grant
+        return await self._acquire(parse_wait(options) if options else self._options.wait)
+
+    async def _acquire(self, wait: float, block: Block | None = None, *, enter: bool = False) -> G:
+        """See `acquire`. With `enter`, the grant belongs to a block."""
+        locker, spec = self._binding.locker, self._spec
+        hold = locker.owners.begin(spec, block)
+        try:
+            held = await self._waits.watch(
+                spec.names[0], lambda: fast_path.acquire(locker, spec, hold.owner, wait, hold)
+            )
+            grant = self._grant_class(held, hold, self._binding, self._options.on_lost)
+            if enter:
+                grant._scope = _CancelScope()
+            self._track(grant, enter=enter)
+            return grant
+        except BaseException as error:
+            self._entered.pop(block or hold, None)
+            locker.sweeper.orphans.end_failed(hold, error)
+            raise
 
     async def try_lock(self) -> G | None:
         """Acquire the lock without waiting. Return its grant, or None if it is not free."""
@@ -177,13 +205,22 @@ class AsyncAcquirable(BaseLock[G]):
         return await self._current_grant().release()
 
     async def __aenter__(self) -> G:
-        grant = await self.acquire()
-        grant._scope = _CancelScope()
-        self._entered.push(grant)
-        return grant
+        return await self._acquire(self._options.wait, self._take_block(), enter=True)
 
-    async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        await self._pop_entered().__aexit__(kind, error, trace)
+    @tracked_exit
+    async def __aexit__(
+        self, kind: Any, error: BaseException | None, trace: Any, *, _block: Block | None = None
+    ) -> None:
+        entry = None
+        try:
+            entry = key, grant = self._entry_of(_block)
+            self._entered.pop(key, None)
+            await grant._leave(error)
+        except BaseException as interruption:
+            key, grant = entry or self._entry_of(_block)
+            self._entered.pop(key, None)
+            grant._abandon_after(interruption)
+            raise
 
 
 class AsyncLock(AsyncAcquirable[AsyncGrant]):
@@ -220,23 +257,25 @@ class _CancelScope:
     def __init__(self) -> None:
         task = asyncio.current_task()
         assert task is not None
-        self._task = task
+        self._task = ref(task)  # a failed task refers to its variables, and so to the grant
         self._cancelling = task.cancelling()
         self._cancelled = self._has_exited = False
 
     def cancel(self) -> None:
         """Cancel the task unless it has left the block."""
-        if not self._has_exited:
-            self._cancelled = self._task.cancel("the lock is lost")
+        task = self._task()
+        if task is not None and not self._has_exited:
+            self._cancelled = task.cancel("the lock is lost")
 
     def exit(self) -> bool:
         """Leave the block. Return whether the lost lock was the only reason for a cancellation."""
         if self._has_exited:  # a nested block of the same grant has already ended
             return False
         self._has_exited = True
-        if not self._cancelled or asyncio.current_task() is not self._task:
+        task = self._task()
+        if not self._cancelled or task is None or task is not asyncio.current_task():
             return False
-        return self._task.uncancel() <= self._cancelling
+        return task.uncancel() <= self._cancelling
 
 
 AsyncTaking = AsyncAcquirable

@@ -17,7 +17,14 @@ from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.locks.release import holder_fields, path_of
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.stream import Outcome, Response, SentRequest, Stream, trace_headers
+from raftcoord.client.transport.stream import (
+    NoResponse,
+    Outcome,
+    Response,
+    SentRequest,
+    Stream,
+    trace_headers,
+)
 from raftcoord.errors import RaftcoordError
 
 
@@ -57,7 +64,8 @@ class FastAcquire:
         self._locker = locker
         self._args = args
         self._headers = headers
-        self._done = done
+        self._done: Callable[[], None] | None = done
+        self._number: int | None = None
         self._sent: SentRequest | None = None
         self._lease: Lease | None = None
         self._stream: Stream
@@ -69,13 +77,13 @@ class FastAcquire:
         if stream is None or not spec.is_simple:
             return False
         paths = spec.paths
-        if not locker.registry.claim_new(owner, paths[0]):
+        if not locker.registry.claim_new(owner, paths[0], self):
             return False
-        lease = locker.leases.find(spec.ttl, self)
+        lease = self._lease = locker.leases.find(spec.ttl, self)
         if lease is None:
             locker.registry.unclaim(owner, paths)
             return False
-        self._stream, self._lease, self._began = stream, lease, now()
+        self._stream, self._began = stream, now()
         try:
             self._number = stream.send(
                 "POST",
@@ -85,14 +93,20 @@ class FastAcquire:
                 self._end,
                 timeout=locker.timeout_for(wait),
             )
-        except Exception:  # noqa: BLE001  # `Locker.acquire` will raise the same error
+        except (NoResponse, RaftcoordError):  # not sent; `Locker.acquire` retries or raises
             lease.detach(self)
             self._lease = None
             locker.registry.unclaim(owner, paths)
             return False
+        except BaseException:
+            self.cancel()
+            raise
         return True
 
     def _end(self, outcome: Outcome) -> None:
+        done = self._done
+        if done is None:
+            return
         lease = self._lease
         assert lease is not None
         token = _fields(outcome).get("token")
@@ -105,8 +119,7 @@ class FastAcquire:
                 locker.registry.unclaim(owner, held.paths)
         if self.held is None:
             self._sent = SentRequest(self._stream, outcome)
-        done = self._done
-        del self._done  # break the reference cycle
+        self._done = None  # break the reference cycle
         done()
 
     def finish(self) -> Coroutine[Any, Any, HeldLock]:
@@ -117,16 +130,21 @@ class FastAcquire:
         return self._locker.acquire(*self._args, first)
 
     def cancel(self) -> None:
-        """Withdraw the request and release any grant it gets. Do not call this after `finish`."""
-        (spec, owner, _, key), sweeper = self._args, self._locker.sweeper
-        if self._lease is None:  # it was not sent
-            return
-        if self.held is None:
-            self._stream.cancel(self._number)
-            self._lease.detach(self)
-            sweeper.clean(spec.kind, spec.names, owner, self._lease)
-        elif self.held.remove_hold(key):
-            sweeper.retry_release(self.held, claimed=False)
+        """Withdraw the request and release any grant it gets, unless `finish` has taken over."""
+        (spec, owner, _, key), locker, lease = self._args, self._locker, self._lease
+        self._done = None
+        if lease is not None:
+            lease.detach(self)
+        if self.held is not None:
+            if self.held.remove_hold(key):
+                locker.sweeper.retry_release(self.held, claimed=False)
+        elif locker.registry.pass_claim(owner, spec.paths, self):
+            if self._number is not None:
+                self._stream.cancel(self._number)
+            if lease is None:
+                locker.registry.unclaim(owner, spec.paths)
+            else:
+                locker.sweeper.clean(spec.kind, spec.names, owner, lease)
 
 
 class FastRelease:
@@ -166,7 +184,7 @@ class FastRelease:
         self._held = held
         self._key = key
         self._headers = headers
-        self._done = done
+        self._done: Callable[[], None] | None = done
         self._sent: SentRequest | None = None
         self._stream: Stream
 
@@ -176,7 +194,7 @@ class FastRelease:
         stream = locker.connection.stream()
         if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.end_reason:
             return False
-        if not locker.registry.claim(held.owner, held.paths):
+        if not locker.registry.claim(held.owner, held.paths, self):
             return False
         self.was_held = held.remaining() > 0
         if not held.remove_hold(self._key):  # already released, or another hold remains
@@ -194,16 +212,27 @@ class FastRelease:
         return True
 
     def _end(self, outcome: Outcome) -> None:
-        held, fields = self._held, _fields(outcome)
+        held, fields, done = self._held, _fields(outcome), self._done
+        if done is None:
+            return
         if fields and not fields.get("count"):
             held.lease.detach(held)
             self._locker.registry.unclaim(held.owner, held.paths)
             self.is_released = True
         else:
             self._sent = SentRequest(self._stream, outcome)
-        done = self._done
-        del self._done  # break the reference cycle
+        self._done = None  # break the reference cycle
         done()
+
+    def abandon(self) -> None:
+        """Leave the release to the sweeper, after an exception at any point of `send`."""
+        held, locker = self._held, self._locker
+        if locker.registry.pass_claim(held.owner, held.paths, self):
+            self._done = None
+            if held.holds():
+                locker.registry.unclaim(held.owner, held.paths)
+            else:
+                locker.sweeper.retry_release(held, claimed=True)
 
     async def finish(self) -> bool:
         """Wait for the response, and continue on the slow path if it did not release the lock.
@@ -216,7 +245,9 @@ class FastRelease:
             await ended
         if self._sent is None:
             return self.was_held
-        return await self._locker.release_after(self._held, self._sent, was_held=self.was_held)
+        return await self._locker.release_after(
+            self._held, self._sent, self, was_held=self.was_held
+        )
 
 
 async def acquire(
@@ -226,29 +257,37 @@ async def acquire(
     args = spec, owner, wait, key
     ended, done = _future()
     fast = FastAcquire(locker, args, trace_headers(), done)
-    if not fast.send():
-        return await locker.acquire(*args)
     try:
+        if not fast.send():
+            return await locker.acquire(*args)
         await ended
-    except asyncio.CancelledError:
+        return fast.held or await fast.finish()
+    except GeneratorExit:  # the event loop is gone, and the session ends with it
+        raise
+    except BaseException:  # a cancellation, or an exception from a signal handler
         fast.cancel()
         raise
-    return fast.held or await fast.finish()
 
 
 async def release(locker: Locker, held: HeldLock, key: object = None) -> bool:
     """Release a lock like `Locker.release`, even if the caller is cancelled meanwhile."""
     ended, done = _future()
     fast = FastRelease(locker, held, key, trace_headers(), done)
-    if not fast.send():
-        return await _shielded(locker.release(held, key))
     try:
-        await ended
-    except asyncio.CancelledError:
-        with suppress(RaftcoordError):
-            await _shielded(fast.finish())
+        if not fast.send():
+            return await _shielded(locker.release(held, key))
+        try:
+            await ended
+        except asyncio.CancelledError:
+            with suppress(RaftcoordError):
+                await _shielded(fast.finish())
+            raise
+        return fast.was_held if fast.is_released else await _shielded(fast.finish())
+    except (GeneratorExit, asyncio.CancelledError):
         raise
-    return fast.was_held if fast.is_released else await _shielded(fast.finish())
+    except BaseException:  # perhaps from a signal handler
+        fast.abandon()
+        raise
 
 
 async def _shielded(releasing: Coroutine[Any, Any, bool]) -> bool:

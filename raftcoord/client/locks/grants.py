@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from abc import abstractmethod
-from collections.abc import Callable
-from typing import Any, Generic, TypeVar
-from weakref import ref
+from typing import Generic, TypeVar
 
 from raftcoord.client.errors import LockLost
+from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.locks.waits import PendingWaits
 from raftcoord.client.options import LockSpec
+from raftcoord.client.runtime.blocks import Block
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.errors import NotHolder
 
@@ -23,18 +22,21 @@ class BaseGrant(Handle):
 
     Args:
         held: the owner's registry entry, which reentrant acquisitions share.
-        key: identifies this acquisition in `held`.
-        names: the names requested in this acquisition.
+        hold: identifies this acquisition in `held`.
     """
 
-    def __init__(self, held: HeldLock, key: object, names: tuple[str, ...]) -> None:
+    def __init__(self, held: HeldLock, hold: Hold) -> None:
         self._held = held
-        self._key = key
-        self._names = names
-        self._lock = threading.Lock()
-        self._is_released = False
-        self._forget: Callable[[Any], None] = lambda _: None
-        self._acquirer = _current_task_or_thread()
+        self._hold = hold
+        self._names = hold.spec.names
+
+    @abstractmethod
+    def _notify_loss(self) -> None:
+        """Tell the holder that the lock is lost. It is called in any thread."""
+
+    @property
+    def _is_released(self) -> bool:
+        return self._hold.has_ended or self._hold.is_abandoned()
 
     @property
     def name(self) -> str:
@@ -77,18 +79,12 @@ class BaseGrant(Handle):
 
     def _mark_released(self) -> bool:
         """Mark the grant as released. Return False if it already was."""
-        with self._lock:
-            before, self._is_released = self._is_released, True
-        self._held.remove_listener(self)
-        self._forget(self)
-        return not before
+        self._held.remove_listener(self._hold)
+        return self._hold.end()
 
-    def _is_orphaned(self) -> bool:
-        """Return whether the task or thread that acquired the lock has ended."""
-        if isinstance(self._acquirer, threading.Thread):
-            return not self._acquirer.is_alive()
-        task = self._acquirer()
-        return task is None or task.done()
+    def _begin_block(self, block: Block) -> None:
+        """See `tracked_exit`."""
+        self._hold.block = self._hold.block or block
 
     def __repr__(self) -> str:
         names = ", ".join(f"{name}: {token}" for name, token in self.tokens.items())
@@ -97,60 +93,21 @@ class BaseGrant(Handle):
         return f"<{type(self).__name__} {names}, {state}>"
 
 
-def _current_task_or_thread() -> threading.Thread | ref[asyncio.Task[Any]]:
-    """Return a weak reference to the running task, or the current thread outside a task."""
-    # Without a loop `current_task` raises an exception, which takes several times as long.
-    task = None if asyncio._get_running_loop() is None else asyncio.current_task()
-    return threading.current_thread() if task is None else ref(task)
-
-
 G = TypeVar("G", bound=BaseGrant)
 
 
-class _GrantStacks(Generic[G]):
-    """A stack of grants for each owner."""
-
-    def __init__(self) -> None:
-        self._all: dict[str, list[G]] = {}
-        self._lock = threading.Lock()
-
-    def push(self, grant: G) -> None:
-        with self._lock:
-            self._all.setdefault(grant.owner, []).append(grant)
-
-    def drop(self, grant: G) -> None:
-        with self._lock:
-            grants = self._all.get(grant.owner, [])
-            if grant in grants:
-                grants.remove(grant)
-            if not grants:
-                self._all.pop(grant.owner, None)
-
-    def last(self, owner: str) -> G | None:
-        """Return the owner's latest grant, or else one left by a finished task or thread.
-
-        The fallback is for `asyncio.wait_for`, which acquires in a task of its own.
-        """
-        with self._lock:
-            grants = self._all.get(owner)
-            if grants:
-                return grants[-1]
-            left = (each[-1] for each in self._all.values() if each[-1]._is_orphaned())
-            return next(left, None)
-
-    def last_of_any_owner(self) -> G | None:
-        """Return the latest grant of the most recently added owner."""
-        with self._lock:
-            return next(reversed(self._all.values()))[-1] if self._all else None
-
-
 class BaseLock(Handle, Generic[G]):
-    """A lock object, which tracks the grants of each thread or task that uses it."""
+    """A lock object, which tracks the grants of each thread, job or task that uses it.
+
+    Each change is one operation on a dict. A mutex could deadlock in a signal handler, a finalizer
+    or a forked child.
+    """
 
     def __init__(self, spec: LockSpec) -> None:
         self._spec = spec
-        self._grants: _GrantStacks[G] = _GrantStacks()
-        self._entered: _GrantStacks[G] = _GrantStacks()
+        self._grants: dict[Hold, G] = {}
+        self._entered: dict[Block | Hold, G] = {}
+        self._entering: dict[int, Block] = {}  # by thread
         self._waits = PendingWaits()
 
     @property
@@ -171,31 +128,64 @@ class BaseLock(Handle, Generic[G]):
         """
         return self._waits.interrupt()
 
-    def _track(self, grant: G) -> None:
-        grant._forget = self._grants.drop
-        self._grants.push(grant)
+    def _begin_block(self, block: Block) -> None:
+        """See `tracked_exit`."""
+        self._entering[threading.get_ident()] = block
+
+    def _take_block(self) -> Block | None:
+        """Return the `with` statement that is calling `__enter__`, or None for another caller."""
+        block = self._entering.pop(threading.get_ident(), None)
+        return block if block is not None and block.is_open() else None
+
+    def _track(self, grant: G, *, enter: bool) -> None:
+        """Record a grant; with `enter`, also as that of a block."""
+        hold = grant._hold
+        hold.bind(self, grant)
+        grant._held.add_listener(hold, hold.notify_loss)
+        if enter:
+            self._entered[hold.block or hold] = grant
+
+    def _latest(self, grants: list[G], *, any_job: bool) -> G | None:
+        """Return the caller's latest grant, or else one left by a finished task, job or thread.
+
+        Args:
+            any_job: see `Hold.is_left_to`.
+        """
+        caller = self._owners.caller(self._spec)
+        for grant in reversed(grants):
+            if grant._hold.owner == caller.owner and not grant._hold.is_abandoned():
+                return grant
+        left = (grant for grant in reversed(grants) if not grant._is_released)
+        return next((each for each in left if each._hold.is_left_to(caller, any_job=any_job)), None)
 
     def _current_grant(self) -> G:
-        """Return the latest grant of the current thread or task. Raises NotHolder."""
-        owner = self._owners.current()
-        grant = self._grants.last(owner)
+        """Return the grant that the caller may release. Raises NotHolder."""
+        grant = self._latest(list(self._grants.values()), any_job=True)
         if grant is None:
-            name = self._spec.names[0]
+            name, owner = self._spec.names[0], self._owners.caller(self._spec).owner
             raise NotHolder(
                 f"{owner} has not acquired {name}; use grant.release() for another owner",
                 name=name,
             )
         return grant
 
-    def _pop_entered(self) -> G:
-        """Remove and return the grant of the `with` block that is ending.
+    def _entry_of(self, block: Block | None) -> tuple[Block | Hold, G]:
+        """Return the key in `_entered` and the grant of the block that is ending.
 
-        Falls back to another owner's grant, because a block may end in a different thread or task.
+        Without a `with` statement, falls back to another owner's grant, because a block may end in
+        a different thread or task.
         """
-        grant = self._entered.last(self._owners.current()) or self._entered.last_of_any_owner()
-        assert grant is not None, "__exit__ without __enter__"
-        self._entered.drop(grant)
-        return grant
+        if block in self._entered:
+            return block, self._entered[block]
+        keys: dict[G, Block | Hold] = {}
+        for key, grant in self._entered.copy().items():
+            if isinstance(key, Hold) or key.is_open():
+                keys[grant] = key
+            else:  # a signal handler kept its `__exit__` from running
+                self._entered.pop(key, None)
+        assert keys, "__exit__ without __enter__"
+        grant = self._latest(list(keys), any_job=True) or next(reversed(keys))
+        return keys[grant], grant
 
     def owned(self) -> bool:
         """Return whether the current thread or task holds the lock."""
@@ -203,11 +193,11 @@ class BaseLock(Handle, Generic[G]):
 
     def remaining(self) -> float:
         """Return `remaining()` of the current thread's or task's grant, or 0 if it has none."""
-        grant = self._grants.last(self._owners.current())
+        grant = self._latest(list(self._grants.values()), any_job=False)
         return 0.0 if grant is None else grant.remaining()
 
     @property
     def token(self) -> int | None:
         """The fencing token of the current thread or task, or None if it does not hold the lock."""
-        grant = self._grants.last(self._owners.current())
+        grant = self._latest(list(self._grants.values()), any_job=False)
         return grant.token if grant is not None and grant.remaining() > 0 else None

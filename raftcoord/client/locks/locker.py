@@ -19,6 +19,7 @@ from urllib.parse import quote
 
 from raftcoord.client.errors import LockTimeout, Unavailable
 from raftcoord.client.leases import Lease, LeaseManager, ignore_loss
+from raftcoord.client.locks.orphans import remove_abandoned
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock, LockRegistry, expiry_time
 from raftcoord.client.locks.release import grant_from_error, path_of, release
@@ -51,7 +52,7 @@ class FirstRequest(NamedTuple):
     Args:
         began: time of the request (`clock.now`).
         lease: the request's session.
-        resource: placeholder attached to that session.
+        resource: placeholder attached to that session, and claimant in the registry.
         sent: the outcome, which is not a grant.
     """
 
@@ -77,6 +78,7 @@ class Locker:
         self.leases = leases
         self.registry = registry
         self.sweeper = sweeper
+        leases.check_holders = sweeper.orphans.check
 
     async def acquire(
         self,
@@ -102,38 +104,44 @@ class Locker:
                 rejected.
         """
         paths, timeout = spec.paths, self.timeout_for(wait)
-        if first is None:
-            await self._claim(owner, paths, timeout)
-        else:
-            timeout -= now() - first.began
         attempt = _Acquire(self, spec, owner, wait, key, first)
         try:
+            if first is None:
+                await self._claim(owner, paths, timeout, attempt)
+            else:
+                self.registry.pass_claim(owner, paths, first.resource, attempt)
+                first.lease.transfer(first.resource, attempt, ignore_loss)
+                timeout -= now() - first.began
             async with asyncio.timeout(None if timeout == math.inf else timeout):
                 held = None if first else await self._reenter(spec, owner, key)
                 held = held or await attempt.run()
+            self.registry.unclaim(owner, paths)
         except BaseException as error:
-            lease, timed_out = attempt.lease, isinstance(error, TimeoutError)
-            if lease is None or not (
-                attempt.unsure or timed_out or isinstance(error, asyncio.CancelledError)
-            ):
-                self.registry.unclaim(owner, paths)
-            else:  # the sweeper keeps the claim, so the next acquire finds no stray grant
-                self.sweeper.clean(spec.kind, spec.names, owner, lease)
-            if timed_out:
+            lease = attempt.lease
+            if self.registry.pass_claim(owner, paths, attempt):
+                if lease is None or (isinstance(error, RaftcoordError) and not attempt.unsure):
+                    self.registry.unclaim(owner, paths)
+                else:  # the sweeper keeps the claim, so the next acquire finds no stray grant
+                    self.sweeper.clean(spec.kind, spec.names, owner, lease)
+            if isinstance(error, TimeoutError):
                 text = f"no response in time for {spec.names[0]}; any late grant will be released"
                 raise OutcomeUnknown(text, reason="no-answer", idempotency_key=None) from None
             raise
-        self.registry.unclaim(owner, paths)
+        finally:
+            if attempt.lease is not None:
+                attempt.lease.detach(attempt)
         return held
 
     def timeout_for(self, wait: float) -> float:
         """Return the overall timeout, in seconds, of an acquire with this `wait`."""
         return wait + self.connection.retry_timeout + GRACE
 
-    async def _claim(self, owner: str, paths: Iterable[str], timeout: float) -> None:
+    async def _claim(
+        self, owner: str, paths: Iterable[str], timeout: float, claimant: object
+    ) -> None:
         # The sweeper may be releasing a stray grant in another thread.
         until = now() + timeout
-        while not self.registry.claim(owner, paths):
+        while not self.registry.claim(owner, paths, claimant):
             if now() > until:
                 raise self.connection.unavailable("an earlier release is still pending")
             await asyncio.sleep(CLAIM_POLL_INTERVAL)
@@ -144,7 +152,9 @@ class Locker:
             held = self.registry.get(owner, path)
             if held is None:
                 continue
-            if held.remaining() <= 0:  # expired locally, but perhaps not yet in the cluster
+            if remove_abandoned(held):  # the sweeper takes over if the release below fails
+                self.sweeper.retry_release(held, claimed=False)
+            if held.remaining() <= 0:  # ended locally, but perhaps not yet in the cluster
                 if held.lease.end_reason is None:
                     await release(self.connection, held)
                 self.registry.remove(held)
@@ -176,32 +186,35 @@ class Locker:
                 the lock waits for it.
         """
         was_held = held.remaining() > 0
-        return await self._release(held, was_held, None) if held.remove_hold(key) else was_held
+        return await self._release(held, was_held) if held.remove_hold(key) else was_held
 
-    async def release_after(self, held: HeldLock, sent: SentRequest, *, was_held: bool) -> bool:
+    async def release_after(
+        self, held: HeldLock, sent: SentRequest, claimant: object, *, was_held: bool
+    ) -> bool:
         """Continue a release that failed on the fast path; see `release`.
 
-        The caller hands over its registry claim.
-
         Args:
+            claimant: hands over its registry claim.
             was_held: whether the lock was held when the first request was sent.
         """
-        return await self._release(held, was_held, sent)
+        return await self._release(held, was_held, (sent, claimant))
 
-    async def _release(self, held: HeldLock, was_held: bool, sent: SentRequest | None) -> bool:
-        claimed = sent is not None
+    async def _release(
+        self, held: HeldLock, was_held: bool, first: tuple[SentRequest, object] | None = None
+    ) -> bool:
+        owner, paths, claimant = held.owner, held.paths, object()
         try:
-            if not claimed:
-                await self._claim(held.owner, held.paths, self.connection.retry_timeout + GRACE)
-                claimed = True
+            if first is None or not self.registry.pass_claim(owner, paths, first[1], claimant):
+                await self._claim(owner, paths, self.connection.retry_timeout + GRACE, claimant)
                 self.registry.remove(held)
-            if sent is not None or held.lease.end_reason is None:
-                was_held = await release(self.connection, held, sent) and was_held
+            if first is not None or held.lease.end_reason is None:
+                was_held = await release(self.connection, held, first and first[0]) and was_held
+            held.lease.detach(held)
+            self.registry.unclaim(owner, paths)
         except BaseException:
+            claimed = self.registry.pass_claim(owner, paths, claimant)
             self.sweeper.retry_release(held, claimed=claimed)
             raise
-        held.lease.detach(held)
-        self.registry.unclaim(held.owner, held.paths)
         return was_held
 
     async def verify(self, held: HeldLock) -> None:
@@ -227,12 +240,6 @@ class Locker:
             else:
                 held.revoke(None)
 
-    async def drop(self, spec: LockSpec, owner: str, key: object) -> None:
-        """Release the owner's hold `key`, if it exists."""
-        held = self.registry.get(owner, spec.paths[0])
-        if held is not None:
-            await self.release(held, key)
-
 
 class _Acquire:
     """Retry loop of one acquire.
@@ -251,7 +258,7 @@ class _Acquire:
         hold_key: object,
         first: FirstRequest | None,
     ) -> None:
-        self.lease: Lease | None = None
+        self.lease = None if first is None else first.lease
         self.unsure = False
         self._locker = locker
         self._spec = spec
@@ -259,9 +266,6 @@ class _Acquire:
         self._wait = wait
         self._hold_key = hold_key
         self._first = first
-        if first is not None:
-            self.lease = first.lease
-            first.lease.transfer(first.resource, self, ignore_loss)
         self._until = (now() if first is None else first.began) + wait
         # An unlimited wait also outlasts any outage of the cluster.
         self._retry_timeout = math.inf if wait == math.inf else locker.connection.retry_timeout
@@ -273,31 +277,27 @@ class _Acquire:
 
     async def run(self) -> HeldLock:
         """See `Locker.acquire`."""
-        try:
-            while True:
-                lease = self.lease = await self._live_lease()
-                sent = now()
-                try:
-                    value = await self._request(lease)
-                except SessionGone:
-                    lease.end("the cluster ended its session")
-                except RateLimited as error:
-                    await self._wait_out_rate_limit(error)
-                except (OutcomeUnknown, AlreadyHeld) as error:
-                    await self._back_off_unsure(error, lease, sent)
-                except LockHeld as error:
-                    self.unsure = self.unsure or error.repeated
-                    self._key = None
-                    if now() >= self._until:
-                        raise LockTimeout(error.detail, **error.fields) from None
-                else:
-                    held = await self._granted(lease, value, sent)
-                    if held is not None and lease.transfer(self, held, held.mark_lost):
-                        self._locker.register(held)
-                        return held
-        finally:
-            if self.lease is not None:
-                self.lease.detach(self)
+        while True:
+            lease = self.lease = await self._live_lease()
+            sent = now()
+            try:
+                value = await self._request(lease)
+            except SessionGone:
+                lease.end("the cluster ended its session")
+            except RateLimited as error:
+                await self._wait_out_rate_limit(error)
+            except (OutcomeUnknown, AlreadyHeld) as error:
+                await self._back_off_unsure(error, lease, sent)
+            except LockHeld as error:
+                self.unsure = self.unsure or error.repeated
+                self._key = None
+                if now() >= self._until:
+                    raise LockTimeout(error.detail, **error.fields) from None
+            else:
+                held = await self._granted(lease, value, sent)
+                if held is not None and lease.transfer(self, held, held.mark_lost):
+                    self._locker.register(held)
+                    return held
 
     async def _live_lease(self) -> Lease:
         """Return a live lease, preferring the previous one, to which the lock may be granted."""
@@ -403,7 +403,8 @@ class _Acquire:
 def _already_held(held: HeldLock, name: str) -> AlreadyHeld:
     token = held.tokens[name]
     return AlreadyHeld(
-        f"{held.owner} already holds {name} (token {token}); pass reentrant=True to acquire again",
+        f"{held.owner} already holds {name} (token {token}). If this call is part of the work that"
+        " holds it, pass reentrant=True; if it is another request, give it its own thread or task",
         name=name,
         grant={"token": token, "owner": held.owner, "session": held.lease.id},
     )

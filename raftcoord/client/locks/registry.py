@@ -88,6 +88,10 @@ class HeldLock:
             return "its max_hold expired"
         return self.lease.loss_reason()
 
+    def holds(self) -> tuple[object, ...]:
+        """Return the keys of all holds."""
+        return tuple(self._keys)
+
     def error(self, reason: str | None = None) -> LockLost:
         """Return the LockLost error for this grant."""
         name, token = next(iter(self.tokens.items()))
@@ -101,8 +105,12 @@ class HeldLock:
             if self.lost is not None:
                 return
             self.lost = reason
-            listeners, self._listeners = self._listeners, {}
-        for listener in listeners.values():
+        for key in list(self._listeners):
+            self._notify(key, reason)
+
+    def _notify(self, key: object, reason: str) -> None:
+        listener = self._listeners.pop(key, None)
+        if listener is not None:
             listener(reason)
 
     def revoke(self, by: str | None) -> None:
@@ -112,17 +120,15 @@ class HeldLock:
         )
         self.mark_lost(f"{reason} by {by}" if by else reason)
 
-    def add_listener(self, grant: object, listener: Callable[[str], None]) -> None:
+    def add_listener(self, key: object, listener: Callable[[str], None]) -> None:
         """Call `listener`, from any thread, when the lock is lost; at once if it already is."""
-        with self._lock:
-            if self.lost is None:
-                self._listeners[grant] = listener
-                return
-        listener(self.lost)
+        # Without the mutex: a signal handler may interrupt the caller, or wait for other threads.
+        self._listeners[key] = listener
+        if self.lost is not None:
+            self._notify(key, self.lost)
 
-    def remove_listener(self, grant: object) -> None:
-        with self._lock:
-            self._listeners.pop(grant, None)
+    def remove_listener(self, key: object) -> None:
+        self._listeners.pop(key, None)
 
 
 def expiry_time(since: float, max_hold: float) -> float:
@@ -134,13 +140,14 @@ class LockRegistry:
     """Held locks of all owners of a client, and the claims on them.
 
     A claim is a local mutex on (owner, path). It keeps an acquire, a release and the sweeper from
-    sending requests for the same grant concurrently.
+    sending requests for the same grant concurrently. A claim records its claimant, so that an
+    operation that an exception has interrupted can find out whether it has the claim.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._held: dict[Key, HeldLock] = {}
-        self._claims: set[Key] = set()
+        self._claims: dict[Key, object] = {}
 
     def get(self, owner: str, path: str) -> HeldLock | None:
         """Return the owner's lock at this path, if any."""
@@ -157,24 +164,34 @@ class LockRegistry:
                     del self._held[held.owner, path]
         held.remove_listener(self)
 
-    def claim(self, owner: str, paths: Iterable[str]) -> bool:
+    def claim(self, owner: str, paths: Iterable[str], claimant: object = None) -> bool:
         """Claim all paths until `unclaim`. Return False if one is already claimed."""
-        keys = {(owner, path) for path in paths}
+        claims = {(owner, path): claimant for path in paths}
         with self._lock:
-            if not self._claims.isdisjoint(keys):
+            if not self._claims.keys().isdisjoint(claims):
                 return False
-            self._claims |= keys
+            self._claims.update(claims)
             return True
 
-    def claim_new(self, owner: str, path: str) -> bool:
+    def claim_new(self, owner: str, path: str, claimant: object) -> bool:
         """Claim one path. Return False if it is already claimed or the owner holds it."""
         key = owner, path
         with self._lock:
             if key in self._claims or key in self._held:
                 return False
-            self._claims.add(key)
+            self._claims[key] = claimant
             return True
+
+    def pass_claim(self, owner: str, paths: Iterable[str], old: object, new: object = None) -> bool:
+        """Give the claim of `old` to `new`. Return False if `old` does not have it."""
+        with self._lock:
+            claims = {
+                (owner, path): new for path in paths if self._claims.get((owner, path)) is old
+            }
+            self._claims.update(claims)
+            return bool(claims)
 
     def unclaim(self, owner: str, paths: Iterable[str]) -> None:
         with self._lock:
-            self._claims.difference_update([(owner, path) for path in paths])
+            for path in paths:
+                self._claims.pop((owner, path), None)

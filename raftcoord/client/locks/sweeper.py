@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.leases import Lease
+from raftcoord.client.locks.orphans import Orphans
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
 from raftcoord.client.locks.release import grant_from_error, path_of, release
 from raftcoord.client.runtime.clock import now
@@ -26,6 +28,9 @@ class Sweeper:
 
     Args:
         submit: runs a coroutine in the background.
+
+    Attributes:
+        orphans: finds the locks whose holder is gone.
     """
 
     def __init__(
@@ -37,6 +42,7 @@ class Sweeper:
         self._connection = connection
         self._registry = registry
         self._submit = submit
+        self.orphans = Orphans(registry, submit, partial(self.retry_release, claimed=False))
 
     def clean(self, kind: str, names: Iterable[str], owner: str, lease: Lease) -> None:
         """Release any grant that the owner's lost requests got, or get in the next half minute.

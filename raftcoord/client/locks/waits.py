@@ -63,8 +63,8 @@ class PendingWaits:
     async def watch(self, name: str, acquire: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run an acquire. Raises WaitCancelled if `interrupt` is called meanwhile."""
         wait = _TaskWait()
-        self.add(wait)
         try:
+            self.add(wait)
             return await acquire()
         except asyncio.CancelledError:
             if wait.ended():

@@ -218,7 +218,6 @@ class Background:
         self._process = os.getpid()
         self._lock = threading.RLock()  # a signal handler may re-enter
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._running_loop = _RunningLoop()
         self._thread: threading.Thread | None = None
         self._jobs: deque[Job[Any]] = deque()
         self._woken_at = -math.inf
@@ -369,24 +368,27 @@ class Background:
         if self._closed:
             raise Misused("the client is closed", reason="closed")
         if self._loop is None:
-            self._loop = self._running_loop.new_loop()
-            self._thread = threading.Thread(
-                target=self._serve, name="raftcoord-client", daemon=True
+            running_loop = _RunningLoop()
+            loop = running_loop.new_loop()
+            thread = threading.Thread(
+                target=self._serve, args=(loop, running_loop), name="raftcoord-client", daemon=True
             )
-            self._thread.start()
+            thread.start()
+            # Published last: a signal handler that raises, or that sends a job of its own, must
+            # not find a loop without a thread. It can leave an idle thread behind.
+            if self._loop is None:
+                self._thread, self._loop = thread, loop
         return self._loop
 
-    def _serve(self) -> None:
-        loop = self._loop
-        assert loop is not None
-        self._running_loop.swap()
+    def _serve(self, loop: asyncio.AbstractEventLoop, running_loop: _RunningLoop) -> None:
+        running_loop.swap()
         try:
             loop.run_forever()
             loop.run_until_complete(_cancel_others())
             loop.run_until_complete(loop.shutdown_asyncgens())
         finally:
             loop.close()
-            self._running_loop.swap()
+            running_loop.swap()
             self._is_over = True
             self._reject_all()
 

@@ -13,10 +13,12 @@ from urllib.parse import quote
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout, Misused, Unavailable
 from raftcoord.client.locks.grants import BaseGrant, BaseLock
+from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
 from raftcoord.client.runtime import exits
+from raftcoord.client.runtime.blocks import Block, tracked_exit
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob
 from raftcoord.errors import RaftcoordError, RateLimited
@@ -31,22 +33,20 @@ class Grant(BaseGrant):
     lower than the highest it has seen.
     """
 
-    def __init__(
-        self, held: HeldLock, key: object, names: tuple[str, ...], core: Core, on_lost: OnLost
-    ) -> None:
-        super().__init__(held, key, names)
+    def __init__(self, held: HeldLock, hold: Hold, core: Core, on_lost: OnLost) -> None:
+        super().__init__(held, hold)
         self._is_lost = False
-        self._lost: threading.Event | None = None
         self._core = core
         self._on_lost = on_lost
-        held.add_listener(self, self._handle_loss)
 
     @property
     def lost(self) -> threading.Event:
         """Event that is set if the lock is lost before it is released."""
         # Created on demand: most programs never use it, and it is a third of the cost of a grant.
-        with self._lock:
-            event = self._lost = self._lost or threading.Event()
+        fields = vars(self)
+        event: threading.Event = fields.get("_lost") or fields.setdefault(
+            "_lost", threading.Event()
+        )
         if self._is_lost:
             event.set()
         return event
@@ -54,10 +54,10 @@ class Grant(BaseGrant):
     def _set_lost(self) -> None:
         # Set first, so that a thread that creates the event concurrently sees the flag.
         self._is_lost = True
-        if self._lost is not None:
-            self._lost.set()
+        if "_lost" in vars(self):
+            self.lost.set()
 
-    def _handle_loss(self, _: str) -> None:
+    def _notify_loss(self) -> None:
         self._set_lost()
         if self._on_lost is not None:
             # The current thread renews leases, so a slow callback must not block it.
@@ -85,20 +85,23 @@ class Grant(BaseGrant):
 
     def release(self) -> bool:
         """Release the lock. Return False if it was already lost or released."""
-        if not self._mark_released():
-            return False
-        background, locker = self._core.background, self._core.locker
         try:
-            was_held = background.call(ReleaseJob(locker, self._held, self._key))
-        except RaftcoordError:
-            raise
-        except BaseException:  # from a signal handler, perhaps before the request was sent
-            with suppress(Misused):  # the handler closed the client, which releases all locks
-                background.submit(locker.release(self._held, self._key))
+            if not self._mark_released():
+                return False
+            job = ReleaseJob(self._core.locker, self._held, self._hold)
+            was_held = self._core.background.call(job)
+        except BaseException as error:
+            self._abandon_after(error)
             raise
         if not was_held:
             self._set_lost()
         return was_held
+
+    def _abandon_after(self, error: BaseException) -> None:
+        """Release the lock in the background, unless the sweeper is already retrying."""
+        # Misused: the garbage collector has closed a generator in the background thread.
+        if isinstance(error, Misused) or not isinstance(error, RaftcoordError):
+            self._core.sweeper.orphans.abandon(self._hold, self._held)
 
     def __enter__(self) -> Self:
         """Enter a block that releases the lock on exit: `with lock.acquire(wait=1):`.
@@ -108,7 +111,18 @@ class Grant(BaseGrant):
         self.ensure_held()
         return self
 
-    def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
+    @tracked_exit
+    def __exit__(
+        self, kind: Any, error: BaseException | None, trace: Any, *, _block: Block | None = None
+    ) -> None:
+        try:
+            self._leave(error)
+        except BaseException as interruption:
+            self._abandon_after(interruption)
+            raise
+
+    def _leave(self, error: BaseException | None) -> None:
+        """End a block that raised `error`, or None."""
         if self._is_released:
             return  # released inside the block
         try:
@@ -127,14 +141,14 @@ G = TypeVar("G", bound=Grant)
 class Acquirable(Forkable, BaseLock[G]):
     """A lock or a leadership, acquired by `with` or by `acquire`.
 
-    Each thread is a separate holder, so threads can share one object.
+    Each thread, and each job of a thread pool, is a separate holder, so they can share one object.
     """
 
     def __init__(
         self,
         core: Core,
         options: AcquireOptions,
-        grant: Callable[[HeldLock, object, tuple[str, ...], Core, OnLost], G],
+        grant: Callable[[HeldLock, Hold, Core, OnLost], G],
     ) -> None:
         super().__init__(options.spec)
         self._core = core
@@ -161,10 +175,13 @@ class Acquirable(Forkable, BaseLock[G]):
             Unavailable: the cluster cannot be reached; nothing was executed.
             OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        wait = parse_wait(options) if options else self._options.wait
+        return self._acquire(parse_wait(options) if options else self._options.wait)
+
+    def _acquire(self, wait: float, block: Block | None = None, *, enter: bool = False) -> G:
+        """See `acquire`. With `enter`, the grant belongs to a block."""
         if wait and _is_in_event_loop():
             try:
-                return self.acquire(wait=0)
+                return self._acquire(0, block, enter=enter)
             except LockTimeout as rejection:
                 _reject_endless_wait(rejection)
             except RateLimited:
@@ -172,20 +189,17 @@ class Acquirable(Forkable, BaseLock[G]):
             except Unavailable:
                 if wait != math.inf:
                     raise
-        core, spec, key = self._core, self._spec, object()
-        owner = core.owners.current()
+        core, spec = self._core, self._spec
+        hold = core.owners.begin(spec, block)
         try:
-            job = AcquireJob(core.locker, spec, owner, wait, key, self._waits)
-            held = core.background.call(job)
-            grant = self._grant_class(held, key, spec.names, core, self._options.on_lost)
-            self._track(grant)
-        except RaftcoordError:
+            job = AcquireJob(core.locker, spec, hold.owner, wait, hold, self._waits)
+            grant = self._grant_class(core.background.call(job), hold, core, self._options.on_lost)
+            self._track(grant, enter=enter)
+            return grant
+        except BaseException as error:
+            self._entered.pop(block or hold, None)
+            core.sweeper.orphans.end_failed(hold, error)
             raise
-        except BaseException:  # from a signal handler
-            with suppress(Misused):  # the handler closed the client, which releases all locks
-                core.background.submit(core.locker.drop(spec, owner, key))
-            raise
-        return grant
 
     def try_lock(self) -> G | None:
         """Acquire the lock without waiting. Return its grant, or None if it is not free."""
@@ -207,16 +221,22 @@ class Acquirable(Forkable, BaseLock[G]):
         return self._current_grant().release()
 
     def __enter__(self) -> G:
-        grant = self.acquire()
-        try:
-            self._entered.push(grant)
-        except BaseException:  # KeyboardInterrupt
-            grant.release()
-            raise
-        return grant
+        return self._acquire(self._options.wait, self._take_block(), enter=True)
 
-    def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        self._pop_entered().__exit__(kind, error, trace)
+    @tracked_exit
+    def __exit__(
+        self, kind: Any, error: BaseException | None, trace: Any, *, _block: Block | None = None
+    ) -> None:
+        entry = None
+        try:
+            entry = key, grant = self._entry_of(_block)
+            self._entered.pop(key, None)
+            grant._leave(error)
+        except BaseException as interruption:
+            key, grant = entry or self._entry_of(_block)
+            self._entered.pop(key, None)
+            grant._abandon_after(interruption)
+            raise
 
 
 class Lock(Acquirable[Grant]):

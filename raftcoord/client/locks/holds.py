@@ -1,0 +1,171 @@
+"""The caller's side of one acquire: its thread, job or task, and whether that still needs the lock.
+
+A signal handler may raise between any two instructions of the caller. So this module uses no mutex,
+and each method can be repeated after an interruption.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import threading
+from types import FrameType
+from typing import Any, NamedTuple
+from weakref import ref
+
+from raftcoord.client.options import LockSpec
+from raftcoord.client.runtime.blocks import Block
+from raftcoord.client.runtime.stacks import Stack, has_finished, has_raised
+
+
+class Caller(NamedTuple):
+    """The code that is calling a lock.
+
+    Attributes:
+        owner: name under which it holds locks.
+        runner: its task, or its thread outside a task.
+        stack: None in a task and in the main thread, which serve no thread pool.
+        job_holds: all holds under this name, if it is the name of a pool's job.
+    """
+
+    owner: str
+    runner: threading.Thread | asyncio.Task[Any]
+    stack: Stack | None = None
+    job_holds: set[ref[Hold]] | None = None
+
+
+class Hold:
+    """One acquire, from its call until its release. It is the key of that acquire in `HeldLock`.
+
+    The client keeps the hold, but refers to the grant and the lock object only weakly, so that it
+    can tell whether the program still has them.
+
+    Args:
+        block: the `with` statement that will release the lock, if known.
+
+    Attributes:
+        root: frame of the caller's job, thread or task, until the sweeper finds it finished.
+        generators: frames of the generators in which the lock was acquired.
+        call_site: the instruction of `root` and the frame it called, if there are generators.
+        has_ended: whether the release has begun, or the acquire has failed.
+        is_interrupted: whether an exception has ended the acquire or the release early.
+        in_doubt_since: when the sweeper first found that the holder may be gone (`clock.now`).
+        was_reported: whether the sweeper has warned of that.
+    """
+
+    root: FrameType | None = None
+    generators: tuple[FrameType, ...] = ()
+    call_site: tuple[int, FrameType] | None = None
+    has_ended = is_interrupted = was_reported = False
+    in_doubt_since: float | None = None
+    _has_finished = _has_raised = False
+    _grant: ref[Any] | None = None
+    _grant_parts: tuple[type[Any], dict[str, Any]] | None = None
+    _lock: ref[Any] | None = None
+
+    def __init__(self, spec: LockSpec, caller: Caller, block: Block | None) -> None:
+        self.spec = spec
+        self.block = block
+        self.owner, runner, stack, self.job_holds = caller
+        self.process = os.getpid()
+        self._runner = ref(runner)
+        self._ends = itertools.count()
+        if stack is not None:
+            self.root = stack.root
+            if stack.generators:
+                self.generators = stack.generators
+                self.call_site = stack.root.f_lasti, stack.callee
+        elif block is None and not isinstance(runner, threading.Thread):
+            self.root = getattr(runner.get_coro(), "cr_frame", None)
+        if self.job_holds is not None:
+            self.job_holds.add(ref(self, self.job_holds.discard))
+
+    def bind(self, lock: Any, grant: Any) -> None:
+        """Record the grant in the hold, and in the lock object's `_grants` until the hold ends."""
+        self._grant_parts = type(grant), vars(grant)
+        self._grant, self._lock = ref(grant), ref(lock)
+        lock._grants[self] = grant
+
+    def notify_loss(self, reason: str) -> None:
+        """Tell the grant that the lock is lost. If the program has dropped it, rebuild it first.
+
+        The program may still wait for the grant's event `lost`, or for `on_lost`.
+        """
+        parts = self._grant_parts
+        if parts is None or self._grant is None:
+            return
+        grant: Any = self._grant()
+        if grant is None:
+            grant = object.__new__(parts[0])
+            grant.__dict__ = parts[1]
+        grant._notify_loss()
+
+    def end(self) -> bool:
+        """End the hold and drop its references. Return False if it had already ended."""
+        is_first = next(self._ends) == 0
+        self.has_ended = True
+        self._grant_parts = self.root = self.call_site = None
+        self.generators = ()
+        # After a release by another thread, the name is taken until the hold has left `HeldLock`.
+        if self.job_holds is not None and self._runner() is threading.current_thread():
+            self.job_holds.discard(ref(self))
+        lock = None if self._lock is None else self._lock()
+        if lock is not None:
+            lock._grants.pop(self, None)
+        return is_first
+
+    def is_abandoned(self) -> bool:
+        """Return whether the caller has left its block, acquire or release without a release."""
+        return self.is_interrupted or (self.block is not None and not self.block.is_open())
+
+    def is_referenced(self) -> bool:
+        """Return whether the program can reach the grant, as it can through the lock object."""
+        return self._grant is None or self._grant() is not None
+
+    def is_in_generator(self) -> bool:
+        """Return whether a generator has acquired the lock and can still be resumed."""
+        return not all(map(has_finished, self.generators))
+
+    def has_caller_finished(self) -> bool:
+        """Return whether the thread, job or task that acquired the lock has ended."""
+        root = self.root
+        return (root and has_finished(root)) or self._has_finished or self._has_runner_ended()
+
+    def has_caller_raised(self) -> bool:
+        """Return whether `drop_finished_frames` found that the caller ended with an exception."""
+        return self._has_raised
+
+    def _has_runner_ended(self) -> bool:
+        runner = self._runner()
+        if isinstance(runner, threading.Thread):
+            return not runner.is_alive()
+        return runner is None or runner.done()
+
+    def is_left_to(self, caller: Caller, *, any_job: bool) -> bool:
+        """Return whether another caller may treat the hold as its own, as after `wait_for`.
+
+        Args:
+            any_job: whether a finished job leaves it to all jobs, or only to those of its thread.
+        """
+        if self.process != os.getpid() or self.is_in_generator():
+            return False
+        if self._has_runner_ended():
+            return True
+        if self.job_holds is None or not self.has_caller_finished():
+            return False
+        return caller.runner is self._runner() or (any_job and caller.job_holds is not None)
+
+    def keeps_finished_frames(self) -> bool:
+        """Return whether the hold keeps the variables of a finished function alive."""
+        return any(frame and has_finished(frame) for frame in (self.root, *self.generators))
+
+    def drop_finished_frames(self) -> None:
+        """Record how the caller has ended, and free its variables, which may run finalizers."""
+        root = self.root
+        if root is not None and has_finished(root):
+            self._has_finished, self._has_raised = True, has_raised(root)
+            self.root = self.call_site = None
+        self.generators = tuple(frame for frame in self.generators if not has_finished(frame))
+        if not self.generators:
+            self.call_site = None

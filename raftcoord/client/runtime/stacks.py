@@ -1,0 +1,78 @@
+"""Inspection of call stacks: which job a thread is running, and how a function has ended.
+
+Thread pools have no API for either, and `threading.excepthook` belongs to the program.
+"""
+
+import gc
+import sys
+from inspect import CO_GENERATOR
+from opcode import opmap
+from types import FrameType
+from typing import Final, NamedTuple
+
+_JOB_CALLERS: Final = frozenset(
+    {
+        ("concurrent.futures.thread", "run"),  # also asyncio.to_thread and asgiref
+        ("anyio._backends._asyncio", "run"),  # Starlette and FastAPI
+        ("trio._threads", "worker_fn"),
+        ("multiprocessing.pool", "worker"),
+        ("multiprocessing.pool", "mapstar"),
+        ("multiprocessing.pool", "starmapstar"),
+        ("twisted.python.threadpool", "inContext"),
+        ("gevent.threadpool", "__run_task"),
+        ("eventlet.tpool", "tworker"),
+    }
+)
+"""Module and name of the functions with which thread pools call a job."""
+_CALLERS: Final = _JOB_CALLERS | {("threading", "run"), ("threading", "_bootstrap_inner")}
+_CALLER_NAMES: Final = frozenset(name for _, name in _CALLERS)
+_RETURNS: Final = {opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in opmap}
+_SHOWS_FINISHED: Final = not gc.is_tracked(sys._getframe())
+"""Whether the collector tracks a frame only once it has finished, as in CPython 3.11 to 3.14."""
+
+
+class Stack(NamedTuple):
+    """The part of a thread's stack that belongs to the program.
+
+    Attributes:
+        root: frame of the pool's job, or else of the thread's function.
+        callee: frame that `root` is calling.
+        generators: frames of the running generators.
+        is_job: whether a thread pool has called `root`.
+    """
+
+    root: FrameType
+    callee: FrameType
+    generators: tuple[FrameType, ...]
+    is_job: bool
+
+
+def current_stack() -> Stack:
+    """Return the stack of the current thread."""
+    callee = root = sys._getframe(1)
+    generators: tuple[FrameType, ...] = ()
+    while (caller := root.f_back) is not None:
+        code = caller.f_code
+        if code.co_name in _CALLER_NAMES:
+            function = caller.f_globals.get("__name__"), code.co_name
+            if function in _CALLERS:
+                return Stack(root, callee, generators, function in _JOB_CALLERS)
+        if code.co_flags & CO_GENERATOR:
+            generators += (caller,)
+        callee, root = root, caller
+    return Stack(root, callee, generators, is_job=False)
+
+
+def has_finished(frame: FrameType) -> bool:
+    """Return whether a function has returned or raised. A suspended one has not."""
+    return _SHOWS_FINISHED and gc.is_tracked(frame)
+
+
+def has_raised(frame: FrameType) -> bool:
+    """Return whether a function has ended with an exception."""
+    return has_finished(frame) and current_opcode(frame) not in _RETURNS
+
+
+def current_opcode(frame: FrameType) -> int:
+    """Return the operation that a frame is executing, or executed last."""
+    return frame.f_code.co_code[frame.f_lasti]
