@@ -9,8 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
 
-import click
-
+from raftcoord.cli.common import warn
 from raftcoord.client import Grant
 from raftcoord.client.runtime.clock import now
 
@@ -43,7 +42,7 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
         try:
             process = subprocess.Popen(command, env=environment, process_group=0)
         except OSError as error:
-            click.echo(f"raftcoord: {command[0]} cannot be run: {error.strerror}", err=True)
+            warn(f"{command[0]} cannot be run: {error.strerror}")
             return NOT_EXECUTABLE if isinstance(error, PermissionError) else NOT_FOUND
         try:
             watchdog(process)
@@ -56,8 +55,7 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
             process.wait()
     if lost:
         why = grant._held.loss_reason()
-        text = f"raftcoord: lock {grant.name} was lost ({why}); the command was ended"
-        click.echo(text, err=True)
+        warn(f"lock {grant.name} was lost ({why}); the command was ended")
         return LOST
     code = process.returncode
     return 128 - code if code < 0 else code

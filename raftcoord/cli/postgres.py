@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from raftcoord.cli.common import AS_JSON, duration, getter, show, with_client
+from raftcoord.cli.common import AS_JSON, duration, getter, show, warn, with_client
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 
@@ -66,7 +66,7 @@ def recover(client: Client, dsn: str, every: float | None, follow: bool, as_json
             message = " ".join(str(error).split())
             if pause is None:
                 _exit(f"recovery failed: {message}", NO_DATABASE)
-            click.echo(f"raftcoord: {message}", err=True)
+            warn(message)
         if pause is None:
             sys.exit(NEEDS_HELP if any(part.needs_help for part in found) else 0)
         time.sleep(pause)
@@ -91,7 +91,7 @@ def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list
             reported, reasons = set(found), outbox.rejections(connection)
             for part in news:
                 if part.gid in reasons:
-                    click.echo(f"raftcoord: {part.gid} is rejected: {reasons[part.gid]}", err=True)
+                    warn(f"{part.gid} is rejected: {reasons[part.gid]}")
             yield news
             if follow_every is None:
                 return
@@ -104,5 +104,5 @@ def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list
 
 
 def _exit(message: str, status: int) -> NoReturn:
-    click.echo(f"raftcoord: {message}", err=True)
+    warn(message)
     sys.exit(status)

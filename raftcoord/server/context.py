@@ -32,6 +32,7 @@ from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.backlog import Surveyor
 from raftcoord.server.operations.expiry import Expiry
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
@@ -74,6 +75,7 @@ class AppContext:
         extra_problems: returns descriptions of this node's problems outside consensus.
         expiries: returns the expiries of the certificates that this node depends on.
         health: ages at which problems are reported.
+        surveyor: finds the owed handoffs and the failing callbacks.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
     """
 
@@ -95,6 +97,7 @@ class AppContext:
     callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)
     expiries: Callable[[], list[Expiry]] = list
     health: HealthConfig = field(default_factory=HealthConfig)
+    surveyor: Surveyor = field(default_factory=Surveyor)
 
     @property
     def machine(self) -> Machine:

@@ -237,7 +237,7 @@ class AsyncLock(AsyncAcquirable[AsyncGrant]):
         super().__init__(binding, options, AsyncGrant)
 
     async def contenders(self) -> dict[str, Any]:
-        """Return the holders and the number of waiters of the (first) lock.
+        """Return the first 1,000 holders and the number of waiters of the (first) lock.
 
         Returns:
             `{name, holders: [{owner, token, meta, held_for, …}], queue}`.

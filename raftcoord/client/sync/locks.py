@@ -253,7 +253,7 @@ class Lock(Acquirable[Grant]):
         super().__init__(core, options, Grant)
 
     def contenders(self) -> dict[str, Any]:
-        """Return the holders and the number of waiters of the (first) lock.
+        """Return the first 1,000 holders and the number of waiters of the (first) lock.
 
         Returns:
             `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
