@@ -139,8 +139,3 @@ def backup_age(machine: Machine) -> float:
     """Return the seconds since the last recorded backup; infinity if there is none."""
     last = machine.backups.last
     return float("inf") if last is None else max(time.time() - last / 1000, 0.0)
-
-
-async def survey(gateway: Gateway, max_handoff_age: float) -> Backlog:
-    """Return a new survey."""
-    return await Surveyor().survey(gateway, max_handoff_age)

@@ -19,7 +19,7 @@ from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, backup_age, survey
+from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, Surveyor, backup_age
 from raftcoord.server.operations.expiry import FILES, Expiry
 from raftcoord.server.operations.health import (
     HealthSources,
@@ -48,6 +48,8 @@ class MetricSources(HealthSources, Protocol):
     """The part of `AppContext` that metrics read."""
 
     @property
+    def surveyor(self) -> Surveyor: ...
+    @property
     def expiries(self) -> Callable[[], list[Expiry]]: ...
     @property
     def requests(self) -> RequestMetrics: ...
@@ -62,7 +64,7 @@ class MetricSources(HealthSources, Protocol):
 async def render(context: MetricSources) -> bytes:
     """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
-    backlog = await survey(context.gateway, context.health.max_handoff_age)
+    backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
     registry.register(_NodeCollector(context, backlog))
     registry.register(_PROCESS)
     return generate_latest(registry)

@@ -12,7 +12,6 @@ from raftcoord.server.api.request import Body, Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
 from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds, submit, to_response
-from raftcoord.server.operations.backlog import survey
 from raftcoord.server.operations.health import is_cut_off, problems_of, tolerated_failures
 from raftcoord.server.operations.members import Members, members_of
 from raftcoord.server.schemas import cluster as schemas
@@ -28,7 +27,7 @@ _TRANSFER = Body(_Transfer, {"to": "a voting member; defaults to the most up-to-
 async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
     request.query()
-    backlog = await survey(context.gateway, context.health.max_handoff_age)
+    backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
     status, access = context.status(), context.machine.access
 
     def may_read(kind: Kind, name: str) -> bool:

@@ -169,6 +169,16 @@ async def test_a_brief_failure_or_a_slow_step_is_no_problem(attempts: int, error
 
 
 @in_loop
+async def test_a_large_survey_is_reused(monkeypatch) -> None:
+    monkeypatch.setattr("raftcoord.server.operations.backlog.ROWS_PER_SECOND", 0.001)
+    async with served() as server:
+        body = await owe_handoff(server, "jobs")
+        assert await metric(server, "handoffs_owed") == 1
+        await acknowledge(server, "jobs", body)
+        assert await metric(server, "handoffs_owed") == 1
+
+
+@in_loop
 async def test_names_that_the_caller_may_not_read_are_hidden() -> None:
     async with served() as server:
         stuck_sagas(server)
