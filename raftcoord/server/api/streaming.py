@@ -7,11 +7,11 @@ Data is fetched from its source only as fast as the client reads it. A client th
 import asyncio
 from typing import Any, Final, NamedTuple, Protocol
 
-import msgspec
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest
 
 from raftcoord.errors import RaftcoordError, SlowReader
+from raftcoord.server.api.encoded import to_json
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.response import Response, SerializedResponse, streaming_head
 
@@ -24,7 +24,6 @@ UNBUFFERED = b"X-Accel-Buffering: no\r\n"
 nginx buffers 4 or 8 KB of a response.
 """
 
-_to_json = msgspec.json.Encoder().encode
 CHUNK: Final = 256 << 10
 
 
@@ -95,7 +94,7 @@ def _close_with_error(request: BaseRequest, error: RaftcoordError) -> None:
 def _serialize(message: Message) -> bytes:
     kind = b"event: %b\n" % message.kind.encode() if message.kind else b""
     event_id = b"id: %b\n" % message.id.encode() if message.id else b""
-    data = b"data: %b\n" % _to_json(message.value) if message.value is not None else b""
+    data = b"data: %b\n" % to_json(message.value) if message.value is not None else b""
     return b"%b%b%b\n" % (kind, event_id, data)
 
 
