@@ -19,9 +19,9 @@ from tests.server.harness import Harness, opened
 from tests.server.http.wire import Wire, run_until_idle, seeded_server
 
 PACKED = "application/msgpack"
-NOT_HERE = ("/v1/snapshot", "/v1/watch", "/v1/stream", "/v1/cluster")
-"""Routes that need a real node or have endless responses."""
-ROUTES = [route for route in ALL if not route.path.startswith(NOT_HERE)]
+NOT_HERE = ("/v1/snapshot", "/watch", "/v1/stream", "/v1/cluster")
+"""Parts of the paths of the routes that need a real node or have endless responses."""
+ROUTES = [route for route in ALL if not any(part in route.path for part in NOT_HERE)]
 LIVES = b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
 BUG = ERRORS["internal-error"].status
 GREETING = (

@@ -12,11 +12,15 @@ backlog do not block the event loop.
 import asyncio
 from collections import Counter, deque
 
-from raftcoord.errors import NotReady, Overloaded, RevisionForgotten
+from raftcoord.errors import NotReady, RevisionForgotten
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.store.feed import Happened, path
+from raftcoord.server.gateway.publishers import Publishers, too_many_watches
 
 MAX_WATCHES = 1_024
+RING_WATCH_FACTOR = 4
+"""Watches of rings that a node allows per watch of the feed. They share their work, and 1,000
+members with 1,000 readers need 3,000 of them."""
 READ_PER_TURN = 64
 
 Change = dict[str, object]
@@ -82,12 +86,14 @@ class Watches:
 
     Attributes:
         revision: last revision that was matched against the waiting watches.
+        publishers: the watches of rings, which have their own limit.
         read: approximate number of revisions read in this event-loop iteration.
     """
 
     def __init__(self, machine: Machine, limit: int = MAX_WATCHES) -> None:
         self.machine = machine
         self.revision = machine.revision
+        self.publishers = Publishers(RING_WATCH_FACTOR * limit)
         self._limit = limit
         self._closed = False
         self._open: dict[Watch, None] = {}
@@ -98,7 +104,7 @@ class Watches:
         self._scheduled = False
 
     def __len__(self) -> int:
-        return len(self._open)
+        return len(self._open) + len(self.publishers)
 
     def open(self, prefix: str, since: int) -> Watch:
         """Open a watch for changes under `prefix` after the already applied revision `since`.
@@ -112,7 +118,7 @@ class Watches:
         if not feed.knows(since):
             raise forgotten(since, feed.forgotten)
         if len(self._open) >= self._limit:
-            raise Overloaded("too many watches at this node; try another node", retry_after=5)
+            raise too_many_watches()
         watch = Watch(self, prefix, since)
         self._open[watch] = None
         self._lengths[len(prefix)] += 1
@@ -153,7 +159,7 @@ class Watches:
     def check_open(self) -> None:
         """Raise NotReady if the node is stopping."""
         if self._closed:
-            raise NotReady("this node is stopping; watch at another node", reason="stopping")
+            raise _stopping()
 
     async def wait_for_events(self, watch: Watch, seconds: float) -> bool:
         """Wait for new events for a watch that has caught up. Return False on timeout."""
@@ -180,10 +186,11 @@ class Watches:
 
     def applied(self, revision: int, applied: Applied) -> None:
         """Wake the watches that match the events of an entry, which led to `revision`."""
-        if self._waiting:
+        if self._waiting or self.publishers:
             for event in applied.events:
                 at = path(event)
                 if at is not None:
+                    self.publishers.changed(at)
                     for length in self._lengths:
                         self._wake(self._waiting.pop(at[:length], None), applied.revision - 1)
         self.revision = revision
@@ -192,6 +199,7 @@ class Watches:
         """Wake all watches after a snapshot moved the state to `revision`."""
         for prefix in list(self._waiting):
             self._wake(self._waiting.pop(prefix), self.revision)
+        self.publishers.all_changed()
         self.revision = revision
 
     def _wake(self, waiting: dict[Watch, asyncio.Future[None]] | None, seen: int) -> None:
@@ -203,7 +211,12 @@ class Watches:
     def close(self) -> None:
         """End all watches because the node is stopping."""
         self._closed = True
+        self.publishers.end(_stopping())
         self.snapshot_installed(self.revision)
+
+
+def _stopping() -> NotReady:
+    return NotReady("this node is stopping; watch at another node", reason="stopping")
 
 
 def forgotten(since: int, oldest: int) -> RevisionForgotten:

@@ -27,6 +27,7 @@ from raftcoord.errors import LimitReached, Malformed, RaftcoordError
 from raftcoord.server.api import streaming
 from raftcoord.server.api.auth import HEADER
 from raftcoord.server.api.client_certificates import peer_certificate
+from raftcoord.server.api.encoded import to_msgpack
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response, date
 from raftcoord.server.api.router import Handler
@@ -62,7 +63,6 @@ class RequestFrame(msgspec.Struct, array_like=True, gc=False):
 
 
 _decode = msgspec.msgpack.Decoder(Annotated[list[RequestFrame], msgspec.Meta(min_length=1)]).decode
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class _HttpAdapter:
@@ -341,7 +341,7 @@ class Stream:
 
     def _write_rows(self, rows: list[tuple[Any, ...]]) -> None:
         try:
-            data = _encode(rows)
+            data = to_msgpack(rows)
         except Exception as error:  # noqa: BLE001  # one bad response must not affect the others
             if len(rows) == 1:
                 request = self._open[rows[0][0]]

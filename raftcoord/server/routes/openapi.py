@@ -74,6 +74,8 @@ _UNTYPED: Final = {
     "/console/{file}": ("200", "text/javascript", "A static file of / and /docs."),
     "/docs": ("200", "text/html", "The interactive API reference."),
     "/metrics": ("200", "text/plain", "This node's Prometheus metrics."),
+    "/v1/rings/{name}/members/{id}/watch": ("200", "text/event-stream", "The member's ranges."),
+    "/v1/rings/{name}/watch": ("200", "text/event-stream", "The ring, then its changes."),
     "/v1/snapshot": ("200", "application/octet-stream", "A backup of the whole state."),
     "/v1/stream": ("101", None, "A WebSocket; the API manual describes its frames."),
     "/v1/watch": ("200", "text/event-stream", "Every change, in order and once."),

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from raftcoord.commands import (
     AcknowledgeRing,
@@ -24,7 +24,7 @@ from raftcoord.errors import (
     UnknownRing,
     VersionConflict,
 )
-from raftcoord.machine.rings.records import MemberView, RingView
+from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.api import fields
 from raftcoord.server.api.conditions import Condition, entity_tag, is_cached, is_excluded
 from raftcoord.server.api.problems import problem
@@ -180,9 +180,7 @@ async def _submit(
         await context.gateway.read(lambda: _check(context, request, command, ring, condition))
     result = None
     for version in condition.versions:
-        result = await submit(
-            context, request, msgspec.structs.replace(command, if_version=version)
-        )
+        result = await submit(context, request, replace(command, if_version=version))
         # A retry gets KeyReused here if its first attempt matched a version later in the list.
         if not isinstance(result.reply, VersionConflict | KeyReused):
             break
@@ -229,11 +227,14 @@ async def acknowledge(context: AppContext, request: Request) -> Response:
 
 async def get_ring(context: AppContext, request: Request) -> Response:
     """Get the settings and members of a ring. The ETag is its version."""
-    params = request.query("version", *READ_PARAMS)
+    params = request.query("version", "member", *READ_PARAMS)
     name = fields.name("name", request.names[0])
     version = parse_int(params, "version", None, 0, MAX_REVISION)
+    only = fields.name("member", params["member"]) if "member" in params else None
     result = await read(context, params, lambda: context.machine.rings.get(name, version))
     ring: RingView = result.value
+    if only is not None:
+        ring = replace(ring, members=tuple(each for each in ring.members if each.id == only))
     tag = entity_tag(request.http, ring.version)
     headers = result.headers + b"ETag: %b\r\n" % tag.encode()
     if is_excluded(request.http, tag):
@@ -284,12 +285,13 @@ def _view(ring: RingView) -> schemas.Ring:
         "replicas": ring.replicas,
         "hash": ring.hash,
         "handoff": ring.handoff,
-        "members": [_member(member) for member in ring.members],
+        "members": [member_view(member.id, member) for member in ring.members],
     }
 
 
-def _member(member: MemberView) -> schemas.Member:
-    view: schemas.Member = {"id": member.id, "weight": member.weight, "state": member.state}
+def member_view(name: str, member: Member | MemberView) -> schemas.Member:
+    """Return the API form of a member."""
+    view: schemas.Member = {"id": name, "weight": member.weight, "state": member.state}
     if member.address is not None:
         view["address"] = member.address
     if member.zone is not None:
@@ -310,7 +312,7 @@ ROUTES = (
         "/v1/rings/{name}",
         get_ring,
         schemas.Ring,
-        query=("version", *READ_PARAMS),
+        query=("version", "member", *READ_PARAMS),
         conditional=True,
     ),
     Route("PUT", "/v1/rings/{name}", put_ring, schemas.RingChanged, _PUT, conditional=True),

@@ -1,0 +1,181 @@
+"""The ranges that each member of a ring may serve, and their difference between two moments.
+
+One difference serves all members, and only the points or buckets that changed are compared.
+"""
+
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from typing import NamedTuple, Self
+
+from raftcoord.hashring import ALGORITHMS, HashRing, moved_in_steps, owned_in_steps
+from raftcoord.machine.rings.partitions import NO_OWNER, Partitions
+from raftcoord.machine.rings.reads import RingReads
+from raftcoord.machine.rings.records import Member
+from raftcoord.steps import Steps, batches
+
+BUCKETS_PER_STEP = 32
+
+Piece = tuple[int, int, int | None]
+"""First position, last position and token of a range. Adjacent pieces may have the same token."""
+Pieces = dict[str, list[Piece]]
+"""Member → its pieces, in ascending order."""
+_Bucket = tuple[bytes, Partitions]
+"""The end of the previous bucket's last partition (empty for the first), and the partitions."""
+_EMPTY: _Bucket = b"", ()
+_Settled = tuple[bytes, bytes, int, int]
+"""A settled partition: end of the previous one (empty for the first), last, owner and token."""
+
+
+class Difference(NamedTuple):
+    """The pieces that members may no longer serve, and those that they may serve instead.
+
+    A position can be in both, for example if its partition was split.
+    """
+
+    lost: Pieces
+    gained: Pieces
+
+
+class Ownership(ABC):
+    """The ranges that members may serve at one moment, unaffected by later changes.
+
+    Attributes:
+        digits: hexadecimal digits per position.
+    """
+
+    def __init__(self, rings: RingReads, name: str) -> None:
+        ring = rings.table.rows[name]
+        self.version = ring.version
+        self.settings = ring.settings
+        self.digits = 2 * ALGORITHMS[ring.settings.hash].width
+        self.members: dict[str, Member] = rings.current_members(name)
+
+    @abstractmethod
+    def owed(self, member: str) -> int:
+        """Return the version that the cluster waits for a member to acknowledge, or 0."""
+
+    @abstractmethod
+    def pieces(self, members: Collection[str]) -> Steps[Pieces]:
+        """Return all pieces that these members may serve."""
+
+    @abstractmethod
+    def since(self, before: Self) -> Steps[Difference]:
+        """Return the difference from an earlier moment with the same settings.
+
+        It is valid for the members that have the same incarnation at both moments.
+        """
+
+
+def ownership(rings: RingReads, name: str) -> Steps[Ownership]:
+    """Capture an existing ring in the first step, and return its ownership."""
+    if rings.table.rows[name].settings.handoff:
+        return _ByPartitions(rings, name)
+    found = _ByPoints(rings, name)
+    found.points = yield from rings.points(name)
+    return found
+
+
+class _ByPoints(Ownership):
+    """Ownership in a ring without handoff."""
+
+    points: HashRing
+
+    def owed(self, member: str) -> int:
+        return 0
+
+    def pieces(self, members: Collection[str]) -> Steps[Pieces]:
+        found: Pieces = defaultdict(list)
+        for member in members:
+            for span in owned_in_steps(self.points, member):
+                if span is None:
+                    yield
+                else:
+                    found[member].append((*span, None))
+            yield
+        return found
+
+    def since(self, before: Self) -> Steps[Difference]:
+        found = Difference(defaultdict(list), defaultdict(list))
+        for move in moved_in_steps(before.points, self.points):
+            if move is None:
+                yield
+                continue
+            for pieces, member in (found.lost, move.before), (found.gained, move.after):
+                if member is not None:
+                    pieces[member].append((move.first, move.last, None))
+        return found
+
+
+class _ByPartitions(Ownership):
+    """Ownership in a handoff ring."""
+
+    def __init__(self, rings: RingReads, name: str) -> None:
+        super().__init__(rings, name)
+        handoff = rings.handoff
+        self._incarnations = {
+            born: handoff.incarnations.rows[name, born]
+            for sessions in handoff.known[name].values()
+            for born in (sessions or {}).values()
+            if born is not None
+        }
+        self._names = {member.born: key for key, member in self.members.items()}
+        self._buckets: dict[int, _Bucket] = {}
+        after, rows = b"", handoff.parts.rows
+        for number, bit in enumerate(reversed(f"{handoff.filled[name]:b}")):
+            if bit == "1":
+                parts = rows[name, number]
+                self._buckets[number], after = (after, parts), parts[-1].last
+
+    def owed(self, member: str) -> int:
+        found = self.members.get(member)
+        known = None if found is None else self._incarnations[found.born or NO_OWNER]
+        return known.lost if known is not None and known.waited_for else 0
+
+    def pieces(self, members: Collection[str]) -> Steps[Pieces]:
+        found: Pieces = defaultdict(list)
+        owners = {self.members[member].born for member in members if member in self.members}
+        for batch in batches(self._buckets.values() if owners else (), BUCKETS_PER_STEP):
+            for after, parts in batch:
+                if not owners.isdisjoint([part.owner for part in parts]):
+                    settled = self._settled(after, parts)
+                    self._add(found, [each for each in settled if each[2] in owners])
+            yield
+        return found
+
+    def since(self, before: Self) -> Steps[Difference]:
+        found = Difference(defaultdict(list), defaultdict(list))
+        # An acknowledgement or a session's end settles partitions without rewriting their buckets.
+        releasing = {
+            born
+            for born, known in before._incarnations.items()
+            if known.waited_for and self._incarnations.get(born) != known
+        }
+        for batch in batches(sorted(before._buckets | self._buckets), BUCKETS_PER_STEP):
+            for number in batch:
+                after_then, then = before._buckets.get(number, _EMPTY)
+                after, parts = self._buckets.get(number, _EMPTY)
+                is_same = then is parts and after_then == after
+                if is_same and (not releasing or releasing.isdisjoint([p.former for p in parts])):
+                    continue
+                was, now = before._settled(after_then, then), self._settled(after, parts)
+                before._add(found.lost, was - now)
+                self._add(found.gained, now - was)
+            yield
+        return found
+
+    def _settled(self, after: bytes, parts: Partitions) -> set[_Settled]:
+        """Return the partitions of a bucket that no former owner may still serve."""
+        found = set()
+        for part in parts:
+            former = self._incarnations.get(part.former) if part.former else None
+            if former is None or part.lost <= former.released:
+                found.add((after, part.last, part.owner, part.since))
+            after = part.last
+        return found
+
+    def _add(self, pieces: Pieces, settled: Iterable[_Settled]) -> None:
+        for after, last, owner, token in sorted(settled):
+            if owner != NO_OWNER:
+                first = int.from_bytes(after) + 1 if after else 0
+                pieces[self._names[owner]].append((first, int.from_bytes(last), token))

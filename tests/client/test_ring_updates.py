@@ -1,0 +1,220 @@
+"""How members and readers learn of a ring's changes, and how many requests that takes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from typing import Any
+
+import pytest
+
+from raftcoord.client import Client
+from raftcoord.client.rings import cache, subscription
+from raftcoord.client.rings.assignments import AssignmentReader
+from raftcoord.client.rings.cache import RingCache
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.stream import Response
+from raftcoord.errors import NotFound
+from raftcoord.server.gateway.publishers import Publishers
+from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
+from tests.client.proxy import FaultyProxy
+
+KEYS = [f"user:{number}" for number in range(300)]
+ACK = "POST /v1/rings/{name}/members/{id}/ack"
+
+
+def until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + WAIT_TIMEOUT
+    while not condition():
+        assert time.monotonic() < end, "timed out waiting for the condition"
+        time.sleep(0.005)
+
+
+def ring_requests(cluster: InspectedCluster) -> Counter[str]:
+    """Return the number of successful requests to each route of a ring."""
+    counted = cluster.do(lambda server: list(server.context.requests.counted()))
+    return Counter(
+        {
+            f"{route.method} {route.path}": timing.up_to()[-1]
+            for route, status, timing in counted
+            if route is not None and status == 200 and route.path.startswith("/v1/rings/")
+        }
+    )
+
+
+def agree(ring: Any, members: dict[str, Any]) -> bool:
+    """Return whether the ring has these members, and each key is served by its owner alone."""
+    return ring.members().keys() == members.keys() and all(
+        [name for name, member in members.items() if member.range_of(key)] == [owner]
+        for key, owner in ring.get_many(KEYS).items()
+    )
+
+
+@pytest.fixture
+def released_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
+    """Make nodes reject the watches of rings as unknown routes, until the result is undone."""
+
+    def unknown(*_: object) -> None:
+        raise NotFound("no route matches", path="")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Publishers, "subscribe", unknown)
+        yield patch
+
+
+@pytest.mark.parametrize("handoff", [True, False], ids=["handoff", "advisory"])
+def test_a_change_costs_requests_only_from_members_that_lose_ranges(
+    cluster: InspectedCluster, handoff: bool
+) -> None:
+    with ExitStack() as stack:
+
+        def new_ring() -> Any:
+            return stack.enter_context(cluster.client()).ring("r")
+
+        readers = [new_ring() for _ in range(4)]
+        readers[0].configure(handoff=handoff, virtual_nodes=2)
+        members = {f"m{n}-": stack.enter_context(new_ring().join(f"m{n}-")) for n in range(12)}
+        until(lambda: all(agree(reader, members) for reader in readers))
+        cluster.until(lambda server: not (handoff and server.machine.rings.handoff.waited_for("r")))
+
+        before = ring_requests(cluster)
+        members["new"] = stack.enter_context(new_ring().join("new"))
+        until(lambda: all(agree(reader, members) for reader in readers))
+        added = ring_requests(cluster) - before
+        assert added.pop(ACK, 0) <= (4 if handoff else 0), "two new points, two unfinished acks"
+        assert added.total() <= 6, f"only the new member has anything to ask: {added}"
+        assert not ring_requests(cluster)["GET /v1/rings/{name}/ranges"]
+
+
+@pytest.mark.parametrize("handoff", [True, False], ids=["handoff", "advisory"])
+def test_a_client_polls_a_released_node_until_it_is_upgraded(
+    cluster: InspectedCluster,
+    released_node: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch,
+    handoff: bool,
+) -> None:
+    monkeypatch.setattr(subscription, "UPGRADE_CHECK_INTERVAL", 0.0)
+    with cluster.client() as client, ExitStack() as stack:
+        ring = client.ring("r")
+        ring.configure(handoff=handoff)
+        members = {name: stack.enter_context(ring.join(name)) for name in "ab"}
+        until(lambda: agree(ring, members))
+        released_node.undo()
+        members["c"] = stack.enter_context(ring.join("c"))
+        until(lambda: agree(ring, members))
+        cluster.until(lambda server: len(server.gateway.watches.publishers) == 4)
+
+
+@pytest.mark.usefixtures("released_node")
+def test_a_polling_member_never_gets_the_ranges_of_its_successor(cluster: InspectedCluster) -> None:
+    class Replacing(ClusterConnection):
+        """Connection on which the member is replaced just before it reads its ranges."""
+
+        async def request(self, method: str, target: str, *body: Any, **options: Any) -> Response:
+            if "/ranges" in target:
+                await super().request("PUT", "/v1/rings/r/members/a", {"session": sessions[1]})
+            return await super().request(method, target, *body, **options)
+
+    async def scenario() -> None:
+        connection = Replacing((f"http://{cluster.address}",), WAIT_TIMEOUT)
+        for _ in range(2):
+            opened = await connection.request("POST", "/v1/sessions", {"ttl": 600})
+            sessions.append(opened.value["id"])
+        await connection.request("PUT", "/v1/rings/r/members/a", {"session": sessions[0]})
+        ring = RingCache(connection, "r")
+        reader = AssignmentReader(connection, ring, "a")
+        await reader.start(1, lambda: None)
+        assert await reader.fetch(sessions[0]) is None
+        await reader.stop()
+        await ring.close()
+        await connection.close()
+
+    sessions: list[int] = []
+    asyncio.run(scenario())
+
+
+def test_a_client_sees_its_own_changes_while_its_watch_is_silent(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Publishers, "changed", lambda *_: None)
+    monkeypatch.setattr(cache, "CATCH_UP_TIMEOUT", 0.01)
+    with cluster.client() as client:
+        ring = client.ring("r")
+        assert ring.get("a") is None
+        with ring.join("m") as member:
+            assert ring.get("a") == "m"
+            member.update(zone="z")
+            assert ring.members()["m"]["zone"] == "z"
+        assert ring.get("a") is None
+
+
+@pytest.mark.usefixtures("released_node")
+def test_a_late_response_does_not_replace_a_newer_ring(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cache, "CATCH_UP_TIMEOUT", 0.01)
+
+    class Slow(ClusterConnection):
+        """Connection that holds back the response with version 1 of the ring."""
+
+        async def request(self, method: str, target: str, *body: Any, **options: Any) -> Response:
+            response = await super().request(method, target, *body, **options)
+            if method == "GET" and response.value["version"] == 1:
+                held.set()
+                await late.wait()
+            return response
+
+    async def scenario() -> None:
+        connection = Slow((f"http://{cluster.address}",), WAIT_TIMEOUT)
+        ring = RingCache(connection, "r")
+        await ring.load()
+        await connection.request("PUT", "/v1/rings/r", {})
+        await held.wait()
+        assert await ring.configure({"replicas": 2}) == 2
+        late.set()
+        await connection.request("PUT", "/v1/rings/other", {})  # time for the late response
+        assert ring.snapshot is not None
+        assert ring.snapshot.version == 2
+        await ring.close()
+        await connection.close()
+
+    held, late = asyncio.Event(), asyncio.Event()
+    asyncio.run(scenario())
+
+
+def test_a_reader_takes_a_lower_version_from_a_cluster_founded_again() -> None:
+    with InspectedCluster() as old, InspectedCluster() as new:
+        with Client([old.address]) as writer:
+            for name in "abc":
+                writer._core.request("PUT", f"/v1/rings/r/members/{name}", {})
+        with Client([new.address]) as writer:
+            writer._core.request("PUT", "/v1/rings/r/members/z", {})
+        with FaultyProxy(old.address) as proxy, Client(proxy.address) as client:
+            ring = client.ring("r")
+            assert list(ring.members()) == ["a", "b", "c"]
+            proxy.node = new.address
+            old.hang_up()
+            until(lambda: list(ring.members()) == ["z"])
+
+
+def test_a_callback_can_look_up_the_new_owner_of_a_lost_range(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def only_ranges(publishers: Publishers, path: str) -> None:
+        for kind, publisher in publishers._by_path.get(path, {}).items():
+            if kind.__name__ == "_Ranges":
+                publisher.wake()
+
+    monkeypatch.setattr(Publishers, "changed", only_ranges)
+    monkeypatch.setattr(cache, "CATCH_UP_TIMEOUT", 0.01)
+    seen: list[list[str]] = []
+    with cluster.client() as client:
+        ring = client.ring("r")
+        with ring.join("a", on_revoked=lambda _: seen.append(list(ring.members()))) as member:
+            until(lambda: member.range_of("key"))
+            client._core.request("PUT", "/v1/rings/r/members/b", {})
+            until(lambda: seen)
+    assert seen[0] == ["a", "b"]
