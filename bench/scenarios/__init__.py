@@ -1,5 +1,6 @@
 """All scenarios, in the order in which they are run and reported."""
 
+from bench.scenarios.crowds import Crowds
 from bench.scenarios.failover import Failover
 from bench.scenarios.loads import Clients, Contended, Locks, Reads, Transactions
 from bench.scenarios.overload import Overload
@@ -15,7 +16,7 @@ ALL: dict[str, Scenario] = {
     scenario.name: scenario
     for scenario in (
         Locks(), Clients(), Contended(), Transactions(), Reads(), Lookups(),
-        Failover(), Queues(), Watchers(), Sessions(), Overload(), Variants(),
+        Failover(), Queues(), Watchers(), Crowds(), Sessions(), Overload(), Variants(),
         Held(), Memory(), Restart(), Download(), Backup(),
     )
 }  # fmt: skip

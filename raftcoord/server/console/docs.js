@@ -7,7 +7,7 @@ import { state } from "./state.js";
 import { latency, t } from "./texts.js";
 
 const FIRST = ["locks", "sessions", "elections", "once", "rings", "transactions", "cluster"];
-const ENDLESS = ["/v1/watch", "/v1/stream", "/v1/snapshot"];
+const ENDLESS = ["/watch", "/v1/stream", "/v1/snapshot"];
 
 let api = null;
 let wanted = "";
@@ -124,7 +124,7 @@ function form(route, tried) {
         h("textarea", { value: tried.body, oninput: write, spellcheck: "false" }),
         h("small", null, fields(body)),
       ),
-    ENDLESS.includes(path)
+    ENDLESS.some((end) => path.endsWith(end))
       ? h("p", { class: "quiet" }, t("only-curl"))
       : h(
           "div",
