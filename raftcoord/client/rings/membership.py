@@ -224,17 +224,26 @@ class Membership:
             changed = {**self._fields, **fields}
             changed = {field: value for field, value in changed.items() if value is not None}
             check_fields(changed)
-            lease = self._lease
             if self._end_reason is not None:
                 raise self._not_a_member(self._end_reason)
-            if lease is None or self._reader is None:
-                raise self._rejoining()
-            version = await self._record.change("PUT", lease.id, {**changed, "session": lease.id})
-            if version is None:
-                await self._check_session(lease)
-                raise self._not_a_member("it was removed from the ring or replaced")
+            try:
+                version = await self._write(changed)
+            except SessionGone as error:
+                if self._end_reason is None:
+                    raise
+                raise self._not_a_member(self._end_reason) from error  # it closed the session
             self._fields = changed
         await self._cache.catch_up(version)
+
+    async def _write(self, fields: Mapping[str, Any]) -> int:
+        lease = self._lease
+        if lease is None or self._reader is None:
+            raise self._rejoining()
+        version = await self._record.change("PUT", lease.id, {**fields, "session": lease.id})
+        if version is None:
+            await self._check_session(lease)
+            raise self._not_a_member("it was removed from the ring or replaced")
+        return version
 
     def _not_a_member(self, reason: str) -> UnknownMember:
         text = f"{self._member} is not a member of {self._cache.name}: {reason}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -100,6 +101,23 @@ def test_a_successor_that_joins_just_before_a_write_is_kept(
         await driver.until(old.lost.is_set)
         await driver.until(lambda: serves_all(successors[0]))
         assert listed(driver.cluster)["old"]["zone"] == "new"
+
+    driver.run(scenario)
+
+
+def test_an_update_that_races_with_the_end_reports_the_end(
+    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def replaced_meanwhile(_: MemberRecord) -> int:
+        new = elsewhere.join("old")
+        await asyncio.to_thread(driver.cluster.until, lambda _: serves_all(new))
+        return 4
+
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver)
+        monkeypatch.setattr(MemberRecord, "_level", replaced_meanwhile)
+        with pytest.raises(UnknownMember, match="replaced"):
+            await driver.call(old.update(weight=2))
 
     driver.run(scenario)
 
