@@ -19,7 +19,7 @@ from tests.project.test_readme import examples
 pytestmark = pytest.mark.slow
 PACKAGES = (
     *("fastapi", "httpx", "django", "apscheduler<4", "celery", "rq", "fakeredis", "tooz"),
-    *("psycopg[binary]", "sqlalchemy", "flask", "flask-sqlalchemy"),
+    *("psycopg[binary]", "sqlalchemy[asyncio]", "flask", "flask-sqlalchemy"),
 )
 PAGE = "docs/frameworks.md"
 
@@ -244,6 +244,17 @@ def test_a_refused_step_is_never_a_success(environment: Environment, shop: Serve
     view = view.replace("dbname=stock", f"{shop.dsn} dbname=shop")
     code = DJANGO_SITE.replace("FOLDER", str(shop.folder)) + view + STEPS
     assert environment.run("-c", code, CALLBACK_SECRET="s" * 16) == "409 500 500\n"
+
+
+def test_participants_and_commit_hooks_in_web_frameworks(
+    environment: Environment, raftcoord_cluster: MemoryCluster, shop: Server
+) -> None:
+    program = (ROOT / "tests/contrib/sagas/web_frameworks.py").read_text()
+    output = environment.run("-c", program, str(shop.folder), raftcoord_cluster.address)
+    assert output.splitlines() == [
+        "automatic django/a django/b fastapi/a fastapi/b flask/a flask/b manual",
+        "django/a automatic manual",
+    ]
 
 
 def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCluster) -> None:

@@ -20,6 +20,7 @@ from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import TrackedOptions
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.sagas import refusals
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction, resolve
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.transactions import TrackedTransaction
@@ -220,14 +221,19 @@ class SagaWorker:
     async def _do(self, saga: Tracked, grant: BaseGrant) -> bool:
         """Run the current step and vote. Return False if it must be retried."""
         name = saga._view["step"]
+        message = self._message(saga, name)
         vote: Vote | None
-        try:
-            vote, result = _vote_of(await self._call(saga, name))
-        except StepRefused as refusal:
-            vote, result = "abort", refusal.result
-        except Exception:  # noqa: BLE001  # raised by user code
-            _log.exception("step %s of %s failed; retrying", name, saga._view["key"])
-            vote = result = None
+        with refusals.collect(message) as refused:
+            try:
+                vote, result = _vote_of(await self._call(saga, message))
+            except StepRefused as refusal:
+                vote, result = "abort", refusal.result
+            except Exception:  # noqa: BLE001  # raised by user code
+                then = "aborting, because it had refused" if refused else "retrying"
+                _log.exception("step %s of %s failed; %s", name, saga._view["key"], then)
+                vote = result = None
+        if refused and vote != "abort":
+            vote, result = "abort", refused[0]
         if vote is None or not await self._vote(saga, name, vote, result):
             await resolve(saga.wait(0))
         if saga.decision == "abort" and (
@@ -262,20 +268,26 @@ class SagaWorker:
 
     async def _undo(self, saga: Tracked, name: str) -> bool:
         try:
-            await self._call(saga, name)
+            await self._call(saga, self._message(saga, name))
         except Exception:  # noqa: BLE001  # raised by user code
             _log.exception("the undo of step %s of %s failed", name, saga._view["key"])
             return False
         return True
 
-    async def _call(self, saga: Tracked, name: str) -> Any:
+    async def _call(self, saga: Tracked, message: Message) -> Any:
         """Call a step, or its undo if the saga is aborted."""
-        step, view = self._steps.get(name), saga._view
-        if step is None:
+        name = message.participant
+        if (step := self._steps.get(name)) is None:
             raise LookupError(
                 f"this process has no step {name!r}; keep removed steps with retired=True"
             )
-        message = Message(
+        if saga.decision is None:
+            return await self.adapter.call(step._do, message, saga._view["expires_in"])
+        return await self.adapter.call(step._undo, message, None)
+
+    def _message(self, saga: Tracked, name: str) -> Message:
+        view = saga._view
+        return Message(
             self.adapter.connection.cluster or "",
             saga.id,
             name,
@@ -285,15 +297,12 @@ class SagaWorker:
             results=deepcopy(saga.results),
             **{field: view.get(field) for field in ("decision", "reason", "key", "ask", "uid")},
         )
-        if saga.decision is None:
-            return await self.adapter.call(step._do, message, view["expires_in"])
-        return await self.adapter.call(step._undo, message, None)
 
 
 def _vote_of(value: Any) -> tuple[Vote, Any]:
     """Return the vote and the result for a step's return value.
 
-    A barrier, such as `postgres.step`, reports a refusal in its response instead of raising it.
+    The response of a barrier, such as `postgres.step`, contains both.
     """
     if isinstance(getattr(value, "body", None), bytes) and getattr(value, "status", 0) in (
         200,

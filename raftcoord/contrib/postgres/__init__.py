@@ -7,17 +7,20 @@
 Each database prepares its part (`PREPARE TRANSACTION`), the cluster decides, and each database
 commits or rolls back. If a client dies in between, `recover` finishes the prepared parts.
 
-`step` applies the requests of a saga exactly once, and `send` ties a message to a local commit.
+`participant` and `step` apply the requests of a saga exactly once, in a web service and in a
+`Saga`. `send` ties a message to a local commit.
 
-- `transactions`, `steps`, `outbox`, `recovery`: the public functions.
+- `transactions`, `participants`, `steps`, `outbox`, `recovery`: the public functions.
 - `branches`: one database's part of a transaction.
 - `responses`: a step's HTTP response.
+- `orms`: SQLAlchemy's and Django's state in these transactions.
 - `databases`, `schema`: connection checks and the tables.
 - `identity`: the cluster id in the names of prepared parts.
 """
 
 from raftcoord.contrib.postgres.branches import Damaged
 from raftcoord.contrib.postgres.outbox import async_send, send
+from raftcoord.contrib.postgres.participants import Participant, participant
 from raftcoord.contrib.postgres.recovery import Part, recover
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.schema import SETUP
@@ -29,11 +32,13 @@ __all__ = [
     "Begun",
     "Damaged",
     "Part",
+    "Participant",
     "Step",
     "StepResponse",
     "async_send",
     "async_step",
     "branch",
+    "participant",
     "recover",
     "send",
     "step",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib import import_module
 from typing import Any, Final, LiteralString
 from weakref import WeakKeyDictionary
 
@@ -42,38 +44,67 @@ def is_django(connection: Any) -> bool:
     return hasattr(connection, "in_atomic_block")
 
 
+def _is_session(connection: Any) -> bool:
+    """Return whether this is a SQLAlchemy session, plain or scoped, blocking or asynchronous."""
+    return hasattr(type(connection), "get_bind")
+
+
+def _is_async(connection: Any) -> bool:
+    return inspect.iscoroutinefunction(getattr(connection, "commit", None))
+
+
+def _kind(connection: object) -> str:
+    return f"{type(connection).__module__}.{type(connection).__name__}"
+
+
+@contextmanager
+def _explain_unbound(session: object) -> Iterator[None]:
+    try:
+        yield
+    except import_module("sqlalchemy.exc").UnboundExecutionError as error:
+        text = f"{_kind(session)} has no default bind: pass the result of its method connection()"
+        raise Malformed(text, field="connection", allowed="a session with a bind") from error
+
+
 def driver_of(connection: Any) -> Connection:
-    """Return the psycopg connection inside a SQLAlchemy or Django connection, or the argument."""
+    """Return the psycopg connection of a SQLAlchemy or Django connection or a session."""
     if isinstance(connection, psycopg.Connection):
         return connection
-    if is_django(connection):
-        connection.ensure_connection()
-    inner = getattr(connection, "connection", None)
-    found = getattr(inner, "driver_connection", inner)
-    if isinstance(found, psycopg.Connection):
-        return found
-    kind = f"{type(connection).__module__}.{type(connection).__name__}"
-    text = f"{kind} is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
-    if callable(inner):  # SQLAlchemy's Session
-        text += "; pass the result of its method connection()"
-    if isinstance(connection, psycopg.AsyncConnection) or isinstance(
-        found, psycopg.AsyncConnection
-    ):
+    allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
+    if _is_async(connection):
         text = (
-            f"{kind} is asynchronous, which is not supported: run the block in a thread"
-            " (asyncio.to_thread) with a connection from psycopg.connect()."
+            f"{_kind(connection)} is asynchronous, which is not supported: run the block in a"
+            " thread (asyncio.to_thread) with a connection from psycopg.connect()."
             " For steps and the outbox, use async_step and async_send"
         )
-    raise Malformed(text, field="databases", allowed="psycopg.Connection, sqlalchemy.Connection")
+        raise Malformed(text, field="databases", allowed=allowed)
+    wrapper = connection
+    if is_django(connection):
+        connection.ensure_connection()
+    elif _is_session(connection):
+        with _explain_unbound(connection):
+            wrapper = connection.connection()
+    inner = getattr(wrapper, "connection", None)
+    found = getattr(inner, "driver_connection", inner)
+    if not isinstance(found, psycopg.Connection):
+        text = "is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
+        raise Malformed(f"{_kind(connection)} {text}", field="databases", allowed=allowed)
+    return found
 
 
-def async_driver_of(connection: object) -> psycopg.AsyncConnection[Any]:
-    """Return the argument. Raises Malformed unless it is an asynchronous psycopg connection."""
-    if not isinstance(connection, psycopg.AsyncConnection):
-        kind = f"{type(connection).__module__}.{type(connection).__name__}"
-        allowed = "psycopg.AsyncConnection"
-        raise Malformed(f"{kind} is not a {allowed}", field="connection", allowed=allowed)
-    return connection
+async def async_driver_of(connection: Any) -> psycopg.AsyncConnection[Any]:
+    """Return the psycopg connection of an asynchronous SQLAlchemy connection or session."""
+    found = connection
+    if _is_session(found) and _is_async(found):
+        with _explain_unbound(found):
+            found = await found.connection()
+    if hasattr(found, "get_raw_connection"):
+        found = (await found.get_raw_connection()).driver_connection
+    if not isinstance(found, psycopg.AsyncConnection):
+        allowed = "psycopg.AsyncConnection or a SQLAlchemy wrapper of one"
+        text = f"{_kind(connection)} is not a {allowed}"
+        raise Malformed(text, field="connection", allowed=allowed)
+    return found
 
 
 def run(connection: Connection, query: Query, *values: object) -> psycopg.Cursor[tuple[Any, ...]]:

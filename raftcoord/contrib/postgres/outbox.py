@@ -59,7 +59,7 @@ def send(connection: Any, urls: Mapping[str, str], *, meta: Mapping[str, Any] | 
     If the transaction commits, `recover` delivers the message at least once to each receiver.
 
     Args:
-        connection: a psycopg, SQLAlchemy or Django connection.
+        connection: a psycopg, SQLAlchemy or Django connection, or a SQLAlchemy session.
         urls: URL of each receiver, by name.
         meta: content of the message, a JSON object of up to 4 KiB.
 
@@ -78,20 +78,19 @@ def send(connection: Any, urls: Mapping[str, str], *, meta: Mapping[str, Any] | 
 
 
 async def async_send(
-    connection: psycopg.AsyncConnection[Any],
-    urls: Mapping[str, str],
-    *,
-    meta: Mapping[str, Any] | None = None,
+    connection: Any, urls: Mapping[str, str], *, meta: Mapping[str, Any] | None = None
 ) -> str:
     """Add a message like `send`, on an asynchronous connection.
 
     Args:
-        connection: a `psycopg.AsyncConnection`.
+        connection: an asynchronous psycopg or SQLAlchemy connection, or an `AsyncSession`.
         urls: URL of each receiver, by name.
         meta: content of the message.
     """
-    db = async_driver_of(connection)
+    db = await async_driver_of(connection)
     row = _new_row(db, urls, meta)
+    if hasattr(connection, "in_transaction") and not connection.in_transaction():
+        await connection.begin()
     with schema.explain_rights(db, "outbox"):
         await run_async(db, schema.OUTBOX)
         await run_async(db, _INSERT, *row)

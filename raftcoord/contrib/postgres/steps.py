@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
-from importlib import import_module
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -18,6 +17,7 @@ from psycopg import errors
 
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
+from raftcoord.client.sagas import refusals
 from raftcoord.commands import bounds
 from raftcoord.contrib.postgres import schema
 from raftcoord.contrib.postgres.databases import (
@@ -30,6 +30,7 @@ from raftcoord.contrib.postgres.databases import (
     run,
     run_async,
 )
+from raftcoord.contrib.postgres.orms import Sessions, atomic
 from raftcoord.contrib.postgres.outbox import KEY_PREFIX, to_json_value
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.errors import Malformed
@@ -73,6 +74,7 @@ class Step:
     """One request to a participant, as yielded by `step`. At most one of the flags is true.
 
     Attributes:
+        message: the request.
         do: do the work, reserve it (TCC), or process the reliable message.
         undo: undo the work, which is known to be done.
         confirm: confirm the reservation (TCC).
@@ -80,7 +82,7 @@ class Step:
     """
 
     def __init__(self, message: Message, state: str, result: str, unfinished: int) -> None:
-        self._message = message
+        self.message = message
         self._request = "undo" if message.decision == "abort" else "do"
         if message.decision == "commit" and message.ask is not None:
             self._request = "confirm"
@@ -97,8 +99,15 @@ class Step:
         self.confirm = has_work and self._request == "confirm"
         self.result: Any = json.loads(result)
         self._stored = result
+        self._refusal: Any = None
         self._keeps_work = has_work
-        self._is_durable = False
+        self._is_durable = self._has_ended = False
+        if self._is_refused:
+            refusals.report(message, self.result)
+
+    @property
+    def _is_refused(self) -> bool:
+        return self._request == "do" and self._state in ("refused", "undone")
 
     def refuse(self, result: Any = None) -> NoReturn:
         """Leave the block, roll its work back, and respond with 409, which aborts the transaction.
@@ -106,13 +115,19 @@ class Step:
         Args:
             result: JSON value that explains the refusal.
 
-        Raises Misused for an undo, a confirmation or a reliable message.
+        Raises Misused for an undo, a confirmation or a reliable message, and after the block.
         """
-        if self._message.decision is not None:
+        if self.message.decision is not None:
             text = "an undo, a confirmation or a reliable message cannot be refused"
             raise Misused(f"{text}: raise an exception to have it retried", reason="step")
         if self.do:
-            self._state, self.result, self._keeps_work = "refused", result, False
+            refusals.report(self.message, result)
+        if self._has_ended:
+            text = "the step's block has ended, so its work cannot be rolled back"
+            raise Misused(f"{text}: call step.refuse() inside the block", reason="step")
+        if self._keeps_work:
+            self._state, self._keeps_work = "refused", False
+            self.result = self._refusal = result
         raise _Discard
 
     @property
@@ -121,8 +136,7 @@ class Step:
         if not self._is_durable:
             text = "the step has not committed: use step.response after its block has succeeded"
             raise Misused(text, reason="step")
-        is_refusal = self._request == "do" and self._state in ("refused", "undone")
-        return StepResponse(409 if is_refusal else 200, self._stored.encode())
+        return StepResponse(409 if self._is_refused else 200, self._stored.encode())
 
     @contextmanager
     def _block(self) -> Iterator[None]:
@@ -131,19 +145,21 @@ class Step:
             yield
         except psycopg.Rollback as error:  # the savepoint would swallow it
             raise Misused("call step.refuse() to roll a step back", reason="ended") from error
+        finally:
+            self._has_ended = True
         if not self._keeps_work:
             raise _Discard
 
     def _record(self) -> tuple[object, ...]:
         """Return the values for `_RECORD`. Raises Malformed if the result is invalid."""
         if self.do:
-            result = to_json_value("result", self.result)
+            result = to_json_value("result", self._refusal if self._is_refused else self.result)
             if (size := len(msgspec.json.encode(result))) > bounds.RESULT_BYTES:
                 allowed = f"at most {bounds.RESULT_BYTES} bytes"
                 text = f"result has {size} bytes as JSON; allowed: {allowed}"
                 raise Malformed(text, field="result", allowed=allowed)
             self._stored = json.dumps(result, separators=(",", ":"))  # ASCII fits every encoding
-        return *_identify(self._message), self._state, self._stored
+        return *_identify(self.message), self._state, self._stored
 
 
 def _identify(message: object) -> tuple[object, ...]:
@@ -158,26 +174,15 @@ def _identify(message: object) -> tuple[object, ...]:
     return identity, message.participant, message.cluster, message.transaction
 
 
-def _atomic(connection: Any) -> AbstractContextManager[object]:
-    """Return a transaction or a savepoint. Django's ORM needs one that Django knows of."""
-    return (
-        _django_atomic(connection) if is_django(connection) else driver_of(connection).transaction()
-    )
-
-
-@contextmanager
-def _django_atomic(connection: Any) -> Iterator[None]:
-    with import_module("django.db.transaction").atomic(connection.alias):
-        yield
-        connection.validate_no_broken_transaction()  # `atomic` would roll back without an error
-
-
 @contextmanager
 def step(connection: Any, message: Message) -> Iterator[Step]:
     """Run the block in a database transaction that applies the request exactly once.
 
-    If the block raises, nothing is recorded, and the leader's retry runs it again. If the request
-    needs no work, all flags are false, and any changes of the block are rolled back.
+    If the block raises, nothing is recorded, and a retry runs it again. If the request needs no
+    work, all flags are false, and any changes of the block are rolled back.
+
+    Use it in the steps of a `Saga`, and `participant` for a web service. A handler that uses this
+    block instead must return `step.response`, or the leader takes a refusal for a success.
 
     Example:
         with postgres.step(db, message) as step:
@@ -188,8 +193,8 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         return step.response
 
     Args:
-        connection: an idle psycopg, SQLAlchemy or Django connection.
-        message: the request, from `raftcoord.client.receive`.
+        connection: an idle psycopg, SQLAlchemy or Django connection, or a SQLAlchemy session.
+        message: the request, from a `Saga` or from `raftcoord.client.receive`.
 
     Raises:
         Misused: the connection or the block is unsuitable; the message says what to change.
@@ -203,12 +208,12 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
     check_idle(db)
     current = None
     while current is None:
-        with replicated(db), _atomic(connection):
+        with Sessions(db) as sessions, replicated(db), atomic(connection):
             with suppress(errors.SerializationFailure), schema.explain_rights(db, "steps"):
                 run(db, schema.STEPS)
                 current = Step(message, *run(db, _LOCK, *_identify(message)).fetchall()[0])
             if current is not None:
-                with suppress(_Discard), _atomic(connection), current._block():
+                with suppress(_Discard), atomic(connection), sessions.block(), current._block():
                     yield current
                 run(db, _RECORD, *current._record())
     check_idle(db)  # psycopg skips the commit without an error if the connection was closed
@@ -216,27 +221,25 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
 
 
 @asynccontextmanager
-async def async_step(
-    connection: psycopg.AsyncConnection[Any], message: Message
-) -> AsyncIterator[Step]:
+async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
     """Run the block like `step`, on an asynchronous connection.
 
     Args:
-        connection: an idle `psycopg.AsyncConnection`.
-        message: the request, from `raftcoord.client.receive`.
+        connection: an idle asynchronous psycopg or SQLAlchemy connection, or an `AsyncSession`.
+        message: as for `step`.
     """
-    db = async_driver_of(connection)
+    db = await async_driver_of(connection)
     check_idle(db)
     current = None
     while current is None:
-        with replicated(db):
+        with Sessions(db) as sessions, replicated(db):
             async with db.transaction():
                 with suppress(errors.SerializationFailure), schema.explain_rights(db, "steps"):
                     await run_async(db, schema.STEPS)
                     current = Step(message, *(await run_async(db, _LOCK, *_identify(message)))[0])
                 if current is not None:
                     with suppress(_Discard):
-                        async with db.transaction():
+                        async with db.transaction(), sessions.async_block():
                             with current._block():
                                 yield current
                     await run_async(db, _RECORD, *current._record())

@@ -12,8 +12,9 @@ from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.options import TTL, Duration
 from raftcoord.client.transactions import Guard
+from raftcoord.contrib.postgres import orms
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
-from raftcoord.contrib.postgres.databases import driver_of, make_ready
+from raftcoord.contrib.postgres.databases import Connection, driver_of, make_ready
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.errors import (
     OutcomeUnknown,
@@ -53,7 +54,8 @@ def transaction(
 
     Args:
         client: client of the cluster that decides.
-        databases: an idle psycopg, SQLAlchemy or Django connection for each participant name.
+        databases: for each participant name, an idle psycopg, SQLAlchemy or Django connection, or
+            a SQLAlchemy session.
         timeout: seconds after which an undecided transaction is aborted.
         guards: conditions that must hold at commit; see `Client.transaction`.
         ttl: seconds after which the transaction is aborted if this process dies.
@@ -66,6 +68,22 @@ def transaction(
         psycopg.Error: a database failed. Everything was rolled back.
         Damaged: a part that should have been committed is gone.
     """
+    with (
+        orms.two_phase(databases.values()) as block,
+        _transaction(client, databases, timeout, guards, ttl) as done,
+        block,
+    ):
+        yield done
+
+
+@contextmanager
+def _transaction(
+    client: Client,
+    databases: Mapping[str, Any],
+    timeout: Duration,
+    guards: Iterable[Guard],
+    ttl: Duration,
+) -> Iterator[Begun]:
     connections = {name: driver_of(each) for name, each in databases.items()}
     database_ids = [make_ready(each) for each in connections.values()]
     done = Begun()
@@ -160,7 +178,7 @@ def branch(
         client: client of the cluster that decides.
         number: id of the transaction.
         participant: name of this participant.
-        connection: an idle psycopg, SQLAlchemy or Django connection.
+        connection: as for `transaction`.
         wait: seconds to wait for the decision; after that, the part is left to `recover`.
 
     Raises:
@@ -171,7 +189,18 @@ def branch(
         psycopg.Error: the database failed, and the transaction aborts.
     """
     wait = arguments.seconds("wait", wait)
-    connection = driver_of(connection)
+    with (
+        orms.two_phase([connection]) as block,
+        _branch(client, number, participant, driver_of(connection), wait),
+        block,
+    ):
+        yield
+
+
+@contextmanager
+def _branch(
+    client: Client, number: int, participant: str, connection: Connection, wait: float
+) -> Iterator[None]:
     make_ready(connection)
     before = client.transaction_state(number)
     if before["decision"] == "abort":

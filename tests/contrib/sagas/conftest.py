@@ -1,4 +1,4 @@
-"""A database that cannot prepare transactions, and has none of the library's tables yet."""
+"""Databases that have none of the library's tables yet. Only `preparing` allows two phases."""
 
 from collections.abc import Iterator
 
@@ -13,6 +13,13 @@ def running() -> Iterator[Server]:
     made = Server(max_prepared=0)
     made.do("create table effects (id serial, number int, participant text, action text)")
     made.do("create role app login; grant all on effects, effects_id_seq to app")
+    yield made
+    made.close()
+
+
+@pytest.fixture(scope="package")
+def preparing() -> Iterator[Server]:
+    made = Server()
     yield made
     made.close()
 

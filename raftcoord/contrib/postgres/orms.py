@@ -1,0 +1,193 @@
+"""Keeps SQLAlchemy and Django consistent with a transaction that this library ends.
+
+An ORM holds work outside the database: unflushed objects and commit hooks. If it missed a rollback,
+its next commit would apply that work. Neither ORM is imported unless the program uses it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
+from importlib import import_module
+from typing import Any, Self
+
+from raftcoord.client import Misused
+from raftcoord.contrib.postgres.databases import driver_of, is_django
+
+
+class Sessions:
+    """The SQLAlchemy sessions that use some psycopg connections, during one transaction.
+
+    Enter it around the transaction, and `block` around the user's code inside the transaction.
+    """
+
+    def __init__(self, *drivers: object) -> None:
+        self._drivers = drivers
+        self._savepoints: list[Any] = []
+        self._added_before: dict[Any, list[Any]] = {}
+        self._hooks_before: dict[Any, list[Any]] = {}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        if error is not None:
+            self._discard()
+
+    @contextmanager
+    def block(self) -> Iterator[None]:
+        """Flush the sessions at the end of the block, or discard their changes if it raises."""
+        try:
+            self._begin()
+            yield
+            self._flush()
+        except BaseException:
+            self._roll_back()
+            raise
+
+    @asynccontextmanager
+    async def async_block(self) -> AsyncIterator[None]:
+        """Run the block like `block`, for asynchronous sessions."""
+        try:
+            await self._in_greenlet(self._begin)
+            yield
+            await self._in_greenlet(self._flush)
+        except BaseException:
+            await self._in_greenlet(self._roll_back)
+            raise
+
+    async def _in_greenlet(self, method: Callable[[], None]) -> None:
+        if self._savepoints or self._find():
+            await import_module("sqlalchemy.util").greenlet_spawn(method)
+
+    def _find(self) -> list[Any]:
+        """Return the sessions. A connection has no reference to them, so search all sessions."""
+        module = sys.modules.get("sqlalchemy.orm.session")
+        references = getattr(module, "_sessions", None)
+        sessions = [reference() for reference in references.valuerefs()] if references else []
+        return [each for each in sessions if each is not None and _uses(each, self._drivers)]
+
+    def _begin(self) -> None:
+        for session in self._find():
+            self._added_before[session] = list(session.new)
+            self._hooks_before[session] = [hook for hooks in _hooks(session) for hook in hooks]
+            # After a failed flush, a session rolls back: to this savepoint, so that the block can
+            # still refuse. A session that is bound to a connection leaves savepoints to its owner.
+            if not _is_on(session.bind, self._drivers):
+                self._savepoints.append(session.begin_nested())
+
+    def _flush(self) -> None:
+        for savepoint in self._savepoints:
+            if savepoint.session.get_nested_transaction() is not savepoint or (
+                not savepoint.is_active
+            ):
+                text = (
+                    "the block's SQLAlchemy session was rolled back, or has an open savepoint: to"
+                    " continue after a failed flush, put it in `with session.begin_nested()`"
+                )
+                raise Misused(text, reason="ended")
+        for session in self._find():
+            session.flush()
+            session.flush()  # what the first one's after_flush hooks have changed
+        while self._savepoints:
+            # Not commit(), which would call the after_commit hooks before the real commit.
+            for _, on_connection, *_ in set(self._savepoints[-1]._connections.values()):
+                on_connection.commit()
+            self._savepoints.pop().close()
+
+    def _roll_back(self) -> None:
+        while self._savepoints:
+            # It fails if the connection is lost, and must not hide the block's own exception.
+            with suppress(import_module("sqlalchemy.exc").SQLAlchemyError):
+                self._savepoints.pop().rollback()
+        self._discard()
+
+    def _discard(self) -> None:
+        """Drop the sessions' changes and the commit hooks of the block, without any I/O."""
+        for session in {*self._hooks_before, *self._find()}:
+            # Adding cancels a deletion. It comes first, because it cascades to new objects.
+            session.add_all(list(session.deleted))
+            for added in (*self._added_before.get(session, ()), *session.new):
+                if added in session:
+                    session.expunge(added)
+            session.expire_all()
+            for hooks in _hooks(session):
+                for hook in list(hooks):
+                    if hook not in self._hooks_before.get(session, ()):
+                        hooks.remove(hook)
+
+
+def _uses(session: Any, drivers: Collection[object]) -> bool:
+    """Return whether a session, possibly of another thread, uses one of these connections."""
+    acquired = tuple(getattr(session.get_transaction(), "_connections", ()))
+    return any(_is_on(bind, drivers) for bind in (session.bind, *acquired))
+
+
+def _is_on(bind: Any, drivers: Collection[object]) -> bool:
+    # The public attribute `connection` would reconnect another thread's invalidated connection.
+    dbapi = getattr(getattr(bind, "_dbapi_connection", None), "dbapi_connection", None)
+    return getattr(dbapi, "driver_connection", dbapi) in drivers
+
+
+def _hooks(session: Any) -> tuple[Any, Any]:
+    """Return the lists of commit hooks that are registered on this very session."""
+    return session.dispatch.before_commit.listeners, session.dispatch.after_commit.listeners
+
+
+def atomic(connection: Any) -> AbstractContextManager[object]:
+    """Return a transaction or a savepoint. Django's ORM needs one that Django knows of."""
+    if is_django(connection):
+        return _django_atomic(connection)
+    return driver_of(connection).transaction()
+
+
+@contextmanager
+def _django_atomic(connection: Any) -> Iterator[None]:
+    with import_module("django.db.transaction").atomic(connection.alias):
+        yield
+        connection.validate_no_broken_transaction()  # `atomic` would roll back without an error
+
+
+@contextmanager
+def two_phase(connections: Iterable[Any]) -> Iterator[AbstractContextManager[None]]:
+    """Enclose a two-phase transaction, and yield the context manager for the user's block in it."""
+    connections = list(connections)
+    of_django = [each for each in connections if is_django(each)]
+
+    @contextmanager
+    def block() -> Iterator[None]:
+        with ExitStack() as savepoints:
+            for each in of_django:
+                savepoints.enter_context(_django_atomic(each))
+            with sessions.block():
+                yield
+
+    with Sessions(*map(driver_of, connections)) as sessions, ExitStack() as stack:
+        for each in of_django:
+            stack.enter_context(_django_two_phase(each))
+        yield block()
+
+
+@contextmanager
+def _django_two_phase(connection: Any) -> Iterator[None]:
+    """Update Django's state as its own `commit` and `rollback` would, which cannot be called."""
+    autocommit, hooks = connection.autocommit, list(connection.run_on_commit)
+    connection.autocommit = False  # `Branch` switches the psycopg connection
+    try:
+        yield
+    except BaseException:
+        connection.run_on_commit, connection.needs_rollback = hooks, False
+        raise
+    finally:
+        connection.autocommit = autocommit
+    if autocommit:
+        connection.run_and_clear_commit_hooks()
+    else:
+        connection.run_commit_hooks_on_set_autocommit_on = True

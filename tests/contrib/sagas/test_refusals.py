@@ -1,0 +1,152 @@
+"""A refusal reaches the cluster, whatever the step or the web framework does afterwards."""
+
+import asyncio
+import json
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+import psycopg
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+from psycopg import Connection
+
+from raftcoord.client import AsyncClient, Client, Malformed, Message, Saga
+from raftcoord.contrib import postgres
+from raftcoord.server.callbacks.messages import sign
+from raftcoord.testing import MemoryCluster
+from tests.contrib.sagas.participants import INSERT, apply, effects
+from tests.contrib.servers import Server
+
+SECRET = b"s" * 16
+ENDINGS: dict[str, Callable[[postgres.Step], object]] = {
+    "nothing": lambda step: None,
+    "a result": lambda step: {"left": 3},
+    "a success": lambda step: postgres.StepResponse(200, b"1"),
+    "an exception": lambda step: 1 / 0,
+}
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_refused_step_votes_abort(
+    server: Server, db: Connection, raftcoord_client: Client, ending: str
+) -> None:
+    def pay(message: Message) -> object:
+        with postgres.step(db, message) as step:
+            step.refuse("no money")
+        return ENDINGS[ending](step)
+
+    order = Saga("order")
+    order.step(lambda message: apply(db, message), name="stock").undo(lambda m: apply(db, m))
+    with ThreadPoolExecutor(1) as pool:  # which does not pass context variables on
+        order.step(lambda message: pool.submit(pay, message).result(), name="pay")
+        run = order.run(raftcoord_client, wait=0)
+    assert (run.decision, run.results["pay"]) == ("abort", "no money")
+    assert effects(server) == {(0, "stock"): "do undo"}
+
+
+def test_a_recorded_refusal_is_repeated_after_a_crash(
+    db: Connection, raftcoord_client: Client
+) -> None:
+    order, attempts = Saga("order"), []
+
+    @order.step
+    def pay(message: Message) -> None:
+        with postgres.step(db, message) as step:
+            attempts.append(step.do)
+            if step.do:
+                step.refuse("no money")
+        if step.do:
+            raise SystemExit
+
+    with pytest.raises(SystemExit):
+        order.run(raftcoord_client, key="1")
+    run = order.run(raftcoord_client, key="1")
+    assert (run.decision, run.results, attempts) == ("abort", {"pay": "no money"}, [True, False])
+
+
+def test_a_refusal_after_the_block_has_the_work_undone(
+    server: Server, db: Connection, raftcoord_client: Client
+) -> None:
+    order = Saga("order")
+
+    @order.step
+    def pay(message: Message) -> None:
+        with postgres.step(db, message) as step:
+            db.execute(INSERT, (0, "pay", "do"))
+        with suppress(Exception):
+            step.refuse()
+
+    pay.undo(lambda message: apply(db, message))
+    assert order.run(raftcoord_client).decision == "abort"
+    assert effects(server) == {(0, "pay"): "do undo"}
+
+
+def test_a_refusal_aborts_only_its_own_run(
+    server: Server, raftcoord_cluster: MemoryCluster
+) -> None:
+    order, both_ran = Saga("order"), asyncio.Barrier(2)
+
+    @order.step
+    async def pay(message: Message) -> None:
+        await both_ran.wait()
+        async with await psycopg.AsyncConnection.connect(server.dsn) as db:
+            async with postgres.async_step(db, message) as step:
+                if message.meta["refuses"]:
+                    step.refuse()
+        await both_ran.wait()
+
+    async def main() -> list[str | None]:
+        async with AsyncClient(raftcoord_cluster.address) as client:
+            runs = (order.run(client, {"refuses": refuses}) for refuses in (True, False))
+            return [run.decision for run in await asyncio.gather(*runs)]
+
+    assert asyncio.run(main()) == ["abort", "commit"]
+
+
+def work(step: postgres.Step) -> object:
+    step.result = "done"
+    if step.message.participant == "refuses":
+        step.refuse("sold out")
+    return ("sold out", 409) if step.message.participant == "returns" else None
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_endpoint_builds_the_response(server: Server, is_async: bool) -> None:
+    @postgres.participant(server.connect, secret=SECRET)
+    def blocking(db: Connection, step: postgres.Step) -> object:
+        db.execute(INSERT, (0, step.message.participant, "do"))
+        return work(step)
+
+    @postgres.participant(lambda: psycopg.AsyncConnection.connect(server.dsn), secret=SECRET)
+    async def awaited(db: psycopg.AsyncConnection, step: postgres.Step) -> object:
+        await db.execute(INSERT, (0, step.message.participant, "do"))
+        return work(step)
+
+    async def post(browser: Any, name: str, secret: bytes = SECRET) -> tuple[int, str]:
+        body = json.dumps({"cluster": "c", "transaction": 1, "participant": name}).encode()
+        response = await browser.post("/", data=body, headers=sign(secret, int(time.time()), body))
+        return response.status, await response.text()
+
+    async def main() -> None:
+        app = web.Application()
+        app.router.add_post("/", (awaited if is_async else blocking).aiohttp())
+        async with TestClient(TestServer(app)) as browser:
+            for _ in range(2):
+                assert await post(browser, "works") == (200, '"done"')
+                assert await post(browser, "refuses") == (409, '"sold out"')
+            assert (await post(browser, "returns"))[0] == 500
+            assert (await post(browser, "unsigned", b"x" * 16))[0] == 401
+
+    asyncio.run(main())
+    assert effects(server) == {(0, "works"): "do"}
+
+
+def test_an_endpoint_checks_its_arguments_at_once(server: Server, db: Connection) -> None:
+    with pytest.raises(Malformed, match="requests cannot share one Connection"):
+        postgres.participant(db, secret=SECRET)
+    with pytest.raises(Malformed, match="secret must be"):
+        postgres.participant(server.connect, secret="")
