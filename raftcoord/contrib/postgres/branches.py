@@ -187,10 +187,15 @@ def marked(connection: Connection, gids: Iterable[str]) -> set[str]:
     return {gid for (gid,) in run_alone(connection, query, list(gids))}
 
 
-def prepared(connection: Connection, prefix: str) -> list[str]:
-    """Return the prepared parts in this database with this prefix, oldest first."""
+def prepared(connection: Connection, prefix: str, older_than: str | None = None) -> list[str]:
+    """Return the prepared parts in this database with this prefix, oldest first.
+
+    Args:
+        older_than: minimum age, as a PostgreSQL interval.
+    """
     query = (
-        "select gid from pg_prepared_xacts"
-        " where database = current_database() and starts_with(gid, %s) order by prepared"
+        "select gid from pg_prepared_xacts where database = current_database()"
+        " and starts_with(gid, %s) and (prepared > now() - %s::interval) is not true"
+        " order by prepared"
     )
-    return [gid for (gid,) in run_alone(connection, query, prefix)]
+    return [gid for (gid,) in run_alone(connection, query, prefix, older_than)]

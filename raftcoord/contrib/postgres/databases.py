@@ -25,6 +25,13 @@ DURABLE: Final = (
 )
 """SQL expression that overrides `synchronous_commit = off` for the current transaction."""
 
+# Queues grow and shrink faster than their statistics, so the planner would often scan or sort a
+# whole table for one batch. JIT would compile each plan that still needs a disabled node.
+_ALONE: Final = (
+    "set transaction isolation level read committed; set local enable_seqscan = off;"
+    " set local enable_bitmapscan = off; set local enable_sort = off; set local jit = off"
+)
+
 Connection = psycopg.Connection[Any]
 Query = LiteralString | sql.Composed
 Rows = list[tuple[Any, ...]]
@@ -131,7 +138,7 @@ async def run_async(
 def run_alone(connection: Connection, query: Query, *values: object) -> Rows:
     """Return the rows of a statement that is executed in a transaction of its own."""
     with connection.transaction():
-        run(connection, "set transaction isolation level read committed")
+        run(connection, _ALONE)
         cursor = run(connection, query, *values)
         return cursor.fetchall() if cursor.description else []
 
@@ -172,14 +179,17 @@ def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
         raise NotReplicated(f"{connection.info.dbname}: {warnings[0]}")
 
 
-def make_ready(connection: Connection) -> str:
-    """Check the connection, create the schema if needed, and return the database's identifier.
+def make_ready(connection: Connection, *, create: bool = True) -> str:
+    """Check the connection and the tables for prepared parts, and return the database's identifier.
+
+    Args:
+        create: create the tables if they are missing.
 
     Raises Misused, with advice, if the database or the connection cannot participate.
     """
     check_idle(connection)
     if connection not in _ready:
-        _ready[connection] = _set_up(connection)
+        _ready[connection] = _set_up(connection, create=create)
     return _ready[connection]
 
 
@@ -205,7 +215,7 @@ def _problem_of(connection: psycopg.BaseConnection[Any]) -> tuple[str, str] | No
     return None
 
 
-def _set_up(connection: Connection) -> str:
+def _set_up(connection: Connection, *, create: bool) -> str:
     query = (
         "select current_database()::text, current_setting('max_prepared_transactions') = '0',"
         " to_regclass('raftcoord.database') is not null"
@@ -219,16 +229,15 @@ def _set_up(connection: Connection) -> str:
             " and restart it"
         )
         raise Misused(text, reason="max_prepared_transactions")
+    if not has_schema and not create:
+        raise Misused(f"{name} has no table raftcoord.database", reason="setup")
     if not has_schema:
         try:
-            with connection.transaction():
-                # Without the lock, two clients that create it at once fail despite "if not exists".
-                run(connection, "select pg_advisory_xact_lock(hashtext('raftcoord'))")
-                run(connection, BRANCHES)
+            run_alone(connection, BRANCHES)
         except errors.InsufficientPrivilege as error:
             text = (
-                f"{connection.info.user} may not create the schema raftcoord in {name}: let the"
-                " database's owner execute raftcoord.contrib.postgres.SETUP"
+                f"{error.diag.message_primary}: let its owner or a superuser execute"
+                f" raftcoord.contrib.postgres.SETUP in {name}"
             )
             raise Misused(text, reason="setup") from error
         except errors.ReadOnlySqlTransaction as error:

@@ -1,9 +1,8 @@
 """Identity of the cluster that decides the transactions.
 
-The cluster's name is not enough: a new cluster with the same name counts transactions from 1 again,
-while databases may still have prepared parts of the old one. So the cluster stores a random id as
-the only member of a ring. Backups contain it, so a restored cluster finishes the parts of its
-ancestor.
+The cluster's name is not enough: a new cluster with the same name may use the same transaction ids,
+while databases still have prepared parts of the old one. So the cluster stores a random id as the
+only member of a ring. Backups contain it, so a restored cluster finishes the parts of its ancestor.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from __future__ import annotations
 import secrets
 from typing import Final
 from urllib.parse import quote
-from weakref import WeakKeyDictionary
 
 from raftcoord.client import Client
 from raftcoord.errors import UnknownRing, VersionConflict
@@ -20,18 +18,19 @@ PREFIX: Final = "raftcoord:"
 """Prefix of the names of all parts, of every cluster."""
 RING: Final = "raftcoord/identity"
 _TARGET: Final = f"/v1/rings/{quote(RING, safe='')}"
-_known: WeakKeyDictionary[Client, tuple[str | None, str]] = WeakKeyDictionary()
-"""Cached (cluster name, identity) for each client."""
 
 
 def prefix_of(client: Client) -> str:
-    """Return the prefix of the names of all parts that the client's cluster decides."""
-    connection = client._core.connection
-    cluster, identity = _known.get(client, (None, ""))
-    if cluster is None or cluster != connection.cluster:
-        identity = _fetch_identity(client)
-        _known[client] = connection.cluster, identity
-    return f"{PREFIX}{identity}:"
+    """Return the prefix of the names of all parts that the client's cluster decides.
+
+    It is not cached: a client outlives a cluster that is replaced by one of the same name.
+    """
+    return f"{PREFIX}{_fetch_identity(client)}:"
+
+
+def is_of_cluster(gid: str, name: str) -> bool:
+    """Return whether a part belongs to any cluster with this name."""
+    return gid.split(":")[1].rpartition("-")[0] == name
 
 
 def _fetch_identity(client: Client) -> str:

@@ -7,6 +7,7 @@ between, it passes the row again with the same key.
 from __future__ import annotations
 
 import json
+import math
 import uuid
 from collections.abc import Mapping
 from typing import Any, Final
@@ -37,19 +38,34 @@ from raftcoord.server.callbacks.urls import InvalidUrl, parse
 
 KEY_PREFIX: Final = "raftcoord/outbox/"
 BATCH: Final = 100
+REJECTIONS_READ: Final = 10_000
+"""Most rejected messages that `rejections` reads. No index orders them by age."""
 CLAIM: Final = "10 seconds"
 """Time for which other processes skip a batch. A row lock would outlast a frozen process."""
 
 Sent = tuple[str, int, str]
 """A message's key, its transaction id, and its receivers."""
 
-_INSERT: Final = "insert into raftcoord.outbox (key, urls, meta) values (%s, %s, %s)"
+# Not the default now(): `deliver` could not skip the rows of one large transaction by their `due`.
+_INSERT: Final = (
+    "insert into raftcoord.outbox (key, urls, meta, due) values (%s, %s, %s, clock_timestamp())"
+)
+# Without the subquery, the planner rewrites `= false` to `error is null`, which misses the index.
+_IS_REJECTED: Final = "(error is not null) = (select %s)"
 # A sender's commit can be visible before it is durable. This later commit makes it durable.
 _CLAIM: Final = f"""
-update raftcoord.outbox set due = now() + %s::interval where key = any(array(
-    select key from raftcoord.outbox where (error is not null) = %s and due <= to_timestamp(%s)
+with batch as (
+    select key, due from raftcoord.outbox
+    where {_IS_REJECTED} and due between to_timestamp(%s) and to_timestamp(%s)
     order by due limit %s for update skip locked
-)) returning key, urls::text, meta::text, {DURABLE}
+)
+update raftcoord.outbox set due = now() + %s::interval where key = any(array(select key from batch))
+returning key, urls::text, meta::text, (select date_part('epoch', max(due)) from batch), {DURABLE}
+"""
+_SETTLE: Final = """
+with accepted as (delete from raftcoord.outbox where key = any(%s))
+update raftcoord.outbox set due = now(), error = coalesce(%s::json ->> key, error)
+where key = any(%s)
 """
 
 
@@ -142,13 +158,16 @@ def deliver(client: Client, connection: Connection, *, rejected: bool = False) -
     )
     start = run_alone(connection, query)
     sent: list[Sent] = []
+    position = -math.inf
     while start:
         with replicated(connection), schema.explain_rights(connection, "outbox"):
-            rows = run_alone(connection, _CLAIM, CLAIM, rejected, *start[0], BATCH)
+            rows = run_alone(connection, _CLAIM, rejected, position, *start[0], BATCH, CLAIM)
         accepted = _submit(client, connection, rows) if rows else []
         sent += accepted
         if len(rows) < BATCH or (rejected and not accepted):
             break
+        # The index keeps the entries of deleted rows until a vacuum. Start the next scan past them.
+        position = rows[0][3]
     return sent
 
 
@@ -157,7 +176,7 @@ def _submit(client: Client, connection: Connection, rows: Rows) -> list[Sent]:
     sent = []
     remaining: dict[str, str | None] = {row[0]: None for row in rows}
     try:
-        for key, urls, meta, _ in rows:
+        for key, urls, meta, *_ in rows:
             receivers = json.loads(urls)
             try:
                 begun = client.send(receivers, meta=json.loads(meta), key=key)
@@ -167,12 +186,8 @@ def _submit(client: Client, connection: Connection, rows: Rows) -> list[Sent]:
                 sent.append((key, begun.id, ", ".join(receivers)))
                 del remaining[key]
     finally:
-        query = (
-            "with accepted as (delete from raftcoord.outbox where key = any(%s))"
-            " update raftcoord.outbox set due = now(), error = coalesce(remaining.value, error)"
-            " from json_each_text(%s) remaining where outbox.key = remaining.key"
-        )
-        run_alone(connection, query, [key for key, _, _ in sent], json.dumps(remaining))
+        accepted = [key for key, _, _ in sent]
+        run_alone(connection, _SETTLE, accepted, json.dumps(remaining), list(remaining))
     return sent
 
 
@@ -181,6 +196,7 @@ def rejections(connection: Connection) -> dict[str, str]:
     if not has_table(connection, "outbox"):
         return {}
     query = (
-        "select key, error from raftcoord.outbox where error is not null order by at, key limit %s"
+        f"select key, error from (select * from raftcoord.outbox where {_IS_REJECTED}"
+        " order by due limit %s) rejected order by at, key limit %s"
     )
-    return dict(run_alone(connection, query, BATCH))
+    return dict(run_alone(connection, query, True, REJECTIONS_READ, BATCH))

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from psycopg import errors
 
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres import outbox
+from raftcoord.contrib.postgres import outbox, schema
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
     Damaged,
@@ -29,7 +29,7 @@ from raftcoord.contrib.postgres.databases import (
     replicated,
     run_alone,
 )
-from raftcoord.contrib.postgres.identity import PREFIX, prefix_of
+from raftcoord.contrib.postgres.identity import PREFIX, is_of_cluster, prefix_of
 from raftcoord.contrib.postgres.transactions import acknowledge, acknowledge_abort
 from raftcoord.errors import Forgotten, OutcomeLost, UnknownTransaction
 
@@ -39,6 +39,21 @@ take 30, dates its marker at the timeout."""
 STEP_RETENTION: Final = "35 days"
 """Minimum time from a step's last request to the deletion of its row; exceeds every timeout."""
 STEPS_PER_RUN: Final = 10_000
+ORPHAN_AGE: Final = "5 minutes"
+"""Age at which a part of another cluster with this cluster's name is reported. If that cluster
+were still running, it would have finished the part."""
+
+_OLD_STEPS: Final = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
+_EXPIRE_STEPS: Final = f"""
+with batch as (
+    select ctid as place, transaction = any(%s) as is_pending {_OLD_STEPS}
+    order by at limit %s for update skip locked
+), renewed as (
+    update raftcoord.steps set at = now()
+    where ctid = any(array(select place from batch where is_pending))
+)
+delete from raftcoord.steps where ctid = any(array(select place from batch where not is_pending))
+"""
 
 
 class Part(NamedTuple):
@@ -54,7 +69,8 @@ class Part(NamedTuple):
     These outcomes need an operator:
 
     - `forbidden`: another role prepared the part.
-    - `unknown`: the cluster does not know the transaction.
+    - `unknown`: the cluster does not know the transaction, or an earlier cluster of the same name
+      began it.
     - `lost`: the cluster was restored from a backup without the decision.
     - `damaged`: the decision was commit, but the part was rolled back manually or lost in a
       database failover.
@@ -81,8 +97,8 @@ class Part(NamedTuple):
 def recover(client: Client, connection: Any) -> list[Part]:
     """Finish a database's decided parts, deliver its outbox, and return the parts and messages.
 
-    Only parts prepared by this cluster's clients are considered. Run it regularly; several
-    processes may do so concurrently.
+    Only parts prepared by this cluster's clients are finished. It creates no tables. Run it
+    regularly; several processes may do so concurrently.
 
     Example:
         stuck = [part for part in recover(client, connection) if part.needs_help]
@@ -95,6 +111,7 @@ def recover(client: Client, connection: Any) -> list[Part]:
     """
     connection = driver_of(connection)
     found = _recover_parts(client, connection)
+    run_alone(connection, schema.REPAIR)
     for rejected in (True, False):
         messages = outbox.deliver(client, connection, rejected=rejected)
         found += [Part(*message, "sent") for message in messages]
@@ -106,34 +123,27 @@ def recover(client: Client, connection: Any) -> list[Part]:
 def _delete_old_steps(client: Client, connection: Connection) -> None:
     """Delete old barrier rows of this cluster, unless it may still send a request for them."""
     cluster = client._core.request("GET", "/v1/status").value["cluster"]
-    old = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
     # The extra hour collects rows, so that most runs need not list the transactions.
-    query = f"select 1 {old} - interval '1 hour' limit 1"
+    query = f"select 1 {_OLD_STEPS} - interval '1 hour' limit 1"
     if not run_alone(connection, query, cluster, STEP_RETENTION):
         return
     # Open ones first: a transaction that is decided meanwhile is in a later list.
     states = "open", "committed", "undoing", "lost"
     pending = [record["id"] for state in states for record in _listed(client, state)]
-    batch = f"ctid = any(array(select ctid {old} and (transaction = any(%s)) = %s"
-    batch += " limit %s for update skip locked))"
-    for action, is_pending in (
-        ("update raftcoord.steps set at = now()", True),
-        ("delete from raftcoord.steps", False),
-    ):
-        values = cluster, STEP_RETENTION, pending, is_pending, STEPS_PER_RUN
-        run_alone(connection, f"{action} where {batch}", *values)
+    run_alone(connection, _EXPIRE_STEPS, pending, cluster, STEP_RETENTION, STEPS_PER_RUN)
 
 
 def _recover_parts(client: Client, connection: Connection) -> list[Part]:
     try:
-        database_id = make_ready(connection)
+        database_id = make_ready(connection, create=False)
     except Misused as error:
         if error.fields["reason"] in ("max_prepared_transactions", "setup"):
             return []  # no client can have prepared a part
         raise
     prefix = prefix_of(client)
-    ancestors = client._core.request("GET", "/v1/status").value["ancestors"]
-    found = _ancestor_parts(connection, prefix, ancestors)
+    status = client._core.request("GET", "/v1/status").value
+    ancestors = status["ancestors"]
+    found = _former_parts(connection, prefix, status)
     for gid in prepared(connection, prefix):
         number, participant = gid.removeprefix(prefix).split(":", 1)
         outcome = _finish(client, connection, gid, int(number), participant)
@@ -142,16 +152,20 @@ def _recover_parts(client: Client, connection: Connection) -> list[Part]:
     return found + _reconcile(client, connection, database_id, prefix, last_inherited)
 
 
-def _ancestor_parts(
-    connection: Connection, prefix: str, ancestors: list[dict[str, Any]]
-) -> list[Part]:
-    """Return parts prepared for a former cluster under an identity that its backup lacks."""
+def _former_parts(connection: Connection, prefix: str, status: dict[str, Any]) -> list[Part]:
+    """Return the parts of former clusters, which this cluster has no decision for.
+
+    An ancestor's part is `lost` if the backup lacks its identity. A part is `unknown` if its
+    cluster was replaced by a new one of the same name.
+    """
+    searches: dict[str, tuple[str, str | None]] = {status["cluster"]: ("unknown", ORPHAN_AGE)}
+    searches |= {one["cluster"]: ("lost", None) for one in status["ancestors"]}
     found = []
-    for cluster in dict.fromkeys(one["cluster"] for one in ancestors):
-        for gid in prepared(connection, f"{PREFIX}{cluster}-"):
-            if not gid.startswith(prefix):
+    for cluster, (outcome, age) in searches.items():
+        for gid in prepared(connection, f"{PREFIX}{cluster}-", age):
+            if is_of_cluster(gid, cluster) and not gid.startswith(prefix):
                 _, _, number, participant = gid.split(":", 3)
-                found.append(Part(gid, int(number), participant, "lost"))
+                found.append(Part(gid, int(number), participant, outcome))
     return found
 
 
@@ -214,9 +228,10 @@ def _reconcile(
         elif is_local and gid not in present and not _is_acked(client, number, participant):
             outcome = "lost" if number <= last_inherited else "damaged"
             found.append(Part(gid, number, participant, outcome))
+    # Not starts_with(): with the C collation, it can lead to a scan of all this cluster's markers.
     query = (
         "delete from raftcoord.branches"
-        " where at < now() - %s::interval and starts_with(gid, %s) and gid <> all(%s)"
+        " where at < now() - %s::interval and strpos(gid, %s) = 1 and gid <> all(%s)"
     )
     run_alone(connection, query, MARKER_RETENTION, prefix, list(waiting))
     return found

@@ -1,4 +1,11 @@
-"""The library's tables. Each feature creates its own on first use, and needs no other's."""
+"""The library's tables and their rights. Each feature creates its own tables on first use.
+
+The rights do not depend on which role comes first. Every role that could have created the schema
+may create tables in it, and every role that could have created a table may use it. Other roles get
+no rights on steps and the outbox: a row in the outbox becomes a request that the cluster signs.
+
+The statements contain no percent sign, which some drivers would take for a placeholder.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,42 +15,85 @@ from psycopg import BaseConnection, errors
 
 from raftcoord.client import Misused
 
-BRANCHES: Final = """
-create schema if not exists raftcoord;
-create table if not exists raftcoord.branches
-    (gid text primary key, at timestamptz not null default now());
-create index if not exists branches_at on raftcoord.branches (at);
-create table if not exists raftcoord.database (id text not null);
-insert into raftcoord.database
-    select gen_random_uuid() where not exists (select from raftcoord.database);
-grant usage on schema raftcoord to public;
-grant select, insert, delete on raftcoord.branches to public;
-grant select on raftcoord.database to public;
-"""
-"""Markers of committed parts, and the database's own id."""
+_USE: Final = "select, insert, update, delete"
+_LOCK_KEY: Final = "hashtext('raftcoord')"
+_LOCK: Final = f"""
+    perform pg_advisory_xact_lock({_LOCK_KEY});
+    -- Unlike the advisory lock, a new table lock refreshes this session's cache of the catalog.
+    perform from pg_catalog.pg_ts_template;"""
+
+_DATABASE: Final = "from pg_database where datname = current_database()"
+_SCHEMA: Final = "from pg_namespace where nspname = 'raftcoord'"
+_DATABASE_ACL: Final = f"(select coalesce(datacl, acldefault('d', datdba)) {_DATABASE})"
+# Above read committed, the row of a schema that another role has just created is invisible. That
+# schema's rights then follow from the database's.
+_SCHEMA_ACL: Final = (
+    f"coalesce((select coalesce(nspacl, acldefault('n', nspowner)) {_SCHEMA}), {_DATABASE_ACL})"
+)
+_OWNER: Final = f"coalesce((select nspowner {_SCHEMA}), (select datdba {_DATABASE}))::regrole::text"
+"""The role that owns the schema, or else the database."""
+_IS_SUPERUSER: Final = "(select rolsuper from pg_roles where rolname = current_user)"
 
 
-def _if_missing(table: LiteralString, columns: LiteralString, index: LiteralString) -> str:
+def _creators(acl: LiteralString) -> LiteralString:
+    """Return a query for the roles to which an access control list grants CREATE, except PUBLIC."""
+    return (
+        f"select distinct grantee::regrole::text from aclexplode({acl})"
+        " where privilege_type = 'CREATE' and grantee <> 0"
+    )
+
+
+_SHARE_SCHEMA: Final = f"""
+    for creator in {_creators(_DATABASE_ACL)} except {_creators(_SCHEMA_ACL)} loop
+        execute 'grant usage, create on schema raftcoord to ' || creator;
+    end loop;"""
+
+
+def _share_table(table: LiteralString) -> LiteralString:
+    return f"""
+    for creator in {_creators(_SCHEMA_ACL)} loop
+        execute 'grant {_USE} on raftcoord.{table} to ' || creator;
+    end loop;"""
+
+
+def _if_missing(
+    table: LiteralString, columns: LiteralString, finish: LiteralString
+) -> LiteralString:
     """Return a statement that creates a table if needed, within the caller's transaction.
 
-    Other roles get no rights: a row in the outbox becomes a request that the cluster signs.
+    Args:
+        finish: statements that add the new table's index, rows and rights.
     """
     return f"""
-do $$ begin
-    if to_regclass('raftcoord.{table}') is not null then return; end if;
-    perform pg_advisory_xact_lock(hashtext('raftcoord'));
-    -- Unlike the advisory lock, a new table lock refreshes this session's cache of the catalog.
-    perform from pg_catalog.pg_ts_template;
+do $$ declare creator text; begin
+    if to_regclass('raftcoord.{table}') is not null then return; end if;{_LOCK}
     if to_regclass('raftcoord.{table}') is not null then return; end if;
     if to_regnamespace('raftcoord') is null then
-        create schema raftcoord;
-        grant usage on schema raftcoord to public;
+        execute 'create schema raftcoord authorization '
+            || case when {_IS_SUPERUSER} then {_OWNER} else 'current_user' end;
+        grant usage on schema raftcoord to public;{_SHARE_SCHEMA}
     end if;
     create table raftcoord.{table} ({columns});
-    create index on raftcoord.{table} ({index});
+    if {_IS_SUPERUSER} then
+        execute 'alter table raftcoord.{table} owner to ' || {_OWNER};
+    end if;
+    {finish}
 end $$;
 """
 
+
+BRANCHES: Final = _if_missing(
+    "branches",
+    "gid text primary key, at timestamptz not null default now()",
+    """create index branches_at on raftcoord.branches (at);
+    grant select, insert, delete on raftcoord.branches to public;""",
+) + _if_missing(
+    "database",
+    "id text not null",
+    """insert into raftcoord.database select gen_random_uuid();
+    grant select on raftcoord.database to public;""",
+)
+"""Markers of committed parts, and the database's own id."""
 
 STEPS: Final = _if_missing(
     "steps",
@@ -52,7 +102,7 @@ STEPS: Final = _if_missing(
         state text not null default 'new', result text not null default 'null',
         unfinished int not null default 1, at timestamptz not null default now(),
         primary key (id, participant)""",
-    "cluster, at",
+    f"create index on raftcoord.steps (cluster, at);{_share_table('steps')}",
 )
 """Barrier rows. `unfinished` counts blocks that began but did not end; `at` is the last use."""
 
@@ -61,12 +111,45 @@ OUTBOX: Final = _if_missing(
     """
         key text primary key, urls json not null, meta json not null, error text,
         at timestamptz not null default now(), due timestamptz not null default now()""",
-    "(error is not null), due",
+    f"create index on raftcoord.outbox ((error is not null), due);{_share_table('outbox')}",
 )
 """Messages that the cluster has not accepted yet. `error` is its reason for a rejection."""
 
-SETUP: Final = BRANCHES + STEPS + OUTBOX
-"""SQL that creates all missing tables."""
+
+def _if_grantable(table: LiteralString) -> LiteralString:
+    condition = f"has_table_privilege('raftcoord.{table}', 'insert with grant option')"
+    return f"if {condition} then{_share_table(table)}\n    end if;"
+
+
+SETUP: Final = f"""{BRANCHES}{STEPS}{OUTBOX}
+do $$ declare creator text; begin{_LOCK}
+    if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
+    end if;
+    {_if_grantable("steps")}
+    {_if_grantable("outbox")}
+end $$;
+"""
+"""SQL that creates the missing tables, and adds missing rights on objects that the role owns."""
+
+# The lock is only tried: its holder may be a prepared part that waits for a later recovery.
+REPAIR: Final = f"""
+do $$ declare creator text; begin
+    if exists (select {_SCHEMA} and has_schema_privilege(oid, 'create with grant option'))
+        and not exists ({_creators(_SCHEMA_ACL)} except select {_OWNER})
+    then
+        if to_regclass('raftcoord.database') is not null
+            and coalesce(to_regclass('raftcoord.steps'), to_regclass('raftcoord.outbox')) is null
+            and pg_try_advisory_xact_lock({_LOCK_KEY})
+        then{_SHARE_SCHEMA}
+        end if;
+    end if;
+end $$;
+"""
+"""SQL that shares a schema which the recovery of version 0.1 created for its own role alone.
+
+It leaves a schema alone that has steps, an outbox, or a grant of CREATE: an operator may have
+chosen its rights.
+"""
 
 
 @contextmanager
@@ -75,9 +158,12 @@ def explain_rights(connection: BaseConnection[Any], table: str) -> Iterator[None
     try:
         yield
     except errors.InsufficientPrivilege as error:
+        role = '"' + connection.info.user.replace('"', '""') + '"'
+        # The server's message names the database, schema or table.
         text = (
-            f"{error.diag.message_primary}: let the owner of {connection.info.dbname} execute"
-            " raftcoord.contrib.postgres.SETUP and `grant select, insert, update, delete on"
-            f' raftcoord.{table} to "{connection.info.user}"`'
+            f"{error.diag.message_primary}: let its owner or a superuser execute, in"
+            f" {connection.info.dbname}, raftcoord.contrib.postgres.SETUP and `grant usage on"
+            f" schema raftcoord to {role}; grant {_USE} on raftcoord.{table} to {role}`."
+            " If the connection sets another role, grant to that role"
         )
         raise Misused(text, reason="setup") from error
