@@ -6,10 +6,12 @@ One difference serves all members, and only the points or buckets that changed a
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Collection, Iterable
+from itertools import compress, product, repeat
+from operator import is_not
 from typing import NamedTuple, Self
 
 from raftcoord.hashring import ALGORITHMS, HashRing, moved_in_steps, owned_in_steps
-from raftcoord.machine.rings.partitions import NO_OWNER, Partitions
+from raftcoord.machine.rings.partitions import BUCKETS, NO_OWNER, Partitions
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import Member
 from raftcoord.steps import Steps, batches
@@ -20,9 +22,6 @@ Piece = tuple[int, int, int | None]
 """First position, last position and token of a range. Adjacent pieces may have the same token."""
 Pieces = dict[str, list[Piece]]
 """Member → its pieces, in ascending order."""
-_Bucket = tuple[bytes, Partitions]
-"""The end of the previous bucket's last partition (empty for the first), and the partitions."""
-_EMPTY: _Bucket = b"", ()
 _Settled = tuple[bytes, bytes, int, int]
 """A settled partition: end of the previous one (empty for the first), last, owner and token."""
 
@@ -120,12 +119,11 @@ class _ByPartitions(Ownership):
             if born is not None
         }
         self._names = {member.born: key for key, member in self.members.items()}
-        self._buckets: dict[int, _Bucket] = {}
-        after, rows = b"", handoff.parts.rows
-        for number, bit in enumerate(reversed(f"{handoff.filled[name]:b}")):
-            if bit == "1":
-                parts = rows[name, number]
-                self._buckets[number], after = (after, parts), parts[-1].last
+        self._filled = handoff.filled[name]
+        keys = product((name,), range(BUCKETS))
+        self._buckets: list[Partitions] = list(map(handoff.parts.rows.get, keys, repeat(())))
+        self._blockers: dict[int, set[int]] | None = None
+        """Bucket → the former owners that it waits for; None until `since` has found them."""
 
     def owed(self, member: str) -> int:
         found = self.members.get(member)
@@ -135,44 +133,74 @@ class _ByPartitions(Ownership):
     def pieces(self, members: Collection[str]) -> Steps[Pieces]:
         found: Pieces = defaultdict(list)
         owners = {self.members[member].born for member in members if member in self.members}
-        for batch in batches(self._buckets.values() if owners else (), BUCKETS_PER_STEP):
-            for after, parts in batch:
-                if not owners.isdisjoint([part.owner for part in parts]):
-                    settled = self._settled(after, parts)
+        for batch in batches(self._numbers() if owners else (), BUCKETS_PER_STEP):
+            for number in batch:
+                if not owners.isdisjoint([part.owner for part in self._buckets[number]]):
+                    settled, _ = self._examine(number)
                     self._add(found, [each for each in settled if each[2] in owners])
             yield
         return found
 
     def since(self, before: Self) -> Steps[Difference]:
         found = Difference(defaultdict(list), defaultdict(list))
+        blockers = dict(before._blockers or {})
+        for batch in batches(sorted(self._changed_buckets(before)), BUCKETS_PER_STEP):
+            for number in batch:
+                (was, _), (now, formers) = before._examine(number), self._examine(number)
+                before._add(found.lost, was - now)
+                self._add(found.gained, now - was)
+                if formers:
+                    blockers[number] = formers
+                else:
+                    blockers.pop(number, None)
+            yield
+        self._blockers = blockers
+        return found
+
+    def _changed_buckets(self, before: Self) -> set[int]:
+        """Return the buckets whose settled partitions may differ."""
+        if before._blockers is None:
+            return {*before._numbers(), *self._numbers()}
+        rewritten = list(compress(range(BUCKETS), map(is_not, before._buckets, self._buckets)))
+        # The first partition of a bucket begins where the previous bucket ends.
+        shifted = [
+            self._next(number) for number in rewritten if before._end(number) != self._end(number)
+        ]
         # An acknowledgement or a session's end settles partitions without rewriting their buckets.
         releasing = {
             born
             for born, known in before._incarnations.items()
-            if known.waited_for and self._incarnations.get(born) != known
+            if self._incarnations.get(born) is not known
         }
-        for batch in batches(sorted(before._buckets | self._buckets), BUCKETS_PER_STEP):
-            for number in batch:
-                after_then, then = before._buckets.get(number, _EMPTY)
-                after, parts = self._buckets.get(number, _EMPTY)
-                is_same = then is parts and after_then == after
-                if is_same and (not releasing or releasing.isdisjoint([p.former for p in parts])):
-                    continue
-                was, now = before._settled(after_then, then), self._settled(after, parts)
-                before._add(found.lost, was - now)
-                self._add(found.gained, now - was)
-            yield
-        return found
+        released = [at for at, formers in before._blockers.items() if formers & releasing]
+        return {*rewritten, *shifted, *released}
 
-    def _settled(self, after: bytes, parts: Partitions) -> set[_Settled]:
-        """Return the partitions of a bucket that no former owner may still serve."""
-        found = set()
-        for part in parts:
+    def _numbers(self) -> Iterable[int]:
+        """Return the numbers of the non-empty buckets."""
+        return compress(range(BUCKETS), self._buckets)
+
+    def _next(self, number: int) -> int:
+        """Return the first non-empty bucket after this one. The last bucket is never empty."""
+        later = self._filled >> number + 1
+        return number + (later & -later).bit_length()
+
+    def _end(self, number: int) -> bytes:
+        """Return the last position in this bucket and all earlier ones; empty if there is none."""
+        if number >= 0 and not self._buckets[number]:
+            number = (self._filled & (1 << number) - 1).bit_length() - 1
+        return self._buckets[number][-1].last if number >= 0 else b""
+
+    def _examine(self, number: int) -> tuple[set[_Settled], set[int]]:
+        """Return the settled partitions of a bucket, and the former owners of the others."""
+        settled, formers, after = set(), set(), self._end(number - 1)
+        for part in self._buckets[number]:
             former = self._incarnations.get(part.former) if part.former else None
             if former is None or part.lost <= former.released:
-                found.add((after, part.last, part.owner, part.since))
+                settled.add((after, part.last, part.owner, part.since))
+            else:
+                formers.add(part.former)
             after = part.last
-        return found
+        return settled, formers
 
     def _add(self, pieces: Pieces, settled: Iterable[_Settled]) -> None:
         for after, last, owner, token in sorted(settled):

@@ -1,8 +1,8 @@
 """Watches that are sent a state, and then its changes: one computation for all of them.
 
 A publisher works in rounds. Each round compares the state with that of the previous round, so
-changes that come faster than the rounds share one message. The more watches a round has served, the
-longer the pause after it. A burst of changes thus takes a bounded share of the node's time.
+changes that come faster than the rounds share one message. The more a round has cost, the longer
+the pause after it. A burst of changes thus takes a bounded share of the node's time.
 
 Nothing is queued for a slow subscriber. If it has not taken one message when the next is due, it
 gets the whole state instead.
@@ -19,6 +19,8 @@ from raftcoord.errors import NoLeader, NotReady, Overloaded, RaftcoordError
 
 PAUSE_PER_MESSAGE = 0.0005
 """Seconds of pause for each message of a round, several times what it takes to send one."""
+PAUSE_PER_SECOND = 4
+"""Seconds of pause for each second that a round took to compute its messages."""
 MAX_PAUSE = 0.5
 IDLE_CHECK = 3.0
 """Seconds without a change after which a publisher checks that its node is not cut off."""
@@ -141,11 +143,14 @@ class _Publisher:
             self.remove(subscriber)
 
     async def _run(self) -> None:
+        now = asyncio.get_running_loop().time
         try:
             while True:
                 await self._wait_until_due()
+                began = now()
                 sent = await self._publish()
-                await asyncio.sleep(min(sent * PAUSE_PER_MESSAGE, MAX_PAUSE))
+                pause = (now() - began) * PAUSE_PER_SECOND + sent * PAUSE_PER_MESSAGE
+                await asyncio.sleep(min(pause, MAX_PAUSE))
         except (NoLeader, NotReady) as error:
             self.end(error)
         except Exception:  # noqa: BLE001  # without this task, the watches would only look idle
