@@ -24,6 +24,7 @@ from raftcoord.errors import (
     UnknownRing,
     VersionConflict,
 )
+from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.api import fields
 from raftcoord.server.api.conditions import Condition, entity_tag, is_cached, is_excluded
@@ -231,10 +232,8 @@ async def get_ring(context: AppContext, request: Request) -> Response:
     name = fields.name("name", request.names[0])
     version = parse_int(params, "version", None, 0, MAX_REVISION)
     only = fields.name("member", params["member"]) if "member" in params else None
-    result = await read(context, params, lambda: context.machine.rings.get(name, version))
+    result = await read(context, params, lambda: _read_ring(context, name, version, only))
     ring: RingView = result.value
-    if only is not None:
-        ring = replace(ring, members=tuple(each for each in ring.members if each.id == only))
     tag = entity_tag(request.http, ring.version)
     headers = result.headers + b"ETag: %b\r\n" % tag.encode()
     if is_excluded(request.http, tag):
@@ -243,6 +242,19 @@ async def get_ring(context: AppContext, request: Request) -> Response:
     if is_cached(request.http, tag):
         return Response(None, result.revision, status=304, headers=headers)
     return Response(_view(ring), result.revision, headers=headers)
+
+
+def _read_ring(context: AppContext, name: str, version: int | None, only: str | None) -> RingView:
+    """Return a ring with all its members, or with at most the member `only`."""
+    rings = context.machine.rings
+    if only is None:
+        return rings.get(name, version)
+    if version is not None or (ring := rings.table.get(name)) is None:
+        whole = rings.get(name, version)
+        return replace(whole, members=tuple(each for each in whole.members if each.id == only))
+    member = rings.members.get((name, only))
+    members = {} if member is None else {only: member}
+    return history.view(name, history.RingVersion(ring.version, ring.settings, members))
 
 
 async def list_rings(context: AppContext, request: Request) -> Response:

@@ -230,6 +230,6 @@ async def test_a_ring_can_be_read_with_only_one_member() -> None:
     async with served() as server:
         for name in "ab":
             await server.put(f"{RING}/members/{name}", {})
-        for name, members in (("b", ["b"]), ("c", [])):
+        for name, members in (("b", ["b"]), ("c", []), ("a&version=2", ["a"])):
             ring = (await server.get(f"{RING}?member={name}")).json()
             assert (ring["version"], [each["id"] for each in ring["members"]]) == (2, members)
