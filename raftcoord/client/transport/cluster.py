@@ -344,6 +344,7 @@ class ClusterConnection:
                     successor = error.successor or successor
             else:
                 self._connections.append(connected.connection)
+                self._watch_nodes.status = connected.status
                 if self._monitored not in self._connections:
                     self._spawn(self._follow_leader(connected))
                 return {}
@@ -387,6 +388,7 @@ class ClusterConnection:
         connection, status = connected
         self._monitored = connection
         while connection in self._connections and connection.is_open:
+            self._watch_nodes.status = status
             if status["role"] == "leader":
                 self._leader_url = connection.url
             elif status["leader_http"] is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import peer_url
@@ -34,8 +34,9 @@ from raftcoord.errors import (
 if TYPE_CHECKING:
     from raftcoord.client.transport.dialer import Dialer
 
-OPTIONAL_CONNECT_TIMEOUT: Final = 0.5
-"""Seconds allowed for connecting to a node if the connection for requests can serve instead."""
+SHORT_CONNECT_TIMEOUT: Final = 0.5
+"""Seconds allowed for connecting to a node that may be down, if the connection for requests can
+serve instead."""
 
 
 class WatchNodes:
@@ -44,11 +45,15 @@ class WatchNodes:
     Args:
         urls: the configured node URLs.
         retire: closes a connection once its requests have completed.
+
+    Attributes:
+        status: the latest status of the node that serves the requests.
     """
 
     def __init__(
         self, urls: tuple[str, ...], dialer: Dialer, retire: Callable[[NodeConnection], None]
     ) -> None:
+        self.status: dict[str, Any] = {}
         self._urls = urls
         self._dialer = dialer
         self._retire = retire
@@ -91,7 +96,7 @@ class WatchNodes:
                 self._leave(connection)
             if has_begun or not is_full:  # after a message, only the caller knows where to resume
                 return connection, response
-            await self._discover(main)
+            self._discover(main.url)
             following = await self._connect(main, tried)
             if following is None:
                 return connection, response
@@ -114,13 +119,13 @@ class WatchNodes:
                 jitter.shuffle(self._order)
             # A load balancer may lead a new connection to another node than the rejecting one.
             can_share = main.is_open and main is not self._rejecting and main.url not in tried
+            is_healthy = all(peer.get("connected") for peer in self._peers())
+            seconds = SHORT_CONNECT_TIMEOUT if can_share and not is_healthy else CONNECT_TIMEOUT
             for url in [url for url in self._order if url not in tried]:
                 tried.add(url)
                 if can_share and url == main.url:
                     return main
-                if await self._open(
-                    url, OPTIONAL_CONNECT_TIMEOUT if can_share else CONNECT_TIMEOUT
-                ):
+                if await self._open(url, seconds):
                     return self._own
                 self._postpone(url)
             if main.url in tried:
@@ -151,14 +156,12 @@ class WatchNodes:
         else:
             self._rejecting = connection
 
-    async def _discover(self, connection: NodeConnection) -> None:
-        """Add the other members that a node knows: the client may have only one address."""
-        try:
-            async with asyncio.timeout(CONNECT_TIMEOUT):
-                peers = (await self._dialer.status(connection)).get("peers", {}).values()
-        except (*self._dialer.UNREACHABLE, RaftcoordError):
-            return
-        found = [peer_url(connection.url, peer["http"]) for peer in peers if peer["http"]]
+    def _peers(self) -> list[dict[str, Any]]:
+        return list(self.status.get("peers", {}).values())
+
+    def _discover(self, url: str) -> None:
+        """Add the other members of the cluster: the client may have been given only one address."""
+        found = [peer_url(url, peer["http"]) for peer in self._peers() if peer["http"]]
         jitter.shuffle(found)
         kept = [url for url in self._order if url in (*self._urls, *found)]
         self._order = list(dict.fromkeys([*kept, *found]))

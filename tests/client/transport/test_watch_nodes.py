@@ -28,7 +28,9 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[InspectedCluster]]:
                 **view(context, node),
                 "role": "leader" if context is leader else "follower",
                 "leader_http": servers[0].address,
-                "peers": {each.address: {"http": each.address} for each in servers},
+                "peers": {
+                    each.address: {"http": each.address, "connected": True} for each in servers
+                },
             }
 
         monkeypatch.setattr(status, "_view", as_one_cluster)
