@@ -12,8 +12,10 @@ import resource
 import sys
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
-from raftcoord.client import AsyncClient, Range
+from raftcoord.client import AsyncClient, Range, core
+from raftcoord.client.runtime.background import Background
 
 POSITIONS = 1 << 128
 TTL = 60.0
@@ -29,6 +31,7 @@ class Crowd:
     def __init__(self, addresses: str, ring: str) -> None:
         self._addresses = addresses
         self._ring = ring
+        self._background = Background()
         self._clients: list[AsyncClient] = []
         self._joined: list[Any] = []
         self._served: dict[int, int] = {}
@@ -37,7 +40,9 @@ class Crowd:
 
     def client(self) -> AsyncClient:
         """Create a client that lives as long as the crowd."""
-        self._clients.append(AsyncClient(self._addresses, retry_timeout=TTL))
+        # Each has its own connections, but thousands of threads would only fight over the GIL.
+        with patch.object(core, "Background", lambda: self._background):
+            self._clients.append(AsyncClient(self._addresses, retry_timeout=TTL))
         return self._clients[-1]
 
     async def read(self, number: int) -> None:
