@@ -1,10 +1,13 @@
-"""Latency histogram, cheap enough for every request and every sync."""
+"""A latency histogram, cheap enough for every request and every sync, and a timer for slices."""
 
 from bisect import bisect_left
+from collections.abc import Callable
 from itertools import accumulate
 
 BOUNDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)
 """Upper bounds of the buckets, in seconds. One more bucket counts longer durations."""
+SLICE = 0.015
+"""Seconds after which a long entry pauses until the next turn."""
 
 
 class Timing:
@@ -24,3 +27,19 @@ class Timing:
     def up_to(self) -> list[int]:
         """Return the cumulative count for each bound, followed by the total count."""
         return list(accumulate(self._counts))
+
+
+def slice_timer(now: Callable[[], float]) -> Callable[[], bool]:
+    """Return a function that tells whether `SLICE` seconds have passed since its first call.
+
+    The time before that call does not count, so an entry that is slow to resume still advances.
+    """
+    until: float | None = None
+
+    def is_over() -> bool:
+        nonlocal until
+        if until is None:
+            until = now() + SLICE
+        return now() >= until
+
+    return is_over

@@ -1,12 +1,13 @@
 """Instrumentation that reports a server process's internal events to the observers.
 
-It wraps methods of the server's objects without changing their behaviour. An entry is reported once
+It wraps methods of the server's objects without changing their results. An entry is reported once
 the journal has it, and an outcome before its caller receives it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from raftcoord.consensus.raft.pending import Done, Outcome
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from chaos.simulation.runtime.loop import VirtualLoop
     from raftcoord.machine.machine import Applied, Machine
     from raftcoord.server.process import Process
+
+STEPS_PER_SLICE = 5
 
 
 def wrap(target: Any, name: str, replacement: Callable[..., Any]) -> None:
@@ -67,11 +70,16 @@ class Probe:
             self._loop.time,
             self._member,
         )
-        apply, become = machine.apply, machine.become
+        apply, become = machine.apply_slice, machine.become
+        # Virtual time stands still within a turn, so pause by count.
+        pauses = cycle([False] * (STEPS_PER_SLICE - 1) + [True])
 
-        def probed_apply(index: int, term: int, stamp: int, payload: bytes) -> Applied:
-            applied = apply(index, term, stamp, payload)
-            report(time(), member, index, term, stamp, payload, applied, machine)
+        def probed_apply(
+            index: int, term: int, stamp: int, payload: bytes, is_over: object
+        ) -> Applied | None:
+            applied = apply(index, term, stamp, payload, lambda: next(pauses))
+            if applied is not None:
+                report(time(), member, index, term, stamp, payload, applied, machine)
             return applied
 
         def probed_become(prepared: Machine) -> Iterator[None]:
@@ -80,7 +88,7 @@ class Probe:
             self._observers.restored(time(), member, machine)
             return former
 
-        wrap(machine, "apply", probed_apply)
+        wrap(machine, "apply_slice", probed_apply)
         wrap(machine, "become", probed_become)
 
     def _wrap_node(self) -> None:

@@ -46,6 +46,7 @@ from raftcoord.consensus.rules.clock import ClusterClock
 from raftcoord.consensus.rules.digests import CHECKPOINT
 from raftcoord.consensus.rules.levels import COMPARED
 from raftcoord.consensus.slowness import RateLimitedLogger
+from raftcoord.consensus.timing import slice_timer
 from raftcoord.consensus.transport.peers import PeerNode, peer_node
 from raftcoord.errors import CannotApply
 
@@ -414,22 +415,20 @@ class Proposals:
         stop = revision + APPLY_SLICE
         while core.applied < core.commit and revision < stop and core.now() < until:
             index = core.applied + 1
-            entry = core.entry_at(index)
-            if entry is None:
-                core.stop_process(f"entry {index} is committed and not in the log")
-            command, _, term = entry
-            if command[:1] not in KINDS:
-                text = f"entry {index} has an unknown type: upgrade this node"
-                core.stop_process(CannotApply(text, index=index))
+            command, term = self._committed_entry(index)
             payload = command[HEADER:] if command[:1] == REGULAR else b""
             try:
                 time = time_of(command)
-                applied = core.machine.apply(index, term, time, payload)
+                applied = core.machine.apply_slice(
+                    index, term, time, payload, slice_timer(core.now)
+                )
             except CannotApply as error:
                 text = f"entry {index} cannot be applied: {error}"
                 core.stop_process(CannotApply(text, index=index))
             except MemoryError as error:
                 core.stop_process(f"entry {index} cannot be applied: {error}")
+            if applied is None:
+                break
             core.applied = index
             before, revision = revision, core.machine.revision
             # The machine's clock may lag behind the entry's time.
@@ -453,6 +452,17 @@ class Proposals:
         if core.applied < core.commit:
             core.host.wake()
         self._reads.serve_read_waits()
+
+    def _committed_entry(self, index: int) -> tuple[bytes, int]:
+        """Return the command and term of an entry. Stop the process if it is missing or unknown."""
+        core = self._core
+        entry = core.entry_at(index)
+        if entry is None:
+            core.stop_process(f"entry {index} is committed and not in the log")
+        if entry[0][:1] not in KINDS:
+            text = f"entry {index} has an unknown type: upgrade this node"
+            core.stop_process(CannotApply(text, index=index))
+        return entry[0], entry[2]
 
     def _report_marked(self, index: int, revision: int) -> None:
         core = self._core

@@ -62,6 +62,9 @@ class Log:
             self.seen.append(b"?" if payload == self.mistaken else payload)
         return Applied(payload)
 
+    def apply_slice(self, index: int, term: int, time: int, payload: bytes, is_over: object) -> Any:
+        return self.apply(index, term, time, payload)
+
     def next_deadline(self) -> int | None:
         return None
 
