@@ -45,8 +45,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.access.access:index_rules",
-                "key = rule.kind, rule.prefix",
-                "key = rule.kind, rule.prefix[:-1]",
+                "prefix = rule.prefix",
+                "prefix = rule.prefix[:-1]",
             ),
         ),
         base="access",

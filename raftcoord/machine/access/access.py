@@ -6,7 +6,9 @@
 - Only the identity that opened a session may use it. Session admins may also end it.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from msgspec import Struct
@@ -20,8 +22,7 @@ from raftcoord.machine.locks.deadlocks import deadlock_error
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Record, Table
 
-EVERYTHING = Need("admin", "*")
-_ALL = Rule("admin", "*")
+ALL_RIGHTS = Rule("admin", "*")
 
 
 class Role(Record, frozen=True):
@@ -65,34 +66,32 @@ class RuleIndex(NamedTuple):
 
     Args:
         of: the indexed role.
-        ranks: (kind, prefix) → rank of the highest verb.
-        lengths: prefix lengths in ascending order.
+        prefixes: (verb, kind) → the sorted prefixes of the names that it is granted for. None of
+            them starts with another, so only the last one before a name can match it.
     """
 
     of: Role
-    ranks: dict[tuple[str, str], int]
-    lengths: tuple[int, ...]
+    prefixes: dict[tuple[str, str], list[str]]
 
     def covers(self, need: Need) -> bool:
         """Return whether one of the rules grants the permission."""
         verb, kind, name = need
-        wanted = VERBS.index(verb)
-        for length in self.lengths:
-            if length > len(name):
-                return False
-            prefix = name[:length]
-            for one in (kind, "*"):
-                if self.ranks.get((one, prefix), -1) >= wanted:
-                    return True
+        for key in ((verb, kind), (verb, "*")):
+            prefixes = self.prefixes.get(key)
+            if prefixes and name.startswith(prefixes[bisect_right(prefixes, name) - 1]):
+                return True
         return False
 
 
 def index_rules(role: Role) -> RuleIndex:
-    ranks: dict[tuple[str, str], int] = {}
-    for rule in role.rules:
-        key = rule.kind, rule.prefix
-        ranks[key] = max(ranks.get(key, -1), VERBS.index(rule.verb))
-    return RuleIndex(role, ranks, tuple(sorted({len(prefix) for _, prefix in ranks})))
+    prefixes: dict[tuple[str, str], list[str]] = {}
+    for rule in sorted(role.rules, key=attrgetter("prefix")):
+        prefix = rule.prefix
+        for verb in VERBS[: VERBS.index(rule.verb) + 1]:
+            known = prefixes.setdefault((verb, rule.kind), [])
+            if not known or not prefix.startswith(known[-1]):
+                known.append(prefix)
+    return RuleIndex(role, prefixes)
 
 
 class Access:
@@ -134,7 +133,7 @@ class Access:
     def rules_of(self, identity: str) -> list[Rule]:
         """Return the rules of all the identity's roles."""
         if identity == OPERATOR:
-            return [_ALL]
+            return [ALL_RIGHTS]
         record = self.identities.get(identity)
         roles = () if record is None else record.roles
         return [
@@ -224,15 +223,6 @@ def _sessions_of(command: Command) -> tuple[Any, ...]:
         return (command.id,)
     session = getattr(command, "session", None)
     return () if session is None else (session,)
-
-
-def covers(rule: Rule, need: Need) -> bool:
-    """Return whether the rule grants the permission."""
-    return (
-        rule.kind in ("*", need.kind)
-        and VERBS.index(rule.verb) >= VERBS.index(need.verb)
-        and need.name.startswith(rule.prefix)
-    )
 
 
 def _page(table: Table[str, Any], prefix: str, after: str | None, limit: int) -> list[Any]:

@@ -5,6 +5,7 @@ count, because the state machine cannot know whether they still work.
 """
 
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from raftcoord.commands import Envelope, bounds
@@ -33,7 +34,7 @@ from raftcoord.errors import (
     UnknownIdentity,
     UnknownRole,
 )
-from raftcoord.machine.access.access import EVERYTHING, Access, Credential, Identity, Role, covers
+from raftcoord.machine.access.access import ALL_RIGHTS, Access, Credential, Identity, Role
 from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.tables import Store, Table
 
@@ -170,12 +171,11 @@ class AccessChanges:
             return
         all_roles = {**self.roles.rows, **(roles or {})}
         all_identities = {**self.identities.rows, **(identities or {})}
+        # Cached, because 80,000 credentials can each have the same 64 roles of 256 rules.
+        is_admin_role = cache(lambda role: ALL_RIGHTS in all_roles[role].rules)
+        is_admin = cache(lambda identity: any(map(is_admin_role, all_identities[identity].roles)))
         for name, credential in self.credentials.rows.items():
-            if name != without and any(
-                covers(rule, EVERYTHING)
-                for role in all_identities[credential.identity].roles
-                for rule in all_roles[role].rules
-            ):
+            if name != without and is_admin(credential.identity):
                 return
         raise refuse(LastAdmin)
 

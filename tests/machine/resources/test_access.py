@@ -19,7 +19,7 @@ from raftcoord.commands.access import (
 )
 from raftcoord.machine import Machine
 from raftcoord.machine.access import revocation
-from raftcoord.machine.access.access import Role, covers, index_rules
+from raftcoord.machine.access.access import Role, index_rules
 
 HOUR = 3_600_000
 
@@ -94,7 +94,12 @@ RULES = st.builds(Rule, st.sampled_from(VERBS), KINDS, WORDS)
 
 @given(st.lists(RULES, max_size=6), st.builds(Need, st.sampled_from(VERBS), KINDS, WORDS))
 def test_rule_index_matches_the_rules(rules: list[Rule], need: Need) -> None:
-    allowed = any(covers(rule, need) for rule in rules)
+    allowed = any(
+        rule.kind in ("*", need.kind)
+        and VERBS.index(rule.verb) >= VERBS.index(need.verb)
+        and need.name.startswith(rule.prefix)
+        for rule in rules
+    )
     assert index_rules(Role(tuple(rules))).covers(need) is allowed
 
 
