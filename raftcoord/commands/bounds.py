@@ -32,17 +32,17 @@ WEIGHT_MIN: Final = 0.01
 WEIGHT: Final = 100.0
 RING_VERSIONS: Final = 128
 RING_POINTS: Final = 1 << 17
-"""Points per ring. A lookup computes all of them at once if they are not cached."""
+"""Points per ring."""
 HANDOFF_POINTS: Final = 1_024
 """Points per member of a handoff ring. Each is a range, and all are handed off in one entry."""
 HANDOFF_MEMBERS: Final = 16
-"""Members per session in all handoff rings. They leave in one entry, at about 10 ms each."""
+"""Members per session in all handoff rings. They all leave in one entry."""
 LOOKUP_PLACES: Final = 100_000
 """Keys times members per key, in one lookup."""
 PARTICIPANTS: Final = 64
 GUARDS: Final = 64
 GUARDED_RINGS: Final = 4
-"""Rings with key guards per transaction. Computing a ring's points can take 0.2 s of one entry."""
+"""Rings with key guards per transaction. The cache must hold the points of all of them."""
 GUARD_KEY: Final = 1_024
 """Characters in a guarded ring key, which is stored in the log."""
 CALLBACK_URL: Final = 1_024
@@ -115,15 +115,16 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
     The depth is limited because decoding is recursive: a value that just fits on one node's stack
     could overflow another's.
     """
-    if _depth(meta, META_DEPTH + 1) > META_DEPTH:
-        return f"is nested deeper than {META_DEPTH}"
-    try:
+    too_deep = f"is nested deeper than {META_DEPTH}"
+    try:  # The size comes first, because encoding is a hundred times faster than `_depth`.
         size = len(_encoder.encode(meta))
+    except RecursionError:
+        return too_deep
     except (OverflowError, UnicodeEncodeError):
         return "has a number or string that MessagePack cannot represent"
     if size > META_BYTES:
         return f"has {size} bytes as MessagePack, at most {META_BYTES} are allowed"
-    return None
+    return too_deep if _depth(meta, META_DEPTH + 1) > META_DEPTH else None
 
 
 def _depth(value: Any, limit: int) -> int:

@@ -2,9 +2,9 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, NamedTuple, TypeVar
 
 from raftcoord.commands import AnyCommand
@@ -22,6 +22,7 @@ from raftcoord.errors import (
 from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Auth
+from raftcoord.server.api.encoded import to_json
 from raftcoord.server.api.pacing import Pacer
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.request import Request, parse_int
@@ -41,6 +42,8 @@ from raftcoord.server.operations.traces import Traces
 
 MAX_PAGE_SIZE = 1_000
 DEFAULT_PAGE_SIZE = 100
+PAGE_BYTES = 1 << 20
+"""Bytes of JSON at which a page ends early. A thousand locks can have 400 MB."""
 MAX_REVISION = (1 << 63) - 1
 IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
@@ -286,24 +289,61 @@ def _age(context: AppContext) -> bytes:
     return b"Raftcoord-Age: unknown\r\n" if age is None else b"Raftcoord-Age: %.3f\r\n" % age
 
 
+async def read_paced(
+    context: AppContext, request: Request, params: dict[str, str], query: Callable[[], Any]
+) -> ReadResult:
+    """Do the same as `read` for a query that can take milliseconds.
+
+    All reads that share a barrier are evaluated in one turn, so this query runs afterwards. A later
+    state is as linearizable as that at the barrier.
+    """
+    headers = (await read(context, params, lambda: None)).headers
+    await request.next_turn()
+    return ReadResult(*context.gateway.reads.stale(query), headers)
+
+
 def page_size(params: dict[str, str]) -> int:
     """Return the requested page size."""
     return parse_int(params, "limit", DEFAULT_PAGE_SIZE, 1, MAX_PAGE_SIZE) or DEFAULT_PAGE_SIZE
 
 
-def page(rows: list[_T], size: int, key: Callable[[_T], Any]) -> tuple[list[_T], Any]:
-    """Return a page and the cursor of the next page, given up to `size` + 1 rows."""
-    if len(rows) <= size:
-        return rows, None
-    return rows[:size], key(rows[size - 1])
+def page(
+    rows: Iterable[_T],
+    size: int,
+    key: Callable[[_T], Any],
+    view: Callable[[_T], Any] = lambda row: row,
+    surcharge: Callable[[_T], int] = lambda row: 0,
+) -> tuple[list[Any], Any]:
+    """Return the entries of a page, and the cursor of the next page or None.
+
+    Args:
+        rows: the rows from the cursor on; at most `size` + 1 are consumed.
+        size: maximum number of entries. The first entry is included whatever its bytes.
+        key: returns the cursor that follows a row.
+        view: converts a row into an entry.
+        surcharge: returns the bytes to add for a row that is slow to read for its size.
+    """
+    entries: list[Any] = []
+    cursor, spent = None, 0
+    for row in rows:
+        if len(entries) == size:
+            return entries, cursor
+        entry = view(row)
+        spent += len(to_json(entry)) + 1 + surcharge(row)
+        if entries and spent > PAGE_BYTES:
+            return entries, cursor
+        entries.append(entry)
+        cursor = key(row)
+    return entries, None
 
 
 async def list_by_name(
     context: AppContext,
     request: Request,
     collection: str,
-    rows: Callable[[str, str | None, int], list[Any]],
+    rows: Callable[[str, str | None, int], Iterable[Any]],
     view: Callable[[AppContext, Any], Any],
+    surcharge: Callable[[Any], int] = lambda row: 0,
 ) -> Response:
     """Respond with one page of a collection, selected by `prefix`, `limit` and `after`.
 
@@ -311,6 +351,7 @@ async def list_by_name(
         collection: name of the response field that holds the entries.
         rows: takes prefix, after and limit. It must look up the machine's tables on each call.
         view: converts a row into an entry.
+        surcharge: see `page`.
     """
     params = request.query(*LIST_PARAMS)
     size = page_size(params)
@@ -318,10 +359,11 @@ async def list_by_name(
     after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        entries, cursor = page(rows(prefix, after, size + 1), size, lambda item: item.name)
-        return {collection: [view(context, item) for item in entries], "next": cursor}
+        found = rows(prefix, after, size + 1)
+        entries, cursor = page(found, size, lambda row: row.name, partial(view, context), surcharge)
+        return {collection: entries, "next": cursor}
 
-    result = await read(context, params, query)
+    result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
 
 

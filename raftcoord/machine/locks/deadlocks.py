@@ -13,6 +13,7 @@ would each scan all the others.
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final
 
 from raftcoord.commands.refusals import refuse
@@ -20,6 +21,7 @@ from raftcoord.errors import Deadlock, LimitReached
 from raftcoord.machine.locks.options import WHOLE
 from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Lock
 from raftcoord.machine.locks.scheduler import LockScheduler
+from raftcoord.steps import Steps
 
 MAX_EDGES: Final = 10_000
 """Edges followed per search, which takes some ten milliseconds."""
@@ -38,7 +40,7 @@ class Deadlocks:
     def __init__(self, scheduler: LockScheduler) -> None:
         self._scheduler = scheduler
 
-    def check(self, holder: Holder, names: Iterable[str], permits: int) -> None:
+    def check(self, holder: Holder, names: Iterable[str], permits: int) -> Steps[None]:
         """Raise Deadlock if appending the holder to these queues would close a cycle.
 
         Raises:
@@ -46,7 +48,7 @@ class Deadlocks:
         """
         scheduler = self._scheduler
         if scheduler.grants.held.get(holder) or scheduler.queues.waits.get(holder):
-            _Search(scheduler, holder).run(names, permits)
+            yield from _Search(scheduler, holder).run(names, permits)
 
 
 class _Search:
@@ -68,24 +70,30 @@ class _Search:
         self._edges = 0
         self._skipped = 0
 
-    def run(self, names: Iterable[str], permits: int) -> None:
+    def run(self, names: Iterable[str], permits: int) -> Steps[None]:
         """Run the search; see `Deadlocks.check`."""
         for name in names:
             lock = self._scheduler.table.get(name)
             if lock is not None:
-                self._follow(name, lock, self._holder, permits, lock.tail)
+                yield from self._follow(name, lock, self._holder, permits, lock.tail)
         while self._todo:
             waiting = self._todo.pop()
             for sequence, present in list((self._queues.waits.get(waiting) or {}).items()):
                 if present:
                     waiter = self._queues.waiters.rows[sequence]
                     lock, permits = self._scheduler.table.rows[waiter.name], waiter.terms.permits
-                    self._follow(waiter.name, lock, waiting, permits, waiter.previous)
+                    yield from self._follow(waiter.name, lock, waiting, permits, waiter.previous)
 
-    def _follow(self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int) -> None:
+    def _follow(
+        self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int
+    ) -> Steps[None]:
         """Record the blockers of a holder that waits directly behind waiter `sequence`."""
         step = holder, name
         for blocker in self._blockers(name, lock, holder, permits, sequence):
+            yield
+            if blocker is None:
+                self._skip()
+                continue
             self._edges += 1
             if self._edges > MAX_EDGES:
                 raise _search_limit(MAX_EDGES)
@@ -97,7 +105,8 @@ class _Search:
 
     def _blockers(
         self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int
-    ) -> Iterator[Holder]:
+    ) -> Iterator[Holder | None]:
+        """Yield each holder that blocks this one, and None for each that is skipped."""
         if lock.limit != WHOLE or name < RESERVED_NAMES_END:
             return
         seen: list[int] = []
@@ -110,26 +119,28 @@ class _Search:
             waiter = self._queues.waiters.rows[sequence]
             sequence = waiter.previous
             if not self._queues.is_live(waiter):
-                self._skip()
+                yield None
                 continue
             if self._scheduler.has_one_of(holder, waiter):  # this waiter may still block others
                 self._shared.difference_update(seen)
                 seen.clear()
-                self._skip()
+                yield None
                 continue
             exclusive = waiter.terms.permits == WHOLE
             if exclusive or waiter.bundle or permits == WHOLE:
                 yield waiter.holder
             else:
-                self._skip()
+                yield None
             if exclusive:  # an exclusive waiter already waits for all that are ahead of it
                 return
-        for token, grant in self._grants.all_of(name, lock):
+        # A copy, because the entry may pause. The search ends before it has seen more than these.
+        for token in list(islice(self._grants.tokens_of(name, lock), MAX_EDGES + MAX_SKIPPED + 2)):
+            grant = self._grants.with_packed_meta(token)
             beside = WHOLE not in (permits, grant.terms.permits)
-            if not beside and self._grants.live(token) is not None:
+            if not beside and self._grants.live(token, grant) is not None:
                 yield grant.holder
             else:
-                self._skip()
+                yield None
 
     def _skip(self) -> None:
         self._skipped += 1

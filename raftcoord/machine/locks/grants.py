@@ -13,8 +13,9 @@ holder.
 
 from collections.abc import Iterator
 from itertools import groupby
+from typing import cast
 
-from msgspec import Struct
+from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
 
 from raftcoord.commands import Granted, Meta
@@ -59,6 +60,15 @@ class Grant(Record, frozen=True):
         return request in self.requests or any(request in one for one in self.again)
 
 
+class _PackedGrant(Grant, frozen=True):
+    """Grant whose `meta` is still MessagePack. Decoding it can create 4,000 objects."""
+
+    meta: Raw  # type: ignore[assignment]
+
+
+_decode_packed = msgpack.Decoder(_PackedGrant).decode
+
+
 class HolderView(Struct, frozen=True, gc=False):
     """A holder as shown to callers; `expires_in` and `held_for` in ms."""
 
@@ -84,9 +94,16 @@ class Grants:
         self._tokens: dict[tuple[str, Holder], int] = {}
         self.held: dict[Holder, int] = {}
 
-    def live(self, token: int) -> Grant | None:
-        """Return the grant, or None if it has ended, even if it is not collected yet."""
-        grant = self.table.get(token)
+    def with_packed_meta(self, token: int) -> Grant:
+        """Return an existing grant with its `meta` as `msgspec.Raw`."""
+        return _decode_packed(cast(bytes, self.table.rows[token]))
+
+    def live(self, token: int, grant: Grant | None = None) -> Grant | None:
+        """Return the grant, or None if it has ended, even if it is not collected yet.
+
+        Pass `grant` if it is already decoded.
+        """
+        grant = grant or self.table.get(token)
         if grant is None or grant.closed:
             return None
         if grant.expires is not None and grant.expires <= self._store.clock:
@@ -108,12 +125,8 @@ class Grants:
         """Return the token of the holder's non-exclusive grant, live or not; 0 if it has none."""
         return self._tokens.get((name, holder)) or 0
 
-    def all_of(self, name: str, lock: Lock) -> Iterator[tuple[int, Grant]]:
-        """Yield all grants that occupy permits of the lock, closed ones last."""
-        return ((token, self.table[token]) for token in self.tokens_of(name, lock))
-
     def tokens_of(self, name: str, lock: Lock) -> Iterator[int]:
-        """Yield the tokens of `all_of` without decoding their grants."""
+        """Yield the tokens of all grants that occupy permits of the lock, closed ones last."""
         if lock.token:
             yield lock.token
             return

@@ -6,6 +6,7 @@
 - While a lock is held or awaited, its semaphore limit (or lack of one) cannot change.
 """
 
+from collections.abc import Iterator
 from itertools import islice
 
 from msgspec import Struct
@@ -94,13 +95,13 @@ class Locks:
 
     # Reads.
 
-    def get(self, name: str, most: int = MAX_HOLDERS) -> LockView:
-        """Return the lock with at most `most` of its holders."""
+    def get(self, name: str, most: int = MAX_HOLDERS, *, packed_meta: bool = False) -> LockView:
+        """Return the lock with at most `most` of its holders; see `LockScheduler.holders`."""
         lock = self.table.get(name)
         if lock is None:
             return LockView(name, (), 0, None, None, None)
         limit = None if lock.limit == WHOLE else lock.limit
-        holders, opens_in = self.scheduler.holders(name, lock, most)
+        holders, opens_in = self.scheduler.holders(name, lock, most, packed_meta=packed_meta)
         exclusive = limit is None and (lock.token or not lock.taken)
         taken = None if exclusive else lock.taken
         waiters = self.queues.first(lock, MAX_WAITERS)
@@ -120,17 +121,19 @@ class Locks:
 
     def page(self, prefix: str = "", after: str | None = None, limit: int = 100) -> list[LockView]:
         """Return a page of held or awaited locks with this prefix, sorted by name."""
-        found: list[LockView] = []
+        return list(islice(self.scan(prefix, after), limit))
+
+    def scan(self, prefix: str, after: str | None) -> Iterator[LockView]:
+        """Yield the locks of `page` one by one, without a limit."""
         assert self.table.order is not None
         if prefix and (after is None or after < prefix):
             if prefix in self.table.rows:
-                found.append(self.get(prefix, MAX_LISTED))
+                yield self.get(prefix, MAX_LISTED)
             after = prefix
         for name in self.table.order.after(after or RESERVED_NAMES_END):
-            if len(found) >= limit or not name.startswith(prefix):
-                break
-            found.append(self.get(name, MAX_LISTED))
-        return found
+            if not name.startswith(prefix):
+                return
+            yield self.get(name, MAX_LISTED)
 
     def require_holder(self, command: ReleaseLock, envelope: Envelope) -> None:
         """Raise the error that this release would fail with, without executing it."""
@@ -164,7 +167,7 @@ class Locks:
     # Commands.
 
     @handles(AcquireLock)
-    def acquire(self, command: AcquireLock, envelope: Envelope) -> Granted | Queued:
+    def acquire(self, command: AcquireLock, envelope: Envelope) -> Steps[Granted | Queued]:
         """Acquire the lock or queue for it."""
         name, session = command.name, command.session
         holder = self.holder_of(session, envelope.identity, command.owner)
@@ -189,7 +192,7 @@ class Locks:
                 self.check_queue(name)
                 if session is not None:
                     self._sessions.check_capacity(session)
-                self.deadlocks.check(holder, (name,), options.permits)
+                yield from self.deadlocks.check(holder, (name,), options.permits)
                 self.scheduler.collect(name, holder)
                 if not self.scheduler.can_grant(name, holder, options):
                     return self._enqueue(

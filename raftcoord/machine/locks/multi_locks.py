@@ -23,6 +23,7 @@ from raftcoord.machine.locks.options import LockOptions, parse_options
 from raftcoord.machine.locks.queue import Holder, Waiter, WaitingRequest
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
+from raftcoord.steps import Steps
 
 
 class MultiLocks:
@@ -42,7 +43,7 @@ class MultiLocks:
             return error
 
     @handles(AcquireLocks)
-    def acquire(self, command: AcquireLocks, envelope: Envelope) -> AllGranted | Queued:
+    def acquire(self, command: AcquireLocks, envelope: Envelope) -> Steps[AllGranted | Queued]:
         """Acquire all the locks, or queue for all."""
         names, session = command.names, command.session
         if not 0 < len(names) <= bounds.LOCKS_AT_ONCE or len(set(names)) < len(names):
@@ -60,7 +61,7 @@ class MultiLocks:
             if wait <= 0:
                 raise obstacle
             self._check_queues(names, session)
-            self._locks.deadlocks.check(holder, names, options.permits)
+            yield from self._locks.deadlocks.check(holder, names, options.permits)
             for name in names:
                 self._locks.scheduler.collect(name, holder)
             if not all(self._locks.scheduler.can_grant(name, holder, options) for name in names):

@@ -371,15 +371,21 @@ class LockScheduler:
             return forbidden
         return self.held_error(waiter.name, lock, lock.waiting, queued=waiter.previous != 0)
 
-    def holders(self, name: str, lock: Lock, most: int) -> tuple[list[HolderView], int | None]:
+    def holders(
+        self, name: str, lock: Lock, most: int, *, packed_meta: bool = False
+    ) -> tuple[list[HolderView], int | None]:
         """Return the first holders, and the milliseconds until a closed grant reopens.
 
         The time is None if there are holders. It covers at most `MAX_CLOSED_SCANNED` grants.
+
+        Args:
+            packed_meta: return each holder's `meta` as `msgspec.Raw`.
         """
         found: list[HolderView] = []
         closed: list[int] = []
-        for token, grant in self.grants.all_of(name, lock):
-            if self.grants.live(token) is not None:
+        for token in self.grants.tokens_of(name, lock):
+            grant = self.grants.with_packed_meta(token) if packed_meta else self.grants.table[token]
+            if self.grants.live(token, grant) is not None:
                 found.append(self.grants.view(token, grant, lock.limit))
                 if len(found) == most:
                     break

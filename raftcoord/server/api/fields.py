@@ -15,6 +15,9 @@ Id = Annotated[int, Meta(ge=0, le=MAX_ID)]
 """An id or token in a request body, limited to the range that the log can store."""
 MAX_QUOTED = 40
 """Maximum number of characters of an invalid value that an error quotes."""
+MAX_ENCODED = 16 * bounds.META_BYTES
+"""Bytes that a valid `meta` can have as sent, without white space. An escape in JSON takes six
+bytes for one, and a number in MessagePack up to nine."""
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
 """Tolerance in milliseconds for the floating-point error of decimal seconds."""
@@ -112,14 +115,30 @@ def _bounded(field: str, value: Any, kind: str) -> Any:
     if problem is None and not _is_json(value):
         problem = "contains a value that JSON cannot represent"
     if problem is not None:
-        raise Malformed(
-            f"{field} {problem}",
-            field=field,
-            limit=bounds.META_BYTES,
-            allowed=f"a JSON {kind} of at most {bounds.META_BYTES} bytes as MessagePack,"
-            f" nested {bounds.META_DEPTH} deep at most",
-        )
+        raise _bad_value(field, problem, kind)
     return value
+
+
+def check_encoded(field: str, data: bytes, kind: str) -> None:
+    """Reject a value for `meta` or `any_value` that is far too large, before it is decoded.
+
+    Args:
+        data: the value as JSON or MessagePack.
+        kind: "object" or "value", for the error.
+    """
+    if len(data.translate(None, b" \t\r\n")) > MAX_ENCODED:
+        problem = f"has {len(data)} bytes, at most {bounds.META_BYTES} are allowed as MessagePack"
+        raise _bad_value(field, problem, kind)
+
+
+def _bad_value(field: str, problem: str, kind: str) -> Malformed:
+    return Malformed(
+        f"{field} {problem}",
+        field=field,
+        limit=bounds.META_BYTES,
+        allowed=f"a JSON {kind} of at most {bounds.META_BYTES} bytes as MessagePack,"
+        f" nested {bounds.META_DEPTH} deep at most",
+    )
 
 
 def _is_json(value: Any) -> bool:

@@ -8,6 +8,8 @@ from aiohttp.web import BaseRequest
 JSON: Final = "application/json"
 MSGPACK: Final = "application/msgpack"
 _MSGPACK: Final = (MSGPACK, "application/vnd.msgpack", "application/x-msgpack")
+MAX_ACCEPT: Final = 8_192
+"""Characters of Accept that count. Parsing the megabyte that 128 lines can hold takes a second."""
 
 
 def media_type(header: str | None) -> str:
@@ -27,7 +29,7 @@ def wants_msgpack(request: BaseRequest) -> bool:
     if accept == JSON:
         return False
     if accept is not None:  # several lines are one list (RFC 9110 §5.3)
-        accept = ",".join(headers.getall("Accept"))
+        accept = _accept(request)
     return prefers_msgpack(accept, headers.get("Content-Type"))
 
 
@@ -53,9 +55,13 @@ def prefers_msgpack(accept: str | None, content: str | None) -> bool:
 
 def accepts_html(request: BaseRequest) -> bool:
     """Return whether the client is a browser: it lists HTML and ranks it no lower than JSON."""
-    weights = _weights(",".join(request.headers.getall("Accept", ())))
+    weights = _weights(_accept(request))
     html = weights.get("text/html", 0.0)
     return html > 0 and html >= _weight(weights, JSON)
+
+
+def _accept(request: BaseRequest) -> str:
+    return ",".join(request.headers.getall("Accept", ()))[:MAX_ACCEPT]
 
 
 def _weights(accept: str) -> dict[str, float]:

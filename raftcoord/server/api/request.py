@@ -3,7 +3,8 @@
 import asyncio
 import re
 from codecs import BOM_UTF8
-from typing import Any, Generic, NoReturn, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Any, Generic, NoReturn, TypeVar, cast, get_args, get_origin
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -11,14 +12,20 @@ from aiohttp.web import BaseRequest, RequestPayloadError
 
 from raftcoord.commands.access import NOBODY
 from raftcoord.errors import BodyTooLarge, Malformed, UnsupportedMedia
+from raftcoord.server.api import fields
 from raftcoord.server.api.media import is_msgpack, media_type
+from raftcoord.server.api.pacing import Pacer
 from raftcoord.server.gateway.in_flight import Submission
 from raftcoord.server.gateway.request_ids import given_id
 from raftcoord.server.gateway.waiters import AcquireWait
 
 MAX_BODY = 1 << 20
+PACED_BODY = 2_048
+"""Bytes above which a body waits for the pacer: validating it can take milliseconds."""
 BODY_TIMEOUT = 10.0
 """Seconds to wait for a request body."""
+MAX_LIST = 20_000
+"""Entries above which a list is not decoded. Each route has a lower limit, and a better error."""
 MAX_QUERY_FIELDS = 32
 MAX_QUOTED = 200
 """Maximum number of characters of client input that an error quotes."""
@@ -37,6 +44,9 @@ _WORDS = {
 }
 """JSON terms for the type names in msgspec's error messages."""
 _BODY_TYPES = ("application/json", "application/msgpack")
+_FREE_FORM = {Any: "value", dict[str, Any] | None: "object"}
+"""Types of the fields that take arbitrary JSON, and their names in errors."""
+_BOUNDED_LIST: Any = Annotated[list[msgspec.Raw], msgspec.Meta(max_length=MAX_LIST)] | None
 
 
 class Body(Generic[_T]):
@@ -51,10 +61,19 @@ class Body(Generic[_T]):
         self.schema, self.allowed = schema, allowed
         self._json = msgspec.json.Decoder(schema)
         self._msgpack = msgspec.msgpack.Decoder(schema)
+        declared = msgspec.structs.fields(cast(type[msgspec.Struct], schema))
+        self._free_form = {it.name: _FREE_FORM[it.type] for it in declared if it.type in _FREE_FORM}
+        self._outline = msgspec.defstruct(
+            "Outline",
+            [(name, msgspec.Raw, msgspec.Raw()) for name in self._free_form]
+            + [(it.name, _BOUNDED_LIST, None) for it in declared if _is_list(it.type)],
+        )
 
     def decode(self, data: bytes, *, msgpack: bool) -> _T:
         """Decode a body. Raises Malformed, naming the field and its allowed values."""
         try:
+            if len(data) > fields.MAX_ENCODED:
+                self._check_sizes(data, msgpack=msgpack)
             if msgpack:
                 return self._msgpack.decode(data or b"\x80")
             return self._json.decode(data or b"{}")
@@ -71,6 +90,13 @@ class Body(Generic[_T]):
             raise Malformed(
                 "the body is nested too deep", field="body", allowed="less nesting"
             ) from None
+
+    def _check_sizes(self, data: bytes, *, msgpack: bool) -> None:
+        """Reject oversized lists and free-form fields: a megabyte decodes to a million objects."""
+        decode = msgspec.msgpack.decode if msgpack else msgspec.json.decode
+        outline = decode(data, type=self._outline)
+        for field, kind in self._free_form.items():
+            fields.check_encoded(field, bytes(getattr(outline, field)), kind)
 
     def _reject(self, text: str) -> NoReturn:
         at = _AT.search(text)
@@ -93,6 +119,11 @@ class Body(Generic[_T]):
         raise Malformed(f"{field}: {message}; allowed: {allowed}", field=field, allowed=allowed)
 
 
+def _is_list(annotation: Any) -> bool:
+    """Return whether a type is a list or tuple, or an optional one."""
+    return any(get_origin(one) in (list, tuple) for one in (annotation, *get_args(annotation)[:1]))
+
+
 def _in_words(quoted: re.Match[str]) -> str:
     """Translate a msgspec type such as `float | null` into words such as "a number"."""
     types = quoted[1].removesuffix(" | null").split(" | ")
@@ -112,17 +143,21 @@ class Request:
             been audited.
         mark: request id and trace context that accompany the command to the leader.
         wait: the acquire that the handler started, if any.
+        pacer: schedules its long work; None for an internal request, which must not wait.
+        drain: on a stream, waits until the client has read the earlier responses.
     """
 
     __slots__ = (
         "anonymous",
         "began",
         "caller",
+        "drain",
         "http",
         "id",
         "mark",
         "method",
         "names",
+        "pacer",
         "path",
         "query_string",
         "submission",
@@ -140,6 +175,8 @@ class Request:
         self.path = path
         self.query_string = query_string
         self.wait: AcquireWait | None = None
+        self.pacer: Pacer | None = None
+        self.drain: Callable[[], Awaitable[bool]] | None = None
         self.caller = NOBODY
         self.submitted = self.anonymous = False
         self.began = self.waited = 0.0
@@ -166,6 +203,13 @@ class Request:
     def line(self) -> tuple[str, str]:
         """Return the method and target."""
         return self.method, self.target
+
+    async def next_turn(self) -> None:
+        """Wait until the event loop has time for milliseconds of work, and the client reads."""
+        if self.pacer is not None:
+            await self.pacer.next_turn()
+            while self.drain is not None and await self.drain():
+                await self.pacer.next_turn()
 
     async def read(self) -> bytes:
         """Read the raw body.
@@ -219,6 +263,8 @@ class Request:
             Malformed, UnsupportedMedia, BodyTooLarge.
         """
         data = await self.read()
+        if len(data) > PACED_BODY:
+            await self.next_turn()
         media = self.http.headers.get("Content-Type")
         if media is None or media == "application/json":
             return decoder.decode(data, msgpack=False)
@@ -264,10 +310,10 @@ class Request:
 
 
 def parse_int(
-    fields: dict[str, Any], field: str, default: int | None, low: int, high: int
+    params: dict[str, Any], field: str, default: int | None, low: int, high: int
 ) -> int | None:
     """Parse an integer query parameter. Raises Malformed unless `low` <= value <= `high`."""
-    text = fields.get(field)
+    text = params.get(field)
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) <= 19 and low <= int(text) <= high):

@@ -12,10 +12,10 @@ from email.utils import formatdate
 from http import HTTPStatus
 from typing import Any
 
-import msgspec
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest, StreamResponse
 
+from raftcoord.server.api.encoded import to_json, to_msgpack
 from raftcoord.server.api.media import wants_msgpack
 from raftcoord.server.gateway.waiters import AcquireWait
 
@@ -29,8 +29,6 @@ VARY, _VARY_CONTENT = b"Vary: Accept\r\n", b"Vary: Accept, Content-Type\r\n"
 """The headers that select the format, declared for caches (RFC 9110 §12.5.5)."""
 
 _HEAD = b"%bContent-Type: %b\r\nContent-Length: %d\r\nRaftcoord-Revision: %d\r\n%b%b%b\r\n"
-to_json = msgspec.json.Encoder().encode
-_to_msgpack = msgspec.msgpack.Encoder().encode
 _STATUS_LINES = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus
 }
@@ -243,7 +241,7 @@ def _body(response: Response, *, msgpack: bool) -> tuple[bytes, bytes]:
     if response.media is not None:
         return response.media, response.value
     if msgpack:
-        return MSGPACK, _to_msgpack(response.value)
+        return MSGPACK, to_msgpack(response.value)
     return JSON, to_json(response.value)
 
 

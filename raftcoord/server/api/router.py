@@ -16,6 +16,8 @@ from raftcoord.server.api.response import Response
 Handler = Callable[[Any, Request], Awaitable[Response]]
 
 DTM_PREFIX = "/api/dtmsvr/"
+MAX_PATH = 8_192
+"""Characters in a path. HTTP allows no longer request line, but a stream would carry a megabyte."""
 _CACHED_LENGTH = 256
 """Length of the longest segment whose decoding is cached. Decoding takes a tenth of the time of a
 short request.
@@ -92,8 +94,11 @@ class Router:
         Raises:
             NotFound: no route has this path.
             MethodNotAllowed: the path does not support this method.
-            Malformed: the path is not percent-encoded UTF-8.
+            Malformed: the path is too long, or not percent-encoded UTF-8.
         """
+        if len(path) > MAX_PATH:
+            text = f"the path has {len(path)} characters, at most {MAX_PATH} are allowed"
+            raise Malformed(text, field="path", limit=MAX_PATH, allowed="names of 1-256 bytes")
         segments = path.split("/")
         if "%" in path:
             segments = [decode(segment) for segment in segments]

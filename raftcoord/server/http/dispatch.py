@@ -85,7 +85,7 @@ class HttpApp:
         """Run the request's handler. Every error becomes a response."""
         handler, traces = None, self.context.traces
         span = None if traces is None else traces.begin(request)
-        request.began = self.context.requests.now()
+        request.began, request.pacer = self.context.requests.now(), self.context.pacer
         try:
             request.path, _, request.query_string = request.target.partition("?")
             handler, request.names = self._resolve(request)

@@ -238,8 +238,8 @@ class FastPath:
                 response = self.app.error_response(outcome, *read.line())
             elif outcome is not None and not context.machine.access.begun:
                 try:
-                    view = locks.view(context, context.machine.locks.get(read.name))
-                    response = Response(view, outcome)
+                    view = locks.short_view(context, read.name)
+                    response = None if view is None else Response(view, outcome)
                 except Exception:  # noqa: BLE001  # the handler hits the same bug and reports it
                     response = None
             responses.append((read, response))

@@ -11,6 +11,8 @@ from functools import partial
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
 from raftcoord.errors import LimitReached, RaftcoordError
+from raftcoord.server.api.large import encode_ahead
+from raftcoord.server.api.media import wants_msgpack
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import serialize
 from raftcoord.server.api.streaming import EventStream, FileStream
@@ -105,6 +107,7 @@ class HttpServer(Server):
             return FileStream(response, response.file, response.revision)
         if not http.content.is_eof():
             response.close = True
+        await encode_ahead(response, app.context.pacer, msgpack=wants_msgpack(http))
         serialized = serialize(response, http, response.revision or app.revision())
         if response.wait is not None:
             abandon = app.context.gateway.acquires.abandon

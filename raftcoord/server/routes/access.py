@@ -4,6 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from raftcoord.commands import bounds
 from raftcoord.commands.access import (
     OPERATOR,
     AccessChanged,
@@ -128,7 +129,9 @@ async def put_identity(context: AppContext, request: Request) -> Response:
     """Create an identity or replace its roles."""
     name, exists = _name(request), _exists(request)
     roles = (await request.body(_IDENTITY)).roles
-    roles = tuple(dict.fromkeys(fields.name("roles", role) for role in roles))
+    roles = tuple(dict.fromkeys(roles))
+    # One entry too many is enough for the state machine to reject the command.
+    roles = tuple([fields.name("roles", role) for role in roles[: bounds.ROLES_OF_ONE + 1]])
     return await _change(context, request, PutIdentity(name, roles, exists))
 
 
@@ -140,7 +143,7 @@ async def delete_identity(context: AppContext, request: Request) -> Response:
 async def put_role(context: AppContext, request: Request) -> Response:
     """Create a role or replace its rules."""
     name, exists = _name(request), _exists(request)
-    rules = (await request.body(_ROLE)).rules
+    rules = (await request.body(_ROLE)).rules[: bounds.RULES + 1]  # see `put_identity`
     for rule in rules:
         if rule.prefix:
             fields.text("rules.prefix", rule.prefix)

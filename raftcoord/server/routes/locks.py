@@ -1,6 +1,6 @@
 """/v1/locks: exclusive locks, shared locks and semaphores, granted first in, first out."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, Literal, TypeVar
 
@@ -25,6 +25,7 @@ from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.server.api import fields
+from raftcoord.server.api.encoded import Encoded
 from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler, Route
@@ -41,8 +42,14 @@ from raftcoord.server.context import (
     to_response,
 )
 from raftcoord.server.schemas import locks as schemas
+from raftcoord.steps import Steps
 
 _B = TypeVar("_B")
+
+FEW_HOLDERS = 8
+SMALL_META = 128
+HOLDER_BYTES = 256
+"""Bytes of a page that each further holder of a lock counts for, besides its own."""
 
 _TTL = "seconds, 0.001 to 86400"
 _SESSION = "the id of a session"
@@ -301,17 +308,43 @@ async def get_lock(context: AppContext, request: Request) -> Response:
     """Get the holders and waiters of a lock."""
     params = request.query(*READ_PARAMS)
     name = fields.name("name", request.names[0])
-    result = await read(context, params, lambda: view(context, context.machine.locks.get(name)))
-    return Response(result.value, result.revision, headers=result.headers)
+    result = await read(context, params, lambda: short_view(context, name))
+    if result.value is not None:
+        return Response(result.value, result.revision, headers=result.headers)
+    await request.next_turn()  # see `read_paced`
+    lock, revision = context.gateway.reads.stale(
+        lambda: view(context, context.machine.locks.get(name, packed_meta=True))
+    )
+    await context.pacer.run(_unpack_meta(lock["holders"]))
+    return Response(lock, revision, headers=result.headers)
+
+
+def short_view(context: AppContext, name: str) -> schemas.Lock | None:
+    """Build the response body for a read of a lock; None if it has many holders."""
+    lock = context.machine.locks.get(name, FEW_HOLDERS + 1)
+    return view(context, lock) if len(lock.holders) <= FEW_HOLDERS else None
+
+
+def _unpack_meta(holders: list[Any]) -> Steps[None]:
+    """Decode each holder's `meta`. A large one is encoded again, to spare the garbage collector."""
+    for holder in holders:
+        packed = holder.pop("meta")
+        meta = msgspec.msgpack.decode(packed)
+        if meta is not None:
+            holder["meta"] = meta if len(packed) <= SMALL_META else Encoded(meta)
+        yield
 
 
 async def list_locks(context: AppContext, request: Request) -> Response:
     """List locks."""
 
-    def rows(*args: Any) -> list[LockView]:
-        return context.machine.locks.page(*args)
+    def rows(prefix: str, after: str | None, limit: int) -> Iterator[LockView]:
+        return context.machine.locks.scan(prefix, after)
 
-    return await list_by_name(context, request, "locks", rows, view)
+    def surcharge(lock: LockView) -> int:
+        return HOLDER_BYTES * len(lock.holders[1:])
+
+    return await list_by_name(context, request, "locks", rows, view, surcharge)
 
 
 def _ttl(value: float | None) -> int | None:

@@ -20,6 +20,7 @@ from raftcoord.server.context import (
     page,
     page_size,
     read,
+    read_paced,
     reauthorize,
     seconds,
     seconds_ago,
@@ -96,14 +97,15 @@ async def list_slots(context: AppContext, request: Request) -> Response:
     name, size = fields.name("name", request.names[0]), page_size(params)
     after = fields.name("after", params["after"]) if "after" in params else None
 
+    def view(item: SlotView) -> dict[str, Any]:
+        return {"slot": item.slot, "claimant": _claimant(context, item)}
+
     def query() -> dict[str, Any]:
-        rows, cursor = page(
-            context.machine.once.page(name, after, size + 1), size, lambda item: item.slot
-        )
-        slots = [{"slot": item.slot, "claimant": _claimant(context, item)} for item in rows]
+        rows = context.machine.once.page(name, after, size + 1)
+        slots, cursor = page(rows, size, lambda item: item.slot, view)
         return {"slots": slots, "next": cursor}
 
-    result = await read(context, params, query)
+    result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
 
 
@@ -112,13 +114,13 @@ async def list_under(context: AppContext, request: Request) -> Response:
     params = request.query("prefix", "limit", *READ_PARAMS)
     size = page_size(params)
 
+    def view(row: tuple[str, SlotView]) -> dict[str, Any]:
+        name, item = row
+        return {"name": name, "slot": item.slot, "claimant": _claimant(context, item)}
+
     def query() -> dict[str, Any]:
-        found = context.machine.once.under(params.get("prefix", ""), size + 1)
-        rows, cursor = page(found, size, lambda item: item[0])
-        slots = [
-            {"name": name, "slot": item.slot, "claimant": _claimant(context, item)}
-            for name, item in rows
-        ]
+        rows = context.machine.once.under(params.get("prefix", ""), size + 1)
+        slots, cursor = page(rows, size, lambda row: row[0], view)
         return {"once": slots, "next": cursor}
 
     result = await read(context, params, query)

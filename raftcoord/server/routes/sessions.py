@@ -30,6 +30,7 @@ from raftcoord.server.context import (
     page,
     page_size,
     read,
+    read_paced,
     reauthorize,
     seconds,
     seconds_left,
@@ -105,12 +106,11 @@ async def list_sessions(context: AppContext, request: Request) -> Response:
     after = parse_int(params, "after", None, 0, MAX_ID)
 
     def query() -> dict[str, Any]:
-        rows, cursor = page(
-            context.machine.sessions.page(after, size + 1), size, lambda session: session.id
-        )
-        return {"sessions": [_view(context, session) for session in rows], "next": cursor}
+        rows = context.machine.sessions.page(after, size + 1)
+        entries, cursor = page(rows, size, lambda session: session.id, partial(_view, context))
+        return {"sessions": entries, "next": cursor}
 
-    result = await read(context, params, query)
+    result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
 
 

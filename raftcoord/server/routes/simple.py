@@ -30,6 +30,8 @@ from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.schemas import locks, transactions
 
 ROLLBACK = "0"
+MAX_FORM = 8_192
+"""Bytes in a form. A valid one has at most 2,500, and decoding a megabyte takes 0.1 s."""
 _FORM = "application/x-www-form-urlencoded"
 _EXPIRE = "seconds: 0, or 0.001 to 86400"
 _TEXT = "1-256 bytes of UTF-8 without control characters"
@@ -132,6 +134,9 @@ async def _body(request: Request) -> _Transaction:
     data = await request.read()
     if data.lstrip()[:1] == b"{":  # JSON labelled as a form, as `curl -d` sends it
         return _TRANSACTION.decode(data, msgpack=False)
+    if len(data) > MAX_FORM:
+        text = f"the form has {len(data)} bytes, at most {MAX_FORM} are allowed"
+        raise Malformed(text, field="body", limit=MAX_FORM, allowed="values of 1-256 bytes")
     found: dict[str, str] = {}
     try:
         pairs = parse_qsl(data.decode(), keep_blank_values=True, errors="strict", max_num_fields=16)

@@ -163,7 +163,11 @@ def _branches(
     payloads = body.payloads or [step.data or "" for step in steps]  # older clients send `data`
     if len(payloads) != len(steps):
         raise _invalid("payloads", f"has {len(payloads)} entries", "one for each step")
-    if not all(0 <= one < step < len(steps) for step, before in orders.items() for one in before):
+    if not all(
+        0 <= min(before) <= max(before) < step < len(steps)
+        for step, before in orders.items()
+        if before
+    ):
         raise _invalid("orders", "names a later or unknown step", "earlier steps, counted from 0")
     branches: list[DtmBranch] = []
     for position, (step, payload) in enumerate(zip(steps, payloads, strict=True)):
@@ -190,12 +194,12 @@ def _url(allowed: AllowList, field: str, url: str | None) -> str:
 
 
 def _headers(given: dict[str, str]) -> dict[str, str]:
+    _check_bytes("branch_headers", len(json.encode(given)))
     for name, value in given.items():
         valid = _HEADER_NAME.fullmatch(name) and value.isprintable()
         if not valid or _RESERVED_HEADER.fullmatch(name.title()):
             problem = f"cannot set {name[: fields.MAX_QUOTED]!r}"
             raise _invalid("branch_headers", problem, "application headers with printable values")
-    _check_bytes("branch_headers", len(json.encode(given)))
     return {name.title(): value for name, value in given.items()}
 
 
