@@ -464,6 +464,12 @@ class Node:
                 f"{self.settings.id} stops: the journal cannot be synced: {failure}"
             )
         if not idle:
+            self._turn_now()
+
+    def _turn_now(self) -> None:
+        # A second turn would schedule its own successor, so a backlog would fill each loop
+        # iteration with ever more turns.
+        if not self._scheduled:
             self._turn()
 
     def _arm(self, raft: Raft) -> None:
@@ -478,7 +484,7 @@ class Node:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._turn()
+        self._turn_now()
 
     def _run_periodic(self) -> None:
         """Run the periodic checks, five times a second."""

@@ -14,15 +14,15 @@ EXTRA = 12
 
 def slow_down() -> None:
     """Patch the state machine of this process."""
-    apply = Machine.apply
+    apply = Machine.apply_slice
 
     def applied(self: Machine, *entry: Any) -> Any:
         result = apply(self, *entry)
-        for number in range(EXTRA * max(len(result.ends), 1)):
+        for number in range(0 if result is None else EXTRA * max(len(result.ends), 1)):
             unit(number, {})
         return result
 
-    Machine.apply = applied  # type: ignore[method-assign]
+    Machine.apply_slice = applied  # type: ignore[method-assign]
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Protocols through which the Raft components call the state machine, the driver and each other."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol
 
 from raftcoord.consensus.messages import Message
@@ -24,6 +24,15 @@ class StateMachine(Protocol):
 
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Any:
         """Apply one entry; raises only CannotApply and MemoryError."""
+
+    def apply_slice(
+        self, index: int, term: int, time: int, payload: bytes, is_over: Callable[[], bool]
+    ) -> Any:
+        """Do the same as `apply`, or pause once `is_over()` is true and return None.
+
+        A paused entry has no visible effect. The next call must continue it, unless `become` has
+        replaced the state.
+        """
 
     def next_deadline(self) -> int | None:
         """Return the cluster time in ms of the next timer, or None."""

@@ -10,7 +10,9 @@ from raftcoord.server.api.media import wants_msgpack
 
 HEADERS: Final = ("If-Match", "If-None-Match")
 ANY: Final = "*"
-MAX_TAGS: Final = 16
+MAX_PARSED = 4_096
+"""Tags above which a header counts as unreadable. The headers of a request can hold 300,000."""
+MAX_TAGS = 16
 """Maximum number of entity tags in the precondition of a write; each may cost a log entry."""
 _TAG: Final = re.compile(r'[\s,]*((?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*")[\s,]*')
 _MSGPACK_SUFFIX: Final = "+msgpack"
@@ -39,10 +41,11 @@ def tags_in(request: BaseRequest, header: str) -> list[str] | None:
     text = ",".join(request.headers.getall(header, ())).strip()
     if text == ANY:
         return [ANY]
-    tags, at = [], 0
+    tags: list[str] = []
+    at = 0
     while at < len(text):
         found = _TAG.match(text, at)
-        if found is None:
+        if found is None or len(tags) == MAX_PARSED:
             return None
         tags.append(found[1])
         at = found.end()

@@ -28,6 +28,7 @@ from raftcoord.server.api import streaming
 from raftcoord.server.api.auth import HEADER
 from raftcoord.server.api.client_certificates import peer_certificate
 from raftcoord.server.api.encoded import to_msgpack
+from raftcoord.server.api.large import encode_ahead
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response, date
 from raftcoord.server.api.router import Handler
@@ -36,10 +37,15 @@ from raftcoord.server.http.connection import peer_address
 from raftcoord.server.http.dispatch import CANCELLED, Channel, DirectRequest, Dispatched, HttpApp
 from raftcoord.server.operations.quotas import is_vital
 from raftcoord.server.routes import locks, sessions
+from raftcoord.steps import Steps
 
 MAX_FRAME = 1 << 20
 FRAMES_PER_ITERATION = 64
 """Frames read from one client before yielding to the event loop."""
+WORK_PER_ITERATION = 32 << 10
+"""Bytes of requests started before yielding to the event loop. A frame can hold 300,000."""
+REQUEST_WORK = 64
+"""Bytes that a request counts for besides its target and body."""
 MAX_IN_FLIGHT = 1_024
 HEARTBEAT = 15.0
 MORE = 100
@@ -155,13 +161,13 @@ class Stream:
         self._groups: list[tuple[list[StreamRequest], CommandOutcome | GroupResult]] = []
         self._rows: list[tuple[Any, ...]] = []
         self._flush_scheduled = False
-        self._bytes_written = 0
+        self._bytes_written = self._work = 0
         self._checking_reader = False
 
     # Requests.
 
-    def receive(self, data: bytes) -> None:
-        """Process a frame from the client.
+    def receive(self, data: bytes) -> Steps[None]:
+        """Process a frame from the client. A step ends after each `WORK_PER_ITERATION`.
 
         Raises:
             Malformed: the frame is invalid, or reuses the id of a request in progress.
@@ -179,6 +185,10 @@ class Stream:
                 raise Malformed(detail, field="id", allowed="an unused id")
             else:
                 self._start(frame)
+            self._work += REQUEST_WORK + len(frame.body) + len(frame.target)
+            if self._work >= WORK_PER_ITERATION:
+                self._work = 0
+                yield
 
     def _start(self, frame: RequestFrame) -> None:
         request = self._open[frame.id] = StreamRequest(self._channel, frame, self._requests.now())
@@ -221,7 +231,7 @@ class Stream:
     async def _run_handler(self, request: StreamRequest, frame: RequestFrame) -> None:
         http = cast(BaseRequest, _HttpAdapter(frame, self._authorization, self._transport))
         ordinary = Request.of(http, frame.method, frame.target)
-        has_client_id = bool(ordinary.id)
+        ordinary.drain, has_client_id = self.drain, bool(ordinary.id)
         response = await self._app.handle(ordinary)
         if has_client_id:
             response.headers += self._app.request_log.header(ordinary)
@@ -231,6 +241,7 @@ class Stream:
             response.file.close()
             error = Malformed("a stream cannot carry a file; download it over HTTP", field="target")
             response = request.error_response(error)
+        await encode_ahead(response, self._app.context.pacer, msgpack=True)
         request.wait = response.wait
         self._respond(request, lambda: response)
 
@@ -360,11 +371,14 @@ class Stream:
 
     # Slow readers.
 
-    async def drain(self) -> None:
-        """Wait until the client has read most of the responses."""
+    async def drain(self) -> bool:
+        """Wait until the client has read most of the responses. Return whether that took time."""
+        waited = False
         # aiohttp's own drain would wake only one of several waiters.
-        while self._transport.get_write_buffer_size() > MAX_UNREAD:  # noqa: ASYNC110
+        while self._transport.get_write_buffer_size() > MAX_UNREAD:
             await asyncio.sleep(DRAIN_INTERVAL)
+            waited = True
+        return waited
 
     def _check_reader(self, previous: int | None = None) -> None:
         """Disconnect a client that lags and has read nothing since the previous check.
@@ -424,7 +438,9 @@ class StreamSocket(WebSocketResponse):
         try:
             frames = 0
             while (message := await self.receive()).type is WSMsgType.BINARY:
-                stream.receive(message.data)
+                for _ in stream.receive(message.data):
+                    await asyncio.sleep(0)
+                    await stream.drain()
                 await stream.drain()
                 frames += 1
                 if not frames % FRAMES_PER_ITERATION:  # receiving a buffered frame never yields

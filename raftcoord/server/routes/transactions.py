@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast, get_args
 
 from msgspec import Struct, json, structs, to_builtins
@@ -46,8 +47,10 @@ from raftcoord.server.context import (
     READ_PARAMS,
     AppContext,
     ReadResult,
+    page,
     page_size,
     read,
+    read_paced,
     seconds,
     seconds_left,
     submit,
@@ -57,6 +60,8 @@ from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.routes.sessions import EMPTY_BODY
 from raftcoord.server.schemas import transactions as schemas
 
+GUARD_BYTES = 2_048
+"""Bytes of a page that a guard counts for if it must be checked against up to 64 roles."""
 _PARTICIPANT = fields.NAME_ALLOWED
 _RESULT = f"a JSON value of at most {bounds.RESULT_BYTES} bytes, with a single vote"
 _GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
@@ -335,12 +340,14 @@ async def list_transactions(context: AppContext, request: Request) -> Response:
         rows, cursor = listing.page(
             context.machine.transactions, state, after, size, params.get("prefix", "")
         )
-        return {
-            "transactions": [_view(context, request.caller, row) for row in rows],
-            "next": cursor,
-        }
+        view = partial(_view, context, request.caller)
+        per_guard = GUARD_BYTES if context.machine.access.begun else 0
+        entries, last = page(
+            rows, size, lambda row: row.id, view, lambda row: per_guard * len(row.guards)
+        )
+        return {"transactions": entries, "next": cursor if last is None else last}
 
-    result = await read(context, params, query)
+    result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
 
 

@@ -11,6 +11,7 @@ import pytest
 from bench.stream_client import Reply, StreamClient
 from raftcoord.server.http import stream
 from raftcoord.server.routes import sessions
+from raftcoord.steps import finish
 from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
 
 pytestmark = pytest.mark.usefixtures("each_level")
@@ -153,13 +154,13 @@ async def test_an_abandoned_grouped_grant_is_released(closing: bool) -> None:
         server.node.hold()
         body = {"owner": "w", **TTL}
         rows = [[number, "POST", f"/v1/locks/l{number}/acquire", body] for number in range(3)]
-        connection.receive(msgspec.msgpack.encode(rows))
+        finish(connection.receive(msgspec.msgpack.encode(rows)))
         await until(lambda: bool(server.node.held))
         if closing:
             connection.close()
             wire.closing = True
         else:
-            connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
+            finish(connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]])))
         server.node.resume()
         left = set() if closing else {"l0", "l2"}
         await until(
@@ -326,14 +327,14 @@ async def test_a_grant_with_an_unwritten_response_is_released(
     async with served() as server:
         wire = _Wire(closing)
         connection = stream.Stream(server.http_server.app, cast(asyncio.Transport, wire))
-        connection.receive(msgspec.msgpack.encode([[1, "POST", target, body]]))
+        finish(connection.receive(msgspec.msgpack.encode([[1, "POST", target, body]])))
         while not connection._ready:  # a ready response is written in the next loop iteration
             await asyncio.sleep(0)
         assert server.machine.locks.grants.table.rows
         if closing:
             connection.close()
         else:
-            connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
+            finish(connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]])))
         await until(lambda: not server.machine.locks.grants.table.rows)
         if not closing:
             (frame,) = wire.written
