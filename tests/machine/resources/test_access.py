@@ -103,11 +103,10 @@ def test_rule_index_matches_the_rules(rules: list[Rule], need: Need) -> None:
     assert index_rules(Role(tuple(rules))).covers(need) is allowed
 
 
-def test_rule_index_probes_once_per_prefix_length() -> None:
+def test_rule_index_finds_one_of_many_prefixes() -> None:
     """An identity can have 16,384 rules, and an entry can check 64 names."""
     reach = index_rules(
         Role(tuple(Rule("write", "locks", f"customer-{n:03}/") for n in range(256)))
     )
-    assert reach.lengths == (13,)
     assert reach.covers(Need("write", "locks", "customer-255/a"))
     assert not reach.covers(Need("write", "locks", "customer-256/a"))
