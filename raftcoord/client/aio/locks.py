@@ -205,7 +205,7 @@ class AsyncAcquirable(BaseLock[G]):
         return await self._current_grant().release()
 
     async def __aenter__(self) -> G:
-        return await self._acquire(self._options.wait, self._take_block(), enter=True)
+        return await self._acquire(self._options.wait, self._entering.take(), enter=True)
 
     @tracked_exit
     async def __aexit__(

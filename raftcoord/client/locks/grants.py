@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from abc import abstractmethod
 from typing import Generic, TypeVar
 
@@ -12,7 +11,7 @@ from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.locks.waits import PendingWaits
 from raftcoord.client.options import LockSpec
-from raftcoord.client.runtime.blocks import Block
+from raftcoord.client.runtime.blocks import Block, EnteringBlocks
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.errors import NotHolder
 
@@ -107,7 +106,7 @@ class BaseLock(Handle, Generic[G]):
         self._spec = spec
         self._grants: dict[Hold, G] = {}
         self._entered: dict[Block | Hold, G] = {}
-        self._entering: dict[int, Block] = {}  # by thread
+        self._entering = EnteringBlocks()
         self._waits = PendingWaits()
 
     @property
@@ -130,12 +129,7 @@ class BaseLock(Handle, Generic[G]):
 
     def _begin_block(self, block: Block) -> None:
         """See `tracked_exit`."""
-        self._entering[threading.get_ident()] = block
-
-    def _take_block(self) -> Block | None:
-        """Return the `with` statement that is calling `__enter__`, or None for another caller."""
-        block = self._entering.pop(threading.get_ident(), None)
-        return block if block is not None and block.is_open() else None
+        self._entering.add(block)
 
     def _track(self, grant: G, *, enter: bool) -> None:
         """Record a grant; with `enter`, also as that of a block."""

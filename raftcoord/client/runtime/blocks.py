@@ -9,6 +9,7 @@ object shows whether the block is open.
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutinefunction
@@ -29,12 +30,26 @@ _WITH: Final = {
 class Block:
     """One execution of a `with` statement."""
 
-    __slots__ = ("_exit",)
-    _exit: ref[Any]
+    _exit: ref[Any] | None = None
 
     def is_open(self) -> bool:
         """Return whether the statement is still running, including its call of `__exit__`."""
-        return self._exit() is not None
+        return self._exit is not None and self._exit() is not None
+
+
+class EnteringBlocks:
+    """The blocks that are about to call `__enter__` of a manager that threads can share."""
+
+    def __init__(self) -> None:
+        self._by_thread: dict[int, Block] = {}
+
+    def add(self, block: Block) -> None:
+        self._by_thread[threading.get_ident()] = block
+
+    def take(self) -> Block | None:
+        """Return the `with` statement that is calling `__enter__`, or None for another caller."""
+        block = self._by_thread.pop(threading.get_ident(), None)
+        return block if block is not None and block.is_open() else None
 
 
 class _TrackedExit:
@@ -45,19 +60,24 @@ class _TrackedExit:
         self._is_async = iscoroutinefunction(method)
 
     def __get__(self, manager: Any, kind: type | None = None) -> Callable[..., Any]:
-        if manager is None:
-            return self.__func__
-        # Any other caller may drop the method and look it up again, which would prove nothing.
-        if current_opcode(sys._getframe(1)) not in _WITH:
-            return MethodType(self.__func__, manager)
-        block = Block()
-        # Unlike a bound method, a partial object stays alive while it is being called.
-        leave = partial(self.__func__, manager, _block=block)
-        if self._is_async:
-            leave = partial(_start_exit, leave, block)
-        block._exit = ref(leave)
-        manager._begin_block(block)
-        return leave
+        try:
+            if manager is None:
+                return self.__func__
+            # Any other caller may drop the method and look it up again, which would prove nothing.
+            if current_opcode(sys._getframe(1)) not in _WITH:
+                return MethodType(self.__func__, manager)
+            block = Block()
+            # Unlike a bound method, a partial object stays alive while it is being called.
+            leave = partial(self.__func__, manager, _block=block)
+            if self._is_async:
+                leave = partial(_start_exit, leave, block)
+            block._exit = ref(leave)
+            manager._begin_block(block)
+            return leave
+        except BaseException:  # from a signal handler; a grant already holds its lock
+            if manager is not None and current_opcode(sys._getframe(1)) in _WITH:
+                manager._begin_block(Block())
+            raise
 
 
 def _start_exit(leave: Callable[..., Any], block: Block, *error: Any) -> Any:

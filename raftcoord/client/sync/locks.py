@@ -221,7 +221,7 @@ class Acquirable(Forkable, BaseLock[G]):
         return self._current_grant().release()
 
     def __enter__(self) -> G:
-        return self._acquire(self._options.wait, self._take_block(), enter=True)
+        return self._acquire(self._options.wait, self._entering.take(), enter=True)
 
     @tracked_exit
     def __exit__(
