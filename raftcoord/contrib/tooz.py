@@ -13,30 +13,27 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-import math
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
-from tooz import ToozError, coordination, locking, utils
+from tooz import ToozError, coordination, utils
 
 from raftcoord import arguments
-from raftcoord.client import Client, LockTimeout, Misused
+from raftcoord.client import Client
 from raftcoord.client.core import Core
-from raftcoord.client.locks.registry import HeldLock
-from raftcoord.client.options import MAX_TTL, MIN_TTL, LockSpec
+from raftcoord.client.options import MAX_TTL, MIN_TTL
 from raftcoord.client.runtime import exits
+from raftcoord.contrib.tooz_locks import PREFIX, RaftcoordLock, translate_errors
 from raftcoord.errors import (
     AlreadyHeld,
-    ClusterError,
     LockHeld,
     Malformed,
     NotHolder,
-    OutcomeUnknown,
     RaftcoordError,
     RingInUse,
     SessionGone,
@@ -45,11 +42,11 @@ from raftcoord.errors import (
     VersionConflict,
 )
 
+__all__ = ["RaftcoordDriver", "RaftcoordLock"]
 TIMEOUT: Final = 30.0
 """Default of the `timeout` and `lock_timeout` options, in seconds."""
 START_STOP_TIMEOUT: Final = 3.0
 """Retry timeout while the coordinator starts or stops, in seconds."""
-PREFIX: Final = "tooz/"
 TLS_OPTIONS: Final = ("ca", "cert", "key")
 CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "retry_timeout", "patience")
 T = TypeVar("T")
@@ -75,11 +72,11 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     )
 
     def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]) -> None:
-        with _translate_errors():
+        with translate_errors():
             member_id = _binary("member_id", member_id)
         super().__init__(member_id, parsed_url, options)
         given = utils.collapse(options)
-        with _translate_errors():
+        with translate_errors():
             self._timeout = _ttl("timeout", given)
             self._lock_timeout = _ttl("lock_timeout", given)
         self._client_options = {
@@ -101,7 +98,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def _start(self) -> None:
         self._in_order, self._joined, self._to_rejoin = asyncio.Lock(), {}, set()
-        with _translate_errors():
+        with translate_errors():
             self._client = Client(self._nodes, **{**self._client_options, **self._credential()})
             try:
                 self._client._core.request("GET", "/v1/status", retry_timeout=START_STOP_TIMEOUT)
@@ -375,7 +372,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def get_lock(self, name: bytes) -> RaftcoordLock:
         """Return the lock with this name."""
-        with _translate_errors():
+        with translate_errors():
             name = _binary("name", name)
         return RaftcoordLock(name, self._core, self._lock_timeout)
 
@@ -400,9 +397,9 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             async with self._in_order:
                 return await operation()
 
-        with _translate_errors():
+        with translate_errors():
             return coordination.CoordinatorResult(
-                self._core.background.submit(done()), _translate_errors
+                self._core.background.submit(done()), translate_errors
             )
 
     def _new_key(self) -> str:
@@ -428,77 +425,6 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             except (VersionConflict, RingInUse, UnknownRing):
                 continue
             return
-
-
-class RaftcoordLock(locking.Lock):
-    """A tooz lock. Any thread with a reference to the object can release it."""
-
-    def __init__(self, name: bytes, core: Core, ttl: float) -> None:
-        super().__init__(name)
-        self._core = core
-        self._ttl = ttl
-        self._path = PREFIX + quote_from_bytes(name, safe="")
-        self._held: list[HeldLock] = []
-
-    @property
-    def acquired(self) -> bool:
-        """Whether this object holds the lock, according to its local lease."""
-        return any(held.remaining() > 0 for held in self._held)
-
-    def acquire(
-        self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None
-    ) -> bool:
-        """Acquire the lock. Return False if it did not become free in time."""
-        waits, seconds = utils.convert_blocking(blocking, timeout)
-        wait = math.inf if waits else 0.0
-        if waits and seconds is not None:
-            with _translate_errors():
-                wait = arguments.seconds("timeout", seconds, high=math.inf)
-        spec = LockSpec((self._path,), self._ttl, fields={"mode": "shared"} if shared else {})
-        locker = self._core.locker
-        # A new owner each time: tooz expects a second acquire by the holder to block.
-        acquired = locker.acquire(spec, self._core.owners.unique_id(), wait)
-        with _translate_errors():
-            try:
-                self._held.append(self._core.background.run(acquired, locker.release))
-            except LockTimeout:
-                return False
-        return True
-
-    def release(self) -> bool:
-        """Release the lock. Return False if it was not held or was lost."""
-        if not self._held:
-            return False
-        with _translate_errors():
-            return self._core.background.run_shielded(self._core.locker.release(self._held.pop()))
-
-    def break_(self) -> bool:
-        """Release the lock by force. Return whether it had a holder."""
-        with _translate_errors():
-            target = f"/v1/locks/{quote(self._path, safe='')}"
-            return bool(self._core.request("DELETE", target).value["tokens"])
-
-    def is_still_owner(self) -> bool:
-        """Check with the cluster whether this object still holds the lock."""
-        if not self.acquired:
-            return False
-        with _translate_errors():
-            target = f"/v1/locks/{quote(self._path, safe='')}/check"
-            body = {"token": self._held[-1].tokens[self._path]}
-            return bool(self._core.request("POST", target, body).value["holds"])
-
-
-@contextmanager
-def _translate_errors() -> Iterator[None]:
-    """Translate raftcoord errors to tooz errors."""
-    try:
-        yield
-    except (ClusterError, Misused) as error:
-        raise coordination.ToozConnectionError(error.detail) from error
-    except OutcomeUnknown as error:
-        raise coordination.OperationTimedOut(error.detail) from error
-    except RaftcoordError as error:
-        raise ToozError(error.detail) from error
 
 
 def _ttl(option: str, given: dict[str, Any]) -> float:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from contextlib import AsyncExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
@@ -152,16 +151,15 @@ class AsyncClient(Handle):
         ) -> Callable[P, Coroutine[Any, Any, T | None]]:
             @functools.wraps(function)
             async def locked(*args: P.args, **kwargs: P.kwargs) -> T | None:
-                async with AsyncExitStack() as held:
-                    try:
-                        await held.enter_async_context(
-                            self.lock(name_of(*args, **kwargs), **options)
-                        )
-                    except LockTimeout:
-                        if if_locked == "skip":
-                            return None
-                        raise
-                    return ensure_finished(function, await function(*args, **kwargs))
+                # Not an AsyncExitStack: only a `with` statement is safe from signal handlers.
+                grant = None
+                try:
+                    async with self.lock(name_of(*args, **kwargs), **options) as grant:
+                        return ensure_finished(function, await function(*args, **kwargs))
+                except LockTimeout:
+                    if grant is None and if_locked == "skip":
+                        return None
+                    raise
 
             return locked
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
@@ -147,14 +146,15 @@ class Client(Forkable, Handle):
         def wrap(function: Callable[P, T], name_of: Callable[..., str]) -> Callable[P, T | None]:
             @functools.wraps(function)
             def locked(*args: P.args, **kwargs: P.kwargs) -> T | None:
-                with ExitStack() as held:
-                    try:
-                        held.enter_context(self.lock(name_of(*args, **kwargs), **options))
-                    except LockTimeout:
-                        if if_locked == "skip":
-                            return None
-                        raise
-                    return ensure_finished(function, function(*args, **kwargs))
+                # Not an ExitStack: only a `with` statement is safe from signal handlers.
+                grant = None
+                try:
+                    with self.lock(name_of(*args, **kwargs), **options) as grant:
+                        return ensure_finished(function, function(*args, **kwargs))
+                except LockTimeout:
+                    if grant is None and if_locked == "skip":
+                        return None
+                    raise
 
             return locked
 
