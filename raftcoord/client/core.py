@@ -178,7 +178,7 @@ class Forkable:
 
 
 class _Parts(NamedTuple):
-    """What closing a core needs, without a reference that would keep the core alive."""
+    """The components that `close` ends, without a reference that would keep the core alive."""
 
     background: Background
     connection: ClusterConnection

@@ -6,8 +6,8 @@ until the member acknowledges or its session ends, and the member notices expiry
 does.
 
 Each member has a session of its own. Closing that session removes exactly this incarnation of the
-name and acknowledges all its ranges, in one step. A member whose program may still be serving lets
-the session expire instead, which affects no lock and no other member.
+name and acknowledges all its ranges, in one step. If the program may still be serving, the member
+lets the session expire instead. That affects no lock and no other member.
 
 Source: docs/rings.md.
 """
