@@ -3,6 +3,8 @@
 The server validates requests against them. The state machine rechecks those that it depends on.
 """
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -89,6 +91,7 @@ ROLES_OF_ONE: Final = 64
 CREDENTIALS: Final = 8
 """Credentials per identity: one in use, its replacement, and a few that were never cleaned up."""
 
+_CONTAINERS = (dict, list, tuple)
 _encoder = msgspec.msgpack.Encoder()
 
 
@@ -116,7 +119,7 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
     could overflow another's.
     """
     too_deep = f"is nested deeper than {META_DEPTH}"
-    try:  # The size comes first, because encoding is a hundred times faster than `_depth`.
+    try:  # The size comes first, because encoding is much faster than `layers`.
         size = len(_encoder.encode(meta))
     except RecursionError:
         return too_deep
@@ -124,15 +127,12 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
         return "has a number or string that MessagePack cannot represent"
     if size > META_BYTES:
         return f"has {size} bytes as MessagePack, at most {META_BYTES} are allowed"
-    return too_deep if _depth(meta, META_DEPTH + 1) > META_DEPTH else None
+    return too_deep if any(islice(layers(meta), META_DEPTH, None)) else None
 
 
-def _depth(value: Any, limit: int) -> int:
-    """Return the nesting depth of lists and dicts in `value`, counting up to `limit`."""
-    if limit == 0:
-        return 0
-    if isinstance(value, dict):
-        return 1 + max((_depth(item, limit - 1) for item in value.values()), default=0)
-    if isinstance(value, list | tuple):
-        return 1 + max((_depth(item, limit - 1) for item in value), default=0)
-    return 0
+def layers(value: Any) -> Iterator[list[Any]]:
+    """Yield the lists and dicts in a value, one level of nesting at a time."""
+    found = [value]
+    while found := [item for item in found if isinstance(item, _CONTAINERS)]:
+        yield found
+        found = [item for one in found for item in (one.values() if type(one) is dict else one)]

@@ -30,16 +30,19 @@ class Timing:
 
 
 def slice_timer(now: Callable[[], float]) -> Callable[[], bool]:
-    """Return a function that tells whether `SLICE` seconds have passed since its first call.
+    """Return a function that tells whether the slice of an entry that begins now is over.
 
-    The time before that call does not count, so an entry that is slow to resume still advances.
+    The time until its first call goes into resuming the entry, and pausing will take as long. If
+    that is much, the slice is longer, so that a large entry does not spend most of its time on it.
     """
+    began = now()
     until: float | None = None
 
     def is_over() -> bool:
         nonlocal until
+        time = now()
         if until is None:
-            until = now() + SLICE
-        return now() >= until
+            until = time + min(max(SLICE, 2 * (time - began)), 3 * SLICE)
+        return time >= until
 
     return is_over

@@ -135,8 +135,11 @@ class HashRing:
             gone += old
         if len(gone) + len(come) <= STEP:
             return own, self.circle.changed(gone, come)
+        del gone, come  # or the garbage collector would scan them meanwhile
         size = sum(map(len, own.values()))
-        return own, Circle((yield from sorted_in_steps(chain.from_iterable(own.values()), size)))
+        ordered = yield from sorted_in_steps(chain.from_iterable(own.values()), size)
+        yield
+        return own, Circle(ordered)
 
     def _counts(self, members: Mapping[str, float]) -> dict[str, int]:
         """Return the new point counts of the members that the change may affect."""
@@ -196,8 +199,7 @@ class HashRing:
         for member in {**self._own, **other._own}:
             mine, theirs = self._own.get(member, ()), other._own.get(member, ())
             if mine is not theirs:  # `changed` shares the tuples of the other members
-                found += set(mine) ^ set(theirs) if mine and theirs else mine + theirs
-                yield
+                yield from _add_differences(found, mine, theirs)
         return found
 
     def _name(self, point: bytes) -> str:
@@ -258,6 +260,20 @@ def _replaced(
     for point in gone:
         del left[bisect_left(left, point)]
     return tuple(left)
+
+
+def _add_differences(
+    found: list[bytes], mine: tuple[bytes, ...], theirs: tuple[bytes, ...]
+) -> Steps[None]:
+    """Add the points that are in only one of two sorted tuples to `found`."""
+    at = there = 0
+    for cut in max(mine, theirs, key=len)[STEP::STEP]:
+        end, their_end = bisect_left(mine, cut), bisect_left(theirs, cut)
+        found += set(mine[at:end]) ^ set(theirs[there:their_end])
+        at, there = end, their_end
+        yield
+    found += set(mine[at:]) ^ set(theirs[there:])
+    yield
 
 
 def _zone_count(weights: dict[str, float], zones: dict[str, str]) -> int:

@@ -265,7 +265,8 @@ def test_queries_keep_their_version_while_the_ring_changes(monkeypatch: pytest.M
 def test_large_changes_give_the_points_of_a_new_ring(algorithm: str) -> None:
     ring = HashRing({}, 1_024, algorithm)
     for weights in ({"a": 5, "b": 1}, {"a": 4.5, "b": 1}, {"a": 1, "b": 6}, {"b": 6.1, "c": 0.1}):
-        ring = ring.changed(weights, {})
+        before, ring = ring, ring.changed(weights, {})
+        assert set(finish(before.differences(ring))) == set(before.circle) ^ set(ring.circle)
         expected = [
             point + member.encode()
             for member, count in ring.algorithm.counts(weights, 1_024).items()

@@ -12,14 +12,15 @@
 - `since` is the fencing token. It is greater than that of all earlier owners of the partition.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import product
+from math import inf
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftcoord.hashring import HashRing, Span, moved_in_steps, owned
+from raftcoord.hashring import HashRing, moved_in_steps, owned
 from raftcoord.machine.rings.partitions import (
     BUCKETS,
     NO_OWNER,
@@ -77,32 +78,17 @@ class MemberChange(NamedTuple):
 Incarnations = Mapping[tuple[str, int], Incarnation]
 
 
-class FrozenHandoff:
-    """The partitions and incarnations of a ring at one moment, unaffected by later changes."""
+class _Released(dict[int, float]):
+    """Incarnation → its `released`, looked up on first use. Infinite if it has been deleted."""
 
-    def __init__(self, name: str, parts: PartitionEditor, incarnations: Incarnations) -> None:
+    def __init__(self, name: str, incarnations: Incarnations) -> None:
         self._name = name
-        self._parts = parts
-        self.incarnations = incarnations
+        self._incarnations = incarnations
 
-    def at(self, position: bytes) -> Partition:
-        """Return the partition that contains a position."""
-        return _cleaned(self._name, self.incarnations, self._parts.at(position))
-
-    def parts_of(
-        self, born: int, spans: Iterable[Span | None]
-    ) -> Iterator[tuple[int, int, int, bool] | None]:
-        """Yield (first, last, token, settled) for an incarnation's partitions, None between steps.
-
-        Args:
-            spans: the result of `owned_in_steps` for its member.
-        """
-        for span in filter(None, spans):
-            for first, last, part in self._parts.within(*span):
-                if part.owner == born:
-                    former = _cleaned(self._name, self.incarnations, part).former
-                    yield first, last, part.since, former == NO_OWNER
-                yield None
+    def __missing__(self, born: int) -> float:
+        known = self._incarnations.get((self._name, born))
+        released = self[born] = inf if known is None else known.released
+        return released
 
 
 class Handoff:
@@ -128,18 +114,17 @@ class Handoff:
 
     def at(self, name: str, position: bytes) -> Partition:
         """Return the partition that contains a position."""
-        return _cleaned(name, self.incarnations.rows, self._editor(name).at(position))
+        return self._editor(name).cleaned_at(position)
 
-    def frozen(self, name: str) -> FrozenHandoff:
-        """Return a copy of the ring's current handoff state."""
+    def frozen(self, name: str) -> PartitionEditor:
+        """Return a copy of the ring's current partitions, unaffected by later changes."""
         rows = self.parts.rows
         kept = {key: parts for key in product((name,), range(BUCKETS)) if (parts := rows.get(key))}
-        editor = PartitionEditor(kept, name, self.filled[name])
-        return FrozenHandoff(name, editor, self._known(name))
+        return PartitionEditor(kept, name, self.filled[name], _Released(name, self._known(name)))
 
     def _editor(self, name: str) -> PartitionEditor:
-        clean = partial(_cleaned, name, self.incarnations.rows)
-        return PartitionEditor(self.parts.rows, name, self.filled[name], clean)
+        released = _Released(name, self.incarnations.rows)
+        return PartitionEditor(self.parts.rows, name, self.filled[name], released)
 
     def _known(self, name: str) -> dict[tuple[str, int], Incarnation]:
         """Return a copy of the ring's incarnations, in the order of joining."""
@@ -296,16 +281,6 @@ class Handoff:
 
 def _born(member: Member | None) -> int:
     return NO_OWNER if member is None or member.born is None else member.born
-
-
-def _cleaned(name: str, incarnations: Incarnations, part: Partition) -> Partition:
-    """Return the partition, clearing a former owner that has acknowledged or lost its session."""
-    if part.former == NO_OWNER:
-        return part
-    former = incarnations.get((name, part.former))
-    if former is not None and part.lost > former.released:
-        return part
-    return Partition(part.last, part.owner, part.since, NO_OWNER, 0)
 
 
 def _with_owner(owner: int, version: int, dead: int, part: Partition) -> Partition:

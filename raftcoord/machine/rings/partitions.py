@@ -5,12 +5,13 @@ only the buckets that it touches: one in thirty for a ring with 1,000 members an
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raftcoord.hashring import Span
 from raftcoord.steps import Steps
 
 BUCKETS = 1 << 12
@@ -52,7 +53,8 @@ class PartitionEditor:
 
     Args:
         filled: bitmap of the non-empty buckets.
-        clean: applied to the partitions of a bucket when it is copied.
+        released: former owner → the last version whose losses it has acknowledged. Such owners
+            are cleared from the partitions of a bucket when it is copied.
     """
 
     def __init__(
@@ -60,12 +62,12 @@ class PartitionEditor:
         rows: dict[tuple[str, int], Partitions],
         name: str,
         filled: int,
-        clean: Callable[[Partition], Partition] = lambda part: part,
+        released: Mapping[int, float],
     ) -> None:
         self._rows = rows
         self._name = name
         self._touched: dict[int, list[Partition]] = {}
-        self._clean = clean
+        self._released = released
         self.filled = filled
         self._width = len(rows[name, BUCKETS - 1][-1].last)
 
@@ -74,9 +76,19 @@ class PartitionEditor:
         touched = self._touched.get(number)
         if touched is None:
             row = self._rows.get((self._name, number)) or ()
-            touched = [part if part.former == NO_OWNER else self._clean(part) for part in row]
+            released = self._released  # the condition of `clean`, without a call for each
+            touched = [
+                self.clean(part) if part.former and part.lost <= released[part.former] else part
+                for part in row
+            ]
             self._touched[number] = touched
         return touched
+
+    def clean(self, part: Partition) -> Partition:
+        """Return the partition without a former owner that has acknowledged or lost its session."""
+        if part.former == NO_OWNER or part.lost > self._released[part.former]:
+            return part
+        return Partition(part.last, part.owner, part.since, NO_OWNER, 0)
 
     def at(self, position: bytes) -> Partition:
         """Return the partition that contains a position."""
@@ -87,13 +99,27 @@ class PartitionEditor:
         assert part is not None, "the last partition ends at the highest position"
         return part
 
-    def within(self, first: int, last: int) -> Iterator[tuple[int, int, Partition]]:
-        """Yield the partitions that overlap a range, each with both ends of the overlap."""
-        while first <= last:
-            part = self.at(first.to_bytes(self._width))
-            end = min(int.from_bytes(part.last), last)
-            yield first, end, part
-            first = end + 1
+    def cleaned_at(self, position: bytes) -> Partition:
+        """Return the partition that contains a position, as `clean` leaves it."""
+        return self.clean(self.at(position))
+
+    def owned_by(
+        self, born: int, spans: Iterable[Span | None]
+    ) -> Iterator[tuple[int, int, int, bool] | None]:
+        """Yield (first, last, token, settled) for an incarnation's partitions, None between steps.
+
+        Args:
+            spans: the result of `owned_in_steps` for its member.
+        """
+        for start, last in filter(None, spans):
+            first = start
+            while first <= last:
+                part = self.cleaned_at(first.to_bytes(self._width))
+                end = min(int.from_bytes(part.last), last)
+                if part.owner == born:
+                    yield first, end, part.since, part.former == NO_OWNER
+                yield None
+                first = end + 1
 
     def _seen(self, number: int) -> list[Partition] | Partitions:
         touched = self._touched.get(number)
@@ -124,11 +150,11 @@ class PartitionEditor:
 
     def _cut(self, position: bytes) -> None:
         """Split a partition so that one ends at this position."""
-        part = self._clean(self.at(position))
+        part = self.at(position)
         if part.last != position:
             number = bucket_of(position)
             parts = self.bucket(number)
-            parts.insert(place(parts, position), replace(part, last=position))
+            parts.insert(place(parts, position), replace(self.clean(part), last=position))
             self.filled |= 1 << number
 
     def merged_buckets(self) -> Iterator[tuple[int, Partitions]]:

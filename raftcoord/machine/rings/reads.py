@@ -98,7 +98,7 @@ class RingReads:
             spans = owned_in_steps((yield from loading), member_id)
             if handoff is None or born is None:
                 return (yield from merged(spans))
-            return (yield from merged(handoff.parts_of(born, spans)))
+            return (yield from merged(handoff.owned_by(born, spans)))
 
         return Owned(ring.version, 2 * ALGORITHMS[ring.settings.hash].width, ranges())
 
@@ -176,7 +176,7 @@ class RingReads:
 
         if len(keys) <= FEW_KEYS:
             return list(states(partial(self.handoff.at, name)))
-        return states(self.handoff.frozen(name).at)
+        return states(self.handoff.frozen(name).cleaned_at)
 
     def _server(self, name: str, part: Partition) -> Incarnation | None:
         """Return the incarnation that may serve a partition now, or None."""

@@ -18,6 +18,7 @@ MAX_QUOTED = 40
 MAX_ENCODED = 16 * bounds.META_BYTES
 """Bytes that a valid `meta` can have as sent, without white space. An escape in JSON takes six
 bytes for one, and a number in MessagePack up to nine."""
+_JSON_TYPES = {dict, list, str, int, float, bool, type(None)}
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
 """Tolerance in milliseconds for the floating-point error of decimal seconds."""
@@ -143,10 +144,14 @@ def _bad_value(field: str, problem: str, kind: str) -> Malformed:
 
 def _is_json(value: Any) -> bool:
     """Return False for values that only MessagePack has: non-string keys, bytes, times, NaN."""
-    if isinstance(value, dict):
-        return all(isinstance(key, str) and _is_json(item) for key, item in value.items())
-    if isinstance(value, list):
-        return all(_is_json(item) for item in value)
-    if isinstance(value, float):
-        return math.isfinite(value)
-    return value is None or isinstance(value, str | int)
+    items = [value]
+    for layer in bounds.layers(value):
+        for container in filter(None, layer):
+            if type(container) is dict:
+                if not set(map(type, container)) <= {str}:
+                    return False
+                items += container.values()
+            else:
+                items += container
+    floats = [item for item in items if type(item) is float]
+    return set(map(type, items)) <= _JSON_TYPES and all(map(math.isfinite, floats))

@@ -5,7 +5,6 @@ import re
 from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable
 from typing import Annotated, Any, Generic, NoReturn, TypeVar, cast, get_args, get_origin
-from urllib.parse import parse_qsl
 
 import msgspec
 from aiohttp.web import BaseRequest, RequestPayloadError
@@ -33,6 +32,7 @@ MAX_QUOTED = 200
 _T = TypeVar("_T")
 _AT = re.compile(r" - at (?:`key` in )?`\$\.?(.*)`$")
 _NAMED = re.compile(r"(?:unknown|required) field `([^`]*)`")
+_LONE_PERCENT = re.compile(b"%(?![0-9A-Fa-f]{2})")
 _QUOTED = re.compile("`([^`]*)`?")
 _WORDS = {
     "int": "a whole number",
@@ -284,13 +284,7 @@ class Request:
         if not self.query_string:
             return {}
         try:
-            pairs = parse_qsl(
-                self.query_string,
-                keep_blank_values=True,
-                strict_parsing=True,
-                errors="strict",
-                max_num_fields=MAX_QUERY_FIELDS,
-            )
+            pairs = _parse_query(self.query_string)
         except ValueError as error:
             raise Malformed(
                 f"the query cannot be read: {error}", field="query", allowed="key=value&…, UTF-8"
@@ -307,6 +301,31 @@ class Request:
                 raise Malformed(f"{key} is given twice", field=key, allowed="one value")
             found[key] = value
         return found
+
+
+def _parse_query(query: str) -> list[tuple[str, str]]:
+    """Do the same as a strict `parse_qsl`, which needs up to 0.3 s for the megabyte of a stream.
+
+    Raises:
+        ValueError: the query is invalid.
+    """
+    if query.count("&") >= MAX_QUERY_FIELDS:
+        raise ValueError(f"it has more than {MAX_QUERY_FIELDS} fields")
+    pairs = []
+    for field in query.replace("+", " ").split("&"):
+        key, equals, value = field.partition("=")
+        if not equals:
+            raise ValueError(f"{field[:MAX_QUOTED]!r} has no value")
+        pairs.append((_unquote(key), _unquote(value)))
+    return pairs
+
+
+def _unquote(text: str) -> str:
+    r"""Percent-decode UTF-8 in C, by rewriting each %41 as the escape \x41."""
+    if "%" not in text:
+        return text
+    escaped = _LONE_PERCENT.sub(b"%25", text.encode().replace(b"\\", b"%5C")).replace(b"%", b"\\x")
+    return escaped.decode("unicode_escape").encode("latin-1").decode()
 
 
 def parse_int(

@@ -67,7 +67,7 @@ BATCH_BYTES = 64 << 10
 """Maximum commands and bytes per entry, so that applying it does not block the loop for long."""
 WEIGHTS: dict[type, int] = {
     **dict.fromkeys((CloseSession, DeleteRing, ForceRelease), 64),
-    **dict.fromkeys((AcquireLocks, JoinRing, LeaveRing, ReleaseLocks), 8),
+    **dict.fromkeys((AcquireLocks, JoinRing, LeaveRing, ReleaseLocks), 16),
 }
 """Places in a batch for the commands that can change thousands of records. An entry is applied in
 slices, but committing it and waking its waiters takes one turn."""

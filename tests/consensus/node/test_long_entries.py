@@ -4,8 +4,11 @@ import asyncio
 from itertools import pairwise
 from typing import Any
 
+import pytest
+
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.node import Node
+from raftcoord.consensus.timing import SLICE, slice_timer
 from tests.consensus.harness.lockstep import Log
 from tests.consensus.node.test_node import LoopEnvironment, proposed, settings
 
@@ -46,3 +49,10 @@ def test_timers_and_syncs_add_no_slices_to_an_iteration() -> None:
     asyncio.run(scenario())
     assert machine.seen[0] == b"long"
     assert max(later - earlier for earlier, later in pairwise(seen)) == 1
+
+
+@pytest.mark.parametrize(("resuming", "length"), [(0, 1), (1, 2), (10, 3)])
+def test_a_slice_grows_with_the_time_to_resume(resuming: int, length: int) -> None:
+    times = iter([0, resuming, resuming + length - 0.1, resuming + length + 0.1])
+    is_over = slice_timer(lambda: next(times) * SLICE)
+    assert [is_over(), is_over(), is_over()] == [False, False, True]

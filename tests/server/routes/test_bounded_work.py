@@ -2,17 +2,20 @@
 
 import asyncio
 import itertools
-from typing import Any
+from typing import Any, cast
+from urllib.parse import parse_qsl
 
 import msgspec
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
 from raftcoord.server import context
 from raftcoord.server.api import pacing
 from raftcoord.server.api.pacing import Pacer
-from raftcoord.server.api.request import MAX_LIST, Body
+from raftcoord.server.api.request import MAX_LIST, Body, Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.steps import Steps
 from tests.server.harness import in_loop, raise_level, served
@@ -92,6 +95,18 @@ def test_an_oversized_list_is_rejected_before_its_entries_are_decoded() -> None:
     body: Body[Any] = Body(msgspec.defstruct("Saga", [("steps", list[Step] | None)]), {})
     with pytest.raises(Malformed, match="steps"):
         body.decode(msgspec.json.encode({"steps": [{}] * 2 * MAX_LIST}), msgpack=False)
+
+
+@given(st.lists(st.sampled_from([*"%+=\\xé4C", "%41", "%C3", "%A9", "%2", "%5c"])).map("".join))
+def test_a_query_is_decoded_like_the_standard_library(value: str) -> None:
+    request = Request(cast(Any, None), [], f"key={value}")
+    try:
+        expected = dict(parse_qsl(request.query_string, keep_blank_values=True, errors="strict"))
+    except UnicodeDecodeError:
+        with pytest.raises(Malformed):
+            request.query("key")
+    else:
+        assert request.query("key") == expected
 
 
 @in_loop
