@@ -19,7 +19,8 @@ from bench.report.terminal import console, show, show_changes, show_comparison
 from bench.runner import measure
 from bench.scenarios import ALL, Plan
 from bench.scenarios.stages import STAGES
-from bench.smoke import smoke
+from bench.scenarios.stalls.measure import report, stalls
+from bench.smoke import smoke, smoke_stalls
 from bench.systems import KINDS
 from bench.systems.processes import BenchError
 from bench.versus import CASES, commit_of, comparison, versus
@@ -50,7 +51,9 @@ def _go(options: argparse.Namespace) -> int:
         print(f"{'stages':<13} {STAGES}")
         return 0
     if options.smoke:
-        return smoke(options.data, _say)
+        return smoke(options.data, _say) | smoke_stalls(options.data, _say)
+    if options.stalls:
+        return report(stalls(options.data, is_short=options.quick))
     if options.versus:
         return _compare_revisions(options)
     # Read first, so that an unreadable file does not waste minutes of measuring.
@@ -135,6 +138,11 @@ def _parser() -> argparse.ArgumentParser:
         "--smoke",
         action="store_true",
         help="check in under a minute that no request costs too much",
+    )
+    parser.add_argument(
+        "--stalls",
+        action="store_true",
+        help="check that no request stalls a node; with --quick, without large states",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="file for the results")
     parser.add_argument(

@@ -17,6 +17,7 @@ from time import monotonic, process_time
 from bench.folders import data_folder
 from bench.load.jobs import Job
 from bench.load.process import generate
+from bench.scenarios.stalls.measure import stalls
 from bench.systems.nodes import HOST, System, running
 from bench.systems.processes import BenchError
 from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
@@ -119,6 +120,7 @@ def cycled(system: System) -> float:
 MACHINE = Check("a lock+unlock in the state machine", 16, applied)
 LOOKUP = Check("a lookup in a client's ring", 0.25, looked_up)
 CYCLE_LIMIT = 36.0  # measured: 18.5 to 23.8 units on Python 3.11
+STALL_LIMIT = 40_000.0
 
 
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:
@@ -134,10 +136,22 @@ def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raft
     return int(any(exceeded))
 
 
+def smoke_stalls(data: Path, say: Callable[[str], None]) -> int:
+    """Run the short stall scenario. Return 1 if a turn of a node's event loop is too long."""
+    before = calibrate()
+    found = stalls(data, is_short=True)
+    case = max(found, key=found.__getitem__)
+    units = 2 * found[case] / (before + calibrate())
+    return int(_verdict(f"the longest stall ({case})", units, STALL_LIMIT, say))
+
+
 def judge(check: Check, say: Callable[[str], None]) -> bool:
     """Report a check's cost, and return whether it exceeds the limit."""
-    units = check.units()
-    exceeded = units > check.limit
+    return _verdict(check.what, check.units(), check.limit, say)
+
+
+def _verdict(what: str, units: float, limit: float, say: Callable[[str], None]) -> bool:
+    exceeded = units > limit
     verdict = "TOO MUCH" if exceeded else "fine"
-    say(f"{check.what}: {units:.3g} units of plain Python, at most {check.limit:g}: {verdict}")
+    say(f"{what}: {units:.3g} units of plain Python, at most {limit:g}: {verdict}")
     return exceeded

@@ -24,6 +24,8 @@ class Raftcoord(System):
     """
 
     name = "raftcoord"
+    http_keys = ""
+    """Additional lines for the table `http`."""
 
     def __init__(self, folder: Path, more: str = "", source: Path = ROOT) -> None:
         super().__init__(folder)
@@ -52,7 +54,7 @@ class Raftcoord(System):
         for name, http, peer in members:
             (self.folder / f"{name}.toml").write_text(
                 f'[node]\nid = "{name}"\ndata = "{self.folder / name}"\n'
-                f'[http]\nhost = "{HOST}"\nport = {http}\n'
+                f'[http]\nhost = "{HOST}"\nport = {http}\n{self.http_keys}'
                 f'[peers]\nhost = "{HOST}"\nport = {peer}\nsecret_file = "{secret}"\n'
                 f'[cluster]\nname = "bench"\n{table}{self._more}',
                 encoding="utf-8",

@@ -1,0 +1,8 @@
+"""The longest turn of a node's event loop that a request causes: `python3 -m bench --stalls`.
+
+- `routes`: every route with its largest allowed and its smallest refused input.
+- `states`: requests that are expensive because of what the cluster holds.
+- `run`: sends the requests and collects the stalls.
+- `measure`: starts the clusters and prints the report.
+- `timed_node`: a node that records the processor time of its turns.
+"""

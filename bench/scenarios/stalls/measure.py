@@ -1,0 +1,55 @@
+"""Runs the sections of the stall scenario, and reports their stalls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+import aiohttp
+
+from bench.folders import data_folder
+from bench.scenarios.stalls import routes, states
+from bench.scenarios.stalls.run import Run, TimedCluster
+from bench.systems.nodes import running
+
+LIMIT = 0.1
+"""Processor seconds that one turn may take: a quarter of the shortest election timeout."""
+
+Section = Callable[[Run], Awaitable[None]]
+
+
+def measure(
+    cluster: TimedCluster, sections: Sequence[Section], *, is_short: bool
+) -> dict[str, float]:
+    """Return the longest stall of each case in seconds. Raises BenchError."""
+
+    async def run_all() -> dict[str, float]:
+        connector, timeout = aiohttp.TCPConnector(limit=0), aiohttp.ClientTimeout(total=600)
+        async with aiohttp.ClientSession(connector=connector, timeout=timeout) as http:
+            run = Run(cluster, http, is_short)
+            for section in sections:
+                await section(run)
+            return run.stalls
+
+    with running([cluster]):
+        return asyncio.run(run_all())
+
+
+def stalls(data: Path, *, is_short: bool) -> dict[str, float]:
+    """Measure all routes, and unless `is_short`, the large states on a second cluster."""
+    with data_folder(data, anywhere=True) as folder:
+        found = measure(TimedCluster(folder / "routes"), routes.SECTIONS, is_short=is_short)
+        if not is_short:
+            found |= measure(TimedCluster(folder / "states"), states.SECTIONS, is_short=False)
+    return found
+
+
+def report(found: dict[str, float]) -> int:
+    """Print the cases, the longest stall last. Return 1 if it exceeds the limit."""
+    for label in sorted(found, key=found.__getitem__):
+        print(f"{found[label] * 1000:6.1f} ms  {label}")
+    longest = max(found.values())
+    verdict = "TOO LONG" if longest > LIMIT else "fine"
+    print(f"longest stall of {len(found)} cases: {longest:.3f} s, at most {LIMIT:g}: {verdict}")
+    return int(longest > LIMIT)
