@@ -95,7 +95,7 @@ class Sessions:
                 raise Misused(text, reason="ended")
         for session in self._find():
             session.flush()
-            session.flush()  # what the first one's after_flush hooks have changed
+            session.flush()  # an after_flush hook may have added changes
         while self._savepoints:
             # Not commit(), which would call the after_commit hooks before the real commit.
             for _, on_connection, *_ in set(self._savepoints[-1]._connections.values()):
