@@ -17,10 +17,8 @@ from pathlib import Path
 
 HUB = "198.18.0.1"
 """Address of the name server and of the Service, from the range for tests (RFC 2544)."""
-SPEEDUP = 6
-"""Factor by which the DNS cache and minReadySeconds are both shortened."""
-DNS_CACHE = 30 / SPEEDUP
-"""Seconds for which responses are cached, negative ones too. kubeadm gives CoreDNS 30."""
+DNS_CACHE = 30.0
+"""Seconds for which kubeadm's CoreDNS caches responses, negative ones too."""
 
 
 def run(*command: object, script: str = "") -> None:
@@ -58,21 +56,37 @@ def attach(pid: int, number: int) -> str:
     return address
 
 
-def serve_dns(records: Callable[[], dict[str, str]]) -> None:
+class DnsCache:
+    """The addresses that the name server returns: each is kept for `seconds` after its lookup."""
+
+    def __init__(self, records: Callable[[], dict[str, str]], seconds: float) -> None:
+        self._records = records
+        self.reset(seconds)
+
+    def reset(self, seconds: float) -> None:
+        """Forget all responses, and keep future ones for `seconds`."""
+        self._seconds = seconds
+        self._cached: dict[str, tuple[float, str | None]] = {}
+
+    def lookup(self, name: str) -> str | None:
+        expires, address = self._cached.get(name, (0.0, None))
+        if expires < time.monotonic():
+            address = self._records().get(name)
+            self._cached[name] = time.monotonic() + self._seconds, address
+        return address
+
+
+def serve_dns(cache: DnsCache) -> None:
     """Respond to queries for A records (RFC 1035 §4.1)."""
     server = socket.socket(type=socket.SOCK_DGRAM)
     server.bind((HUB, 53))
-    cache: dict[str, tuple[float, str | None]] = {}
     while True:
         query, sender = server.recvfrom(512)
         labels, at = [], 12
         while size := query[at]:
             labels.append(query[at + 1 : at + 1 + size].decode())
             at += 1 + size
-        name = ".".join(labels)
-        if name not in cache or cache[name][0] < time.monotonic():
-            cache[name] = time.monotonic() + DNS_CACHE, records().get(name)
-        address, record = cache[name][1], b""
+        address, record = cache.lookup(".".join(labels)), b""
         if address and query[at + 1 : at + 3] == b"\0\1":
             record = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(address)
         header = struct.pack("!5H", 0x8580 if address else 0x8583, 1, bool(record), 0, 0)

@@ -1,12 +1,16 @@
 """The procedures of docs/kubernetes.md, played under load. `test_manifests` starts this module."""
 
+import copy
 import json
+import math
+import os
 import re
 import shlex
 import ssl
 import sys
 import threading
 import time
+import traceback
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,11 +24,16 @@ import yaml
 from raftcoord.client import Client
 from tests.certificates import DAY, CertificateFolder
 from tests.cluster.harness import wait_for
-from tests.project.kubernetes.pods import StatefulSet
+from tests.project.kubernetes.controller import VERSIONS, Version
+from tests.project.kubernetes.network import DNS_CACHE, background
+from tests.project.kubernetes.statefulset import PATIENCE, StatefulSet
 from tests.project.runner import ROOT
+from tests.released import LATEST, released_build
 
 PAGE = (ROOT / "docs" / "kubernetes.md").read_text()
-LATER = ["raftcoord-3", "raftcoord-4"]
+STOP_WAIT = "RAFTCOORD_NODE_STOP_WAIT"
+SPEEDUP = 6
+"""Factor by which waits are shortened where a play does not depend on them."""
 
 
 def documented(part: str) -> list[str]:
@@ -36,9 +45,8 @@ def documented(part: str) -> list[str]:
 class Play:
     """Operator and clients of one StatefulSet."""
 
-    def __init__(self, folder: Path) -> None:
-        self.set = StatefulSet(folder, list(yaml.safe_load_all(sys.stdin)))
-        self.initial = [f"raftcoord-{n}" for n in range(self.set.spec["replicas"])]
+    def __init__(self, folder: Path, version: Version) -> None:
+        self.set = StatefulSet(folder, list(yaml.safe_load_all(sys.stdin)), version)
         self.issuer = CertificateFolder(folder)
         self.certificate = self.set.objects.get(("Certificate", "raftcoord-tls"))
         self.tls = ssl.create_default_context(cafile=self.issuer.ca)
@@ -55,9 +63,16 @@ class Play:
         with urllib.request.urlopen(request, timeout=20, context=self.tls) as response:
             return json.load(response)
 
+    def write(self) -> None:
+        self.request("/v1/sessions", {"ttl": 5})
+
     @contextmanager
-    def load(self, title: str) -> Iterator[None]:
-        """Hold a lock and keep writing during the block. Any failed request fails the play."""
+    def load(self, title: str, *, plain: bool = True) -> Iterator[None]:
+        """Hold a lock and keep writing during the block. Any failed request fails the play.
+
+        Args:
+            plain: whether to add a client that never retries.
+        """
         done = threading.Event()
 
         def repeat(action: Callable[[], object]) -> str:
@@ -78,17 +93,19 @@ class Play:
             client.lock("held", ttl=15),
             ThreadPoolExecutor() as workers,
         ):
-            locks = workers.submit(repeat, lock)
-            writes = workers.submit(repeat, lambda: self.request("/v1/sessions", {"ttl": 5}))
+            loads = {"locks": workers.submit(repeat, lock)}
+            if plain:
+                loads["plain writes"] = workers.submit(repeat, self.write)
             try:
                 yield
             finally:
                 done.set()
-            print(f"{title}: locks {locks.result()}, plain writes {writes.result()}", flush=True)
+            results = ", ".join(f"{name} {load.result()}" for name, load in loads.items())
+            print(f"{title}: {results}", flush=True)
 
     def expect_voters(self) -> None:
         """Wait until all pods are ready, and exactly they are the voters."""
-        self.set.wait_until_ready()
+        self.set.wait_for_rollout()
 
         def voters() -> set[str]:
             return {one["id"] for one in self.request("/v1/cluster")["members"] if one["voter"]}
@@ -96,7 +113,8 @@ class Play:
         wait_for(lambda: voters() == set(self.set.pods), "the pods are the voters")
 
     def logged(self, name: str, text: str) -> int:
-        return (self.set.folder / f"{name}.log").read_text().count(text)
+        log = self.set.folder / f"{name}.log"
+        return log.read_text().count(text) if log.exists() else 0
 
     def issue_certificate(self) -> None:
         """Write the Secret as cert-manager does, and wait until running pods present it."""
@@ -111,79 +129,173 @@ class Play:
             at = pod.address, pod.ports["api"]
             wait_for(lambda at=at: ssl.get_server_certificate(at) == pem.decode(), "the renewal")
 
+    def set_variable(self, name: str, value: str | None) -> None:
+        """Change a variable of the template; None removes it."""
+        others = [one for one in self.set.container["env"] if one["name"] != name]
+        own = [] if value is None else [{"name": name, "value": value}]
+        self.set.container["env"] = others + own
+
+    def install(self) -> None:
+        """Create the cluster, with the pod that a rollout replaces last as its leader."""
+        self.set.dns.reset(1)
+        background(self.set.control)
+        self.expect_voters()
+        self.set.pods["raftcoord-0"].execute("raftcoord", "cluster", "transfer", "raftcoord-0")
+        self.set.dns.reset(DNS_CACHE)
+
+    def remove_protection(self) -> None:
+        self.set_variable(STOP_WAIT, None)
+        self.set.container["readinessProbe"]["httpGet"]["path"] = "/readyz"
+
+    # Rollouts, with the manifests' own waits and the full DNS cache.
+
+    def rollout(self) -> None:
+        self.install()
+        with self.load("rollout"):
+            self.set.restart()
+            self.expect_voters()
+
+    def unprotected_rollout(self) -> None:
+        """Show that the stand-in is harsh enough: without the options, the quorum is lost."""
+        self.remove_protection()
+        self.install()
+        self.set.dns.reset(math.inf)  # on a slow machine, 30 s could pass during the rollout
+        self.set.restart()
+
+        def fails() -> bool:
+            try:
+                self.write()
+            except OSError:
+                return True
+            return False
+
+        wait_for(fails, "a write fails", PATIENCE)
+        assert not any(self.logged(name, "the quorum needs it") for name in self.set.names)
+
+    def rollout_beside_an_unready_pod(self) -> None:
+        self.install()
+        with self.load("rollout beside an unready pod"):
+            self.set.unschedulable = {"raftcoord-0"}
+            self.set.delete("raftcoord-0")
+            self.set.restart()
+            wait_for(
+                lambda: self.logged("raftcoord-2", "the quorum needs it"), "the stop waits", 60
+            )
+            self.set.unschedulable = set()
+            self.expect_voters()
+
+    def upgrade(self) -> None:
+        current = copy.deepcopy(self.set.container)
+        self.remove_protection()
+        self.set.container["image"] = str(released_build(LATEST))
+        self.install()
+        with self.load("upgrade"):
+            with self.set.apply():
+                self.set.container.update(current)
+            self.expect_voters()
+
+    def all_pods_deleted(self) -> None:
+        self.install()
+        # The Service has only terminating pods, so it also sends connections to one that exits.
+        with self.load("all pods deleted", plain=False):
+            self.set.delete(*self.set.names)
+            self.expect_voters()
+
+    # The other procedures, with shortened waits.
+
+    def procedures(self) -> None:
+        (wait,) = [one["value"] for one in self.set.container["env"] if one["name"] == STOP_WAIT]
+        self.set_variable(STOP_WAIT, str(float(wait) / SPEEDUP))
+        self.set.spec["minReadySeconds"] /= SPEEDUP
+        self.set.dns.reset(DNS_CACHE / SPEEDUP)
+        self.first_start()
+        self.disruptions()
+        self.scaling()
+        self.restore()
+        self.recover()
+
     def first_start(self) -> None:
         """Create the cluster, after one pod was deleted while it waited for the others."""
         self.issue_certificate()
-        self.set.create("raftcoord-0")
+        self.set.unschedulable = {"raftcoord-1", "raftcoord-2"}
+        background(self.set.control)
         wait_for(lambda: self.logged("raftcoord-0", "has no data"), "the first pod waits", 60)
         self.set.delete("raftcoord-0")
-        self.set.create(*self.initial)
+        self.set.unschedulable = set()
         self.expect_voters()
         self.set.pods["raftcoord-0"].execute(*documented("cluster show"))
         assert self.set.pods["raftcoord-0"].execute(*documented("access operator"))
 
+    @contextmanager
+    def absent(self, name: str) -> Iterator[None]:
+        """Delete a pod, and let its successor start only after the block."""
+        self.set.unschedulable = {name}
+        self.set.delete(name)
+        yield
+        self.set.unschedulable = set()
+        self.expect_voters()
+
     def disruptions(self) -> None:
         with self.load("rolling restart"):
             self.issue_certificate()
-            self.set.roll()
-        with self.load("drained leader"):
-            leader = self.request("/v1/status")["leader"]
-            self.set.delete(leader)
+            self.set.restart()
+            self.expect_voters()
+        with self.load("drained leader"), self.absent(self.request("/v1/status")["leader"]):
             goal = self.token + 200
             wait_for(lambda: self.token > goal, "two pods keep granting locks")
-            self.set.create(leader)
-            self.expect_voters()
-        with self.load("lost volume"):
-            joins = self.logged("raftcoord-0", "joins the cluster")
-            self.set.delete("raftcoord-0")
+        joins = self.logged("raftcoord-0", "joins the cluster")
+        with self.load("lost volume"), self.absent("raftcoord-0"):
             del self.set.claims["raftcoord-0"]
-            self.set.create("raftcoord-0")
-            self.expect_voters()
-            assert self.logged("raftcoord-0", "joins the cluster") == joins + 1
+        assert self.logged("raftcoord-0", "joins the cluster") == joins + 1
 
     def scaling(self) -> None:
         with self.load("five, three, five"):
-            self.set.create(*LATER)
+            self.set.scale(5)
             self.expect_voters()
-            for name in reversed(LATER):
-                self.set.delete(name)
-                self.set.pods["raftcoord-0"].execute(*documented(f"remove {name}"))
+            for replicas in (4, 3):
+                self.set.scale(replicas)
+                self.set.pods["raftcoord-0"].execute(*documented(f"remove raftcoord-{replicas}"))
             self.expect_voters()
-            self.set.create(*LATER)
+            self.set.scale(5)
             self.expect_voters()
 
     def restore(self) -> None:
         backup = self.set.pods["raftcoord-0"].execute(*documented("snapshot save"))
-        self.set.claims.clear()
-        with self.maintenance("restored"):
+        with self.maintenance("restored", lost=list(self.set.claims)):
             for pod in self.set.pods.values():
                 pod.execute(*documented("snapshot restore"), stdin=backup)
 
     def recover(self) -> None:
-        del self.set.claims["raftcoord-0"], self.set.claims["raftcoord-1"]
-        with self.maintenance("recovered"):
+        with self.maintenance("recovered", lost=["raftcoord-0", "raftcoord-1"]):
             self.set.pods["raftcoord-2"].execute(*documented("recover"))
 
     @contextmanager
-    def maintenance(self, cluster: str) -> Iterator[None]:
+    def maintenance(self, cluster: str, lost: list[str]) -> Iterator[None]:
         """Run idle pods under a new cluster name during the block; then check the new cluster."""
-        self.set.delete(*self.set.pods, force=True)
-        self.set.container["env"].append({"name": "RAFTCOORD_CLUSTER_NAME", "value": cluster})
+        self.set.scale(0)
+        for name in lost:
+            del self.set.claims[name]
+        self.set_variable("RAFTCOORD_CLUSTER_NAME", cluster)
         self.set.container["command"] = json.loads(re.findall(r"`command: (\[.*?\])`", PAGE)[0])
-        self.set.create(*self.initial)
+        self.set.scale(3)
+        wait_for(lambda: len(self.set.pods) == 3, "the idle pods run")
         yield
-        self.set.delete(*self.initial, force=True)
-        del self.set.container["command"]
-        self.set.create(*self.initial)
+        with self.set.apply():
+            del self.set.container["command"]
+            for pod in self.set.pods.values():
+                pod.delete(force=True)
         self.expect_voters()
         with self.load(cluster):  # fails unless the tokens continue above the old ones
             assert self.request("/v1/status")["cluster"] == cluster
 
 
+def _fail(error: threading.ExceptHookArgs) -> None:
+    """End the play after an exception in the controller or the kubelet."""
+    traceback.print_exception(error.exc_value)
+    os._exit(1)
+
+
 if __name__ == "__main__":
-    play = Play(Path(sys.argv[1]))
-    play.first_start()
-    play.disruptions()
-    play.scaling()
-    play.restore()
-    play.recover()
+    threading.excepthook = _fail
+    folder, version, scene = sys.argv[1:]
+    getattr(Play(Path(folder), VERSIONS[version]), scene)()

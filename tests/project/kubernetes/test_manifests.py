@@ -12,10 +12,14 @@ import yaml
 from chaos.nemesis.network.namespaces import unsupported_reason
 from raftcoord.server.config.config import load
 from raftcoord.server.process import _host_names
+from tests.project.kubernetes.network import DNS_CACHE
 from tests.project.kubernetes.pods import environment
 from tests.project.runner import ROOT
+from tests.released import LATEST, released_build
 
 MANIFESTS = ROOT / "docs" / "deploy" / "kubernetes"
+SHUTDOWN = 5
+"""Seconds that the manual allows for a shutdown after the wait."""
 
 
 def test_a_pod_accepts_the_names_of_its_services(tmp_path: Path) -> None:
@@ -29,9 +33,42 @@ def test_a_pod_accepts_the_names_of_its_services(tmp_path: Path) -> None:
             assert name + suffix in _host_names(config)
 
 
+def test_the_grace_period_covers_the_wait_for_the_quorum() -> None:
+    spec = yaml.safe_load((MANIFESTS / "base/statefulset.yaml").read_text())["spec"]
+    pod = spec["template"]["spec"]
+    (container,) = pod["containers"]
+    pre_stop = float(container["lifecycle"]["preStop"]["exec"]["command"][1])
+    wait = float(environment(container, "raftcoord-0", "shop")["RAFTCOORD_NODE_STOP_WAIT"])
+    assert DNS_CACHE < wait <= pod["terminationGracePeriodSeconds"] - pre_stop - SHUTDOWN
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("variant", ["base", "tls"])
-def test_the_procedures_fail_no_request(tmp_path: Path, variant: str) -> None:
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("variant", "version", "scene"),
+    [
+        ("base", "1.33", "procedures"),
+        ("tls", "1.34", "procedures"),
+        ("base", "1.33", "rollout"),
+        ("base", "1.33", "upgrade"),
+        ("base", "1.34", "rollout_beside_an_unready_pod"),
+        ("base", "1.34", "all_pods_deleted"),
+    ],
+)
+def test_no_request_fails(tmp_path: Path, variant: str, version: str, scene: str) -> None:
+    play(tmp_path, variant, version, scene)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_rollout_without_the_options_fails_a_request(tmp_path: Path) -> None:
+    play(tmp_path, "base", "1.33", "unprotected_rollout")
+
+
+def play(tmp_path: Path, variant: str, version: str, scene: str) -> None:
+    """Run a method of `play.Play` with the controller of a Kubernetes version."""
+    if scene == "upgrade":
+        released_build(LATEST)  # skips the test outside a clone
     pytest.importorskip("cryptography")
     if reason := unsupported_reason():
         pytest.skip(reason)
@@ -44,7 +81,7 @@ def test_the_procedures_fail_no_request(tmp_path: Path, variant: str) -> None:
     # All processes, links and mounts of the play end with its first process.
     private = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
     subprocess.run(
-        [*private, sys.executable, "-m", "tests.project.kubernetes.play", tmp_path],
+        [*private, sys.executable, "-m", "tests.project.kubernetes.play", tmp_path, version, scene],
         input=rendered,
         cwd=ROOT,
         env={"PATH": os.environ["PATH"]},

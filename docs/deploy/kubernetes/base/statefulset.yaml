@@ -5,9 +5,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: raftcoord-members
-  # No pod becomes ready alone. Updates still replace one pod at a time.
+  # No pod becomes ready alone. An update then deletes a pod even while another is unready.
   podManagementPolicy: Parallel
-  # DNS caches a pod's old address for up to 30 s. Two replaced pods could not find each other.
+  # Lets DNS forget a pod's old address. Kubernetes 1.33 ignores this for Parallel.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: raftcoord}
@@ -15,8 +15,8 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: raftcoord}
     spec:
-      # Covers preStop (5 s), the leadership transfer (1 s) and requests in flight (2.5 s).
-      terminationGracePeriodSeconds: 30
+      # Covers preStop (5 s), RAFTCOORD_NODE_STOP_WAIT and the shutdown (5 s).
+      terminationGracePeriodSeconds: 90
       # The variables for Services would start with RAFTCOORD_, like the configuration.
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -52,6 +52,8 @@ spec:
               value: /var/lib/raftcoord/data # the volume's root belongs to root and has lost+found
             - name: RAFTCOORD_NODE_ALLOW_PLAINTEXT
               value: "true"
+            - name: RAFTCOORD_NODE_STOP_WAIT
+              value: "75" # seconds: outlasts another pod's restart and a DNS cache of 30 s
             - name: RAFTCOORD_CLUSTER_NAME
               value: raftcoord
             - name: RAFTCOORD_CLUSTER_INITIAL
@@ -89,12 +91,12 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Outlasts an election, during which no node is ready.
+          # A new pod also waits until it is connected to all live voters.
           readinessProbe:
-            httpGet: {path: /readyz, port: api}
+            httpGet: {path: "/readyz?reached=true", port: api}
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 3
+            failureThreshold: 3 # outlasts an election, during which no node is ready
           lifecycle:
             # Keep serving until every machine has removed this pod from the Service.
             preStop:
