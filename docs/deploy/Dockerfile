@@ -1,6 +1,8 @@
 # Build from the repository root: docker build -f docs/deploy/Dockerfile -t raftcoord .
 # Run a development node on localhost:8080:
 #     docker run -p 127.0.0.1:8080:8080 raftcoord serve --dev --http-host 0.0.0.0 --allow-plaintext
+# Recover a PostgreSQL database's transactions; the health check is only for nodes:
+#     docker run --no-healthcheck raftcoord tx recover --follow --nodes HOST:8080 --dsn URL
 
 FROM python:3.13-slim AS wheel
 COPY pyproject.toml README.md LICENSE /source/
@@ -9,7 +11,8 @@ RUN pip wheel --no-deps --wheel-dir /wheel /source
 
 FROM python:3.13-slim
 COPY --from=wheel /wheel /wheel
-RUN pip install --no-cache-dir "$(echo /wheel/*.whl)[fast,otel]"
+# The base image has no libpq; psycopg's binary package brings its own.
+RUN pip install --no-cache-dir "$(echo /wheel/*.whl)[fast,otel,postgres]" "psycopg[binary]"
 RUN useradd --system --uid 10001 --home-dir /var/lib/raftcoord raftcoord
 RUN install -d -o raftcoord -m 700 /var/lib/raftcoord
 USER raftcoord

@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tomllib
 import urllib.request
+from contextlib import ExitStack, closing
 from pathlib import Path
 from textwrap import fill
 from typing import Any
@@ -26,8 +27,10 @@ import yaml
 from cluster.data.layout import free_port
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.keys import KEYS, Key
+from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.environment import Environment
+from tests.contrib.servers import Server
 from tests.project.runner import ROOT
 
 DEPLOY = ROOT / "docs" / "deploy"
@@ -252,6 +255,28 @@ def test_dockerfile_steps_succeed(tmp_path: Path) -> None:
     done = subprocess.run([program, "serve", "--help"], capture_output=True, text=True, timeout=60)
     assert (done.returncode, "--telemetry-endpoint" in done.stdout) == (0, True), done.stderr
     environment.run("-c", "import uvloop, opentelemetry.exporter.otlp.proto.http")
+    expect_recovery_runs(program, tmp_path / "recover.log")
+
+
+def expect_recovery_runs(program: Path, log: Path) -> None:
+    """Run `tx recover --follow` without this machine's libpq, until it has reached the database."""
+    with ExitStack() as running:
+        server = running.enter_context(closing(Server()))
+        cluster = running.enter_context(MemoryCluster())
+        words = ["tx", "recover", "--follow", "--dsn", server.dsn, "--nodes", cluster.address]
+        errors = running.enter_context(log.open("w"))
+        variables = {"PSYCOPG_IMPL": "binary"}
+        process = subprocess.Popen([program, *words], cwd=log.parent, env=variables, stderr=errors)
+        running.enter_context(process)
+        running.callback(process.kill)
+
+        def is_connected() -> bool:
+            assert process.poll() is None, log.read_text()
+            others = "backend_type = 'client backend' AND pid <> pg_backend_pid() AND query <> ''"
+            return bool(server.do(f"SELECT 1 FROM pg_stat_activity WHERE {others}"))
+
+        wait_for(is_connected, "the recovery queries the database")
+        assert not log.read_text()
 
 
 if __name__ == "__main__":
