@@ -15,7 +15,7 @@ from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.consensus.status import NodeStatus, available_voters
 from raftcoord.errors import NotReady
-from raftcoord.server.operations.health import is_cut_off
+from raftcoord.server.operations.health import is_cut_off, voters_of
 
 _log = logging.getLogger("raftcoord.process")
 
@@ -112,8 +112,7 @@ class Restarts:
             # least one then sees that the other is leaving. If both do, the random pause decides.
             surveys.leaving = True
             views = await self._views_of_others(status)
-            voters = 1 + sum(peer.voter for peer in status.peers.values())
-            if majority := connected_majority(views, voters):
+            if majority := connected_majority(views, voters_of(status)):
                 return majority[0]
             surveys.leaving = False
             if (obstacle := _obstacle(status, views)) != logged:
