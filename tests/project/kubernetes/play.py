@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 import traceback
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -143,16 +144,44 @@ class Play:
         self.set.pods["raftcoord-0"].execute("raftcoord", "cluster", "transfer", "raftcoord-0")
         self.set.dns.reset(DNS_CACHE)
 
+    def probe_url(self, name: str) -> str:
+        """Return the URL of a pod's readiness probe."""
+        pod, get = self.set.pods[name], self.set.container["readinessProbe"]["httpGet"]
+        return f"http://{pod.address}:{pod.ports[get['port']]}{get['path']}"
+
     def remove_protection(self) -> None:
         self.set_variable(STOP_WAIT, None)
         self.set.container["readinessProbe"]["httpGet"]["path"] = "/readyz"
 
-    # Rollouts, with the manifests' own waits and the full DNS cache.
+    # Rollouts, with the manifests' own waits.
 
     def rollout(self) -> None:
         self.install()
         with self.load("rollout"):
             self.set.restart()
+            self.expect_voters()
+
+    def rollout_until_dns_expires(self) -> None:
+        """Keep stale addresses until they have held up the rollout, however slow the machine is."""
+        self.install()
+        self.set.dns.reset(math.inf)
+        last = self.set.pods["raftcoord-0"]
+
+        def is_held_up() -> bool:
+            time.sleep(0.5)
+            try:
+                urllib.request.urlopen(self.probe_url("raftcoord-1"), timeout=5).close()
+            except urllib.error.HTTPError as error:
+                return bool(json.load(error)["reason"] == "not-reached")
+            except (OSError, KeyError):
+                pass  # the pod is being replaced
+            return False
+
+        with self.load("rollout until DNS expires"):
+            self.set.restart()
+            wait_for(is_held_up, "the second new pod waits for the first", PATIENCE)
+            assert last.deleted_at == math.inf
+            self.set.dns.reset(1)
             self.expect_voters()
 
     def unprotected_rollout(self) -> None:

@@ -50,6 +50,7 @@ def test_the_grace_period_covers_the_wait_for_the_quorum() -> None:
         ("base", "1.33", "procedures"),
         ("tls", "1.34", "procedures"),
         ("base", "1.33", "rollout"),
+        ("base", "1.33", "rollout_until_dns_expires"),
         ("base", "1.33", "upgrade"),
         ("base", "1.34", "rollout_beside_an_unready_pod"),
         ("base", "1.34", "all_pods_deleted"),
