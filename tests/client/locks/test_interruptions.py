@@ -114,7 +114,7 @@ SIGNAL_POINTS = {"call", "c_return"}
 
 @pytest.mark.parametrize(
     "events",
-    [SIGNAL_POINTS, {"line"}, pytest.param({"opcode"}, marks=pytest.mark.slow)],
+    [SIGNAL_POINTS, *(pytest.param({kind}, marks=pytest.mark.slow) for kind in ("line", "opcode"))],
     ids=["signal points", "lines", "instructions"],
 )
 def test_an_interrupted_block_leaves_no_lock(cluster: InspectedCluster, events: set[str]) -> None:
@@ -154,6 +154,30 @@ def test_an_interrupted_acquire_or_release_leaves_no_lock(cluster: InspectedClus
 
     async def scenario(driver: Driver) -> None:
         await interrupt_everywhere(driver, SIGNAL_POINTS, use, driver.client.lock)
+
+    SyncDriver(cluster).run(scenario)
+
+
+def test_an_interrupted_decorator_leaves_no_lock(cluster: InspectedCluster) -> None:
+    async def use(lock: Any) -> None:
+        decorated(lock._label())
+
+    async def scenario(driver: Driver) -> None:
+        nonlocal decorated
+        decorated = driver.client.synchronized("{name}")(lambda name: None)
+        await interrupt_everywhere(driver, {"call"}, use, driver.client.lock)
+
+    decorated: Any = None
+    SyncDriver(cluster).run(scenario)
+
+
+def test_an_interrupted_block_of_a_grant_leaves_no_lock(cluster: InspectedCluster) -> None:
+    async def use(lock: Any) -> None:
+        with lock.acquire():
+            pass
+
+    async def scenario(driver: Driver) -> None:
+        await interrupt_everywhere(driver, {"c_return"}, use, driver.client.lock)
 
     SyncDriver(cluster).run(scenario)
 
