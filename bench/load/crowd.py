@@ -7,6 +7,7 @@ The scenario reads the nodes' processor time in between.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import resource
 import sys
@@ -21,12 +22,12 @@ POSITIONS = 1 << 128
 TTL = 60.0
 """Seconds. Thousands of clients share one interpreter here, which delays their renewals."""
 POLL_INTERVAL = 0.02
-CONNECTING = 50
-"""Clients that connect at the same time, before the measurement."""
+CONNECTING = 100
+"""Clients that start at the same time. With more, this process lets their handshakes time out."""
 
 
 class Crowd:
-    """The clients of one ring, and what they have been told."""
+    """The members and readers of one ring."""
 
     def __init__(self, addresses: str, ring: str) -> None:
         self._addresses = addresses
@@ -64,9 +65,9 @@ class Crowd:
         self._served[number] = 0
         ring = self.client().ring(self._ring)
         name = f"member-{number}-"
-        self._joined.append(
-            await ring.join(name, ttl=TTL, on_assigned=counter(1), on_revoked=counter(-1))
-        )
+        async with self._connecting:
+            member = await ring.join(name, ttl=TTL, on_assigned=counter(1), on_revoked=counter(-1))
+        self._joined.append(member)
 
     async def settle(self) -> None:
         """Wait until the members serve the whole ring between them, and each reader knows all."""
@@ -101,4 +102,5 @@ async def _run(addresses: str, ring: str, size: int, handoff: bool) -> None:
 if __name__ == "__main__":
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    gc.disable()  # each collection would scan the rings of all clients
     asyncio.run(_run(sys.argv[1], sys.argv[2], int(sys.argv[3]), sys.argv[4] == "handoff"))

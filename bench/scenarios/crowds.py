@@ -36,6 +36,7 @@ def _steps(nodes: System, size: int, mode: str) -> dict[str, float]:
         stdout=subprocess.PIPE,
         text=True,
         cwd=nodes.source,
+        start_new_session=True,
         preexec_fn=die_with_parent,  # noqa: PLW1509  # the bench has no other thread yet
     ) as crowd:
         assert crowd.stdin is not None

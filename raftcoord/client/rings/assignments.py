@@ -1,4 +1,4 @@
-"""What the cluster says about one member of a ring: its session and the ranges it may serve."""
+"""The cluster's view of one member of a ring: its session and the ranges that it may serve."""
 
 from __future__ import annotations
 

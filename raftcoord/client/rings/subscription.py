@@ -1,4 +1,4 @@
-"""Subscription to a ring or to one member's ranges: the whole state first, then what changes.
+"""Subscription to a ring or to one member's ranges: the whole state first, then its changes.
 
 Nodes of version 0.1 lack these routes. With such a node, the subscription watches the change feed
 and reads the whole state after each event.

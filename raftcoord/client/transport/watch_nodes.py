@@ -67,7 +67,7 @@ class WatchNodes:
     async def listen(
         self, main: NodeConnection, target: str, on_partial: OnPartial, headers: dict[str, str]
     ) -> tuple[NodeConnection, Response]:
-        """Run a watch at the first node that has room for it, until it ends.
+        """Run a watch at the first node that accepts it, until it ends.
 
         Args:
             main: the connection for requests. It is shared if it leads to the chosen node.

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 from raftcoord.errors import NoLeader, NotReady, Overloaded, RaftcoordError
 
 PAUSE_PER_MESSAGE = 0.0005
-"""Seconds of pause for each message of a round, several times what it takes to send one."""
+"""Seconds of pause for each message of a round, which is much longer than sending it."""
 PAUSE_PER_SECOND = 4
 """Seconds of pause for each second that a round took to compute its messages."""
 MAX_PAUSE = 0.5

@@ -1,4 +1,4 @@
-"""Watches spread over the nodes, and move on when a node has no room for them."""
+"""Watches spread over the nodes, and move on when a node is at its limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Watches of a ring and of one member: the whole state first, then only what concerns them."""
+"""Watches of a ring and of one member: the whole state first, then only its changes."""
 
 import asyncio
 import random
