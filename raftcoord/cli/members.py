@@ -38,12 +38,13 @@ def show_cluster(client: Client, as_json: bool) -> None:
     found = max(views, key=_freshness)
     others = [view for view in views if view is not found]
     problems = [text for view in (found, *others) for text in view["problems"]]
-    silent = [one for one in found["members"] if all(one["id"] != view["node"] for view in views)]
-    if found["leader"] is None:
-        problems += [
-            f"{one['id']} does not answer at {one['http']}, and may know a leader" for one in silent
-        ]
-    problems += _explain(silent, errors)
+    responded = {view["node"] for view in views}
+    found["unanswered"] = {}
+    for member in found["members"]:
+        name, error = member["id"], errors.get(member["http"])
+        if name not in responded and error is not None:
+            found["unanswered"][name] = error.detail
+            problems += _unanswered_problems(member, error, has_leader=found["leader"] is not None)
     found["problems"] = distinct_problems(problems)
     columns = {
         "member": getter("id"),
@@ -55,27 +56,32 @@ def show_cluster(client: Client, as_json: bool) -> None:
         "callers": getter("http"),
     }
     show(found if as_json else found["members"], as_json, columns)
-    if not as_json and found.get("tolerated_failures", -1) >= 0:  # older nodes omit it
-        echo(f"Voters that can fail without stopping writes: {found['tolerated_failures']}")
+    if not as_json:
+        _print_health(found)
     if found["problems"]:
-        for problem in () if as_json else found["problems"]:
-            echo(f"! {problem}")
         sys.exit(HAS_PROBLEMS)
 
 
-def _explain(silent: list[dict[str, Any]], errors: dict[str, RaftcoordError]) -> Iterator[str]:
-    """Yield a problem for each member with an expired certificate, and warn of other omissions.
+def _print_health(found: dict[str, Any]) -> None:
+    if found.get("tolerated_failures", -1) >= 0:  # older nodes omit it
+        echo(f"Voters that can fail without stopping writes: {found['tolerated_failures']}")
+    for problem in found["problems"]:
+        echo(f"! {problem}")
+    for name, reason in found["unanswered"].items():
+        warn(f"the problems that only {name} knows are missing: {reason}")
+
+
+def _unanswered_problems(
+    member: dict[str, Any], error: RaftcoordError, *, has_leader: bool
+) -> Iterator[str]:
+    """Yield the problems of a member that did not respond.
 
     An unreachable address alone is no problem: it may be private to the cluster's network.
     """
-    for member in silent:
-        error = errors.get(member["http"])
-        if error is None:
-            continue
-        if error.fields.get("reason") == "tls" and "has expired" in error.detail:
-            yield error.detail
-        elif member["connected"]:
-            warn(f"the problems that only {member['id']} knows are missing: {error.detail}")
+    if not has_leader:
+        yield f"{member['id']} does not answer at {member['http']}, and may know a leader"
+    if error.fields.get("reason") == "tls" and "has expired" in error.detail:
+        yield error.detail
 
 
 def _views(client: Client) -> tuple[list[dict[str, Any]], dict[str, RaftcoordError]]:

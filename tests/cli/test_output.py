@@ -159,11 +159,12 @@ def test_a_member_with_an_expired_certificate_is_a_problem(tmp_path: Path) -> No
 
     with ThreadingTCPServer(("127.0.0.1", 0), handshake) as node:
         Thread(target=node.serve_forever, args=(0.01,), daemon=True).start()
-        member = {"id": "n1", "http": f"127.0.0.1:{node.server_address[1]}", "connected": True}
+        member = {"id": "n1", "http": f"127.0.0.1:{node.server_address[1]}"}
         with Client(f"https://{member['http']}", ca=files.ca) as client:
 
             def problems() -> str:
-                return str(list(members._explain([member], members._views(client)[1])))
+                error = members._views(client)[1][member["http"]]
+                return str(list(members._unanswered_problems(member, error, has_leader=True)))
 
             wait_for(lambda: "has expired" in problems(), "the certificate is reported")
         node.shutdown()
