@@ -130,7 +130,7 @@ def test_common_options_may_precede_the_command(cli: Cli, monkeypatch: pytest.Mo
         ("--nodes not/used lock ls --nodes {}", 0, "orders/42"),
         ("--nodes {} --ca none.pem lock ls", 64, "ca is given"),
         ("--nodes {} lock --help", 0, "Commands:"),
-        ("--nodes {} lok ls", 64, "Did you mean 'lock'?"),
+        ("--nodes {} lok ls", 64, "No such command 'lok'"),
         ("--nodes {} certs init", 64, "No such option"),
         ("lock --nodes", 64, "requires an argument"),
     ):

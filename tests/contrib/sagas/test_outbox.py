@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 from psycopg import Connection
 from sqlalchemy import NullPool, create_engine
 
@@ -103,6 +102,7 @@ def test_rejected_messages_are_reported_and_block_no_others(
     raftcoord_client: Client,
     urls: Urls,
     monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.setattr(outbox, "BATCH", 2)
     forbidden = {"mail": urls["mail"].replace("http:", "https:")}
@@ -110,9 +110,11 @@ def test_rejected_messages_are_reported_and_block_no_others(
         with db.transaction():
             postgres.send(db, receivers, meta={"number": number})
     args = ["tx", "recover", "--json", "--dsn", server.dsn, "--nodes", raftcoord_cluster.address]
-    done = CliRunner().invoke(cli, args)
-    assert [part["outcome"] for part in json.loads(done.stdout)] == ["sent", "rejected", "rejected"]
-    assert (done.exit_code, done.stderr.count("does not allow the URL")) == (1, 2)
+    with pytest.raises(SystemExit) as ended:  # the CliRunner of click 8.1 mixes the two streams
+        cli(args)
+    output, errors = capsys.readouterr()
+    assert [part["outcome"] for part in json.loads(output)] == ["sent", "rejected", "rejected"]
+    assert (ended.value.code, errors.count("does not allow the URL")) == (1, 2)
     server.do("update raftcoord.outbox set urls = %s", json.dumps(urls))
     assert [part.outcome for part in postgres.recover(raftcoord_client, db)] == ["sent"] * 3
     wait_for(lambda: len(effects(server)) == 4, "delivery")
