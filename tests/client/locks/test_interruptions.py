@@ -40,9 +40,11 @@ class Injector:
         self._events = events
         self._caller = caller.__code__
 
-    def __call__(self, frame: FrameType, event: str, _: object) -> Injector | None:
+    def __call__(self, frame: FrameType, event: str, argument: object) -> Injector | None:
         if not frame.f_code.co_filename.startswith(PACKAGE):
             return None
+        if event == "c_return" and getattr(argument, "__name__", None) == "__enter__":
+            return self  # CPython handles no signal there (python/cpython#148874)
         frame.f_trace_opcodes = "opcode" in self._events
         if event in self._events and self._is_inside_caller(frame):
             self._left -= 1
