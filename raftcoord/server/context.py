@@ -44,6 +44,8 @@ MAX_PAGE_SIZE = 1_000
 DEFAULT_PAGE_SIZE = 100
 PAGE_BYTES = 1 << 20
 """Bytes of JSON at which a page ends early. A thousand locks can have 400 MB."""
+CONTAINER_BYTES = 16
+"""Bytes of a page that a list or object counts for besides its own, since it is slow to build."""
 MAX_REVISION = (1 << 63) - 1
 IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
@@ -329,7 +331,9 @@ def page(
         if len(entries) == size:
             return entries, cursor
         entry = view(row)
-        spent += len(to_json(entry)) + 1 + surcharge(row)
+        data = to_json(entry)
+        containers = data.count(b"[") + data.count(b"{")
+        spent += len(data) + 1 + CONTAINER_BYTES * containers + surcharge(row)
         if entries and spent > PAGE_BYTES:
             return entries, cursor
         entries.append(entry)

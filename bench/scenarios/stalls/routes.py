@@ -104,21 +104,23 @@ async def node(run: Run) -> None:
 
 
 async def stream(run: Run) -> None:
-    count = (MAX_FRAME - 16) // 9
+    count = MAX_FRAME // (500 if run.is_short else 12)
     acquire = {"owner": "w", "ttl": 1, "meta": META}
-    frames: list[list[list[Any]]] = [
-        [[n, "POST", f"/v1/locks/s{n}/acquire", acquire] for n in range(MAX_FRAME // 4_200)],
-        [[0, "GET", "/" * FLOOD + "%41"]],
-        [[0, "GET", "/v1/rings/r/lookup?key=" + "%22" * (MAX_FRAME // 3 - 20)]],
-        [[0, "PUT", "/v1/rings/r", {}, {"If-Match": '"1",' * (FLOOD // 4)}]],
-        [[0, "GET", "/", None, {"Accept": "a," * (FLOOD // 2)}]],
-        [[0, "GET", "/", None, dict.fromkeys(map(str, range(FLOOD // 8)), "")]],
-        [[number, "GET", "/"] for number in range(count // 50 if run.is_short else count // 2)],
-    ]
-    async with run.case(f"GET /v1/stream: {ALLOWED}"):
-        for frame in frames:
+    frames: dict[str, list[list[Any]]] = {
+        "acquires": [
+            [n, "POST", f"/v1/locks/{n}/acquire", acquire] for n in range(MAX_FRAME // 4_200)
+        ],
+        "requests": [[number, "GET", "/"] for number in range(count)],
+        "path": [[0, "GET", "/" * FLOOD + "%41"]],
+        "query": [[0, "GET", "/v1/rings/r/lookup?key=" + "%22" * (FLOOD // 3)]],
+        "If-Match": [[0, "PUT", "/v1/rings/r", {}, {"If-Match": '"1",' * (FLOOD // 4)}]],
+        "Accept": [[0, "GET", "/", None, {"Accept": "a," * (FLOOD // 2)}]],
+        "headers": [[0, "GET", "/", None, dict.fromkeys(map(str, range(FLOOD // 8)), "")]],
+    }
+    for content, frame in frames.items():
+        async with run.case(f"GET /v1/stream: a frame full of {content}"):
             if len(await run.frame(frame)) < len(frame):
-                raise BenchError(f"the stream was closed after a frame of {len(frame)} requests")
+                raise BenchError(f"the stream was closed after a frame full of {content}")
     async with run.case(f"GET /v1/stream: {REFUSED}"):
         if await run.frame([[0, "GET", "/" * MAX_FRAME]]):
             raise BenchError("the stream accepted a frame above its limit")
@@ -224,7 +226,7 @@ async def transactions(run: Run) -> None:
     callbacks = {NAME: run.callback_url}
     saga = {"participants": [NAME], "timeout": DAY, "ask": "in_order", "callbacks": callbacks}
     asking = [(await run.send(begin._replace(body=saga)))["id"]]
-    result = {"a": [[]] * (bounds.RESULT_BYTES // 3 - 2)}
+    result: dict[str, Any] = {"a": [[]] * (bounds.RESULT_BYTES // 3 - 2)}
     vote = {"participant": NAME, "vote": "commit", "result": result}
     await limits(run, Call(f"POST {path}/votes", asking, vote), {"result": [result]})
     votes = dict.fromkeys(participants, "commit")
@@ -256,7 +258,7 @@ async def dtm(run: Run) -> None:
     await limits(run, Call(f"GET {path}/newGid"))
     size = (bounds.DTM_BYTES - (16 << 10)) // count
     body = {"steps": [{}] * count, "payloads": [text(size=size)] * count, "branch_headers": {}}
-    one_more = {"steps": [{}] * (count + 1)}
+    one_more: dict[str, Any] = {"steps": [{}] * (count + 1)}
     orders = {step: list(range(step)) for step in range(1, count)}
     custom = json.dumps({"concurrent": True, "orders": orders})
     saga = {**body, "gid": "saga", "trans_type": "saga", "custom_data": custom}

@@ -12,6 +12,7 @@ from raftcoord.machine.locks.deadlocks import MAX_SKIPPED
 from raftcoord.machine.locks.locks import MAX_HOLDERS
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
+from raftcoord.steps import batches
 
 RING, MEMBER = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
 ACQUIRE, CLOSE = "POST /v1/locks/{name}/acquire", "DELETE /v1/sessions/{id}"
@@ -47,29 +48,31 @@ async def pages(run: Run) -> None:
 
 async def shared_locks(run: Run) -> None:
     shared = {"ttl": DAY, "mode": "shared"}
-    async with run.case("1,000 holders with the largest meta share a lock, and 16 each of 40"):
+    async with run.case("1,000 holders with the largest meta acquire a lock, 32 at a time"):
         holders = [("many", owner) for owner in texts(MAX_HOLDERS)]
         holders += [(f"few{lock}", owner) for lock in range(40) for owner in texts(16)]
-        await run.together(
-            Call(ACQUIRE, [name], {**shared, "owner": owner, "meta": META})
-            for name, owner in holders
-        )
+        for batch in batches(holders, 32):
+            await run.together(
+                Call(ACQUIRE, [name], {**shared, "owner": owner, "meta": META})
+                for name, owner in batch
+            )
     async with run.case("a page of locks with 16 holders each"):
         await run.send(Call("GET /v1/locks", query={"prefix": "few", "limit": MAX_PAGE_SIZE}))
     async with run.case("a read of a lock with 1,000 holders"):
         await run.send(Call("GET /v1/locks/{name}", ["many"]))
         await run.frame([[0, "GET", "/v1/locks/many"]])
     async with run.case("a search for deadlocks through 50,000 holders"):
-        several = {**shared, "names": [f"read{number}" for number in range(bounds.LOCKS_AT_ONCE)]}
+        names = [f"read{number}" for number in range(bounds.LOCKS_AT_ONCE)]
+        several = {**shared, "names": names}
         owners = range(MAX_SKIPPED // bounds.LOCKS_AT_ONCE)
         await run.together(
             Call("POST /v1/locks:acquire", body={**several, "owner": str(n)}) for n in owners
         )
         await run.send(Call(ACQUIRE, ["own"], {"owner": "w", "ttl": DAY}))
-        waiting = {"names": [*several["names"], "many"][1:], "owner": "w", "ttl": 1, "wait": 0.01}
+        waiting = {"names": [*names[1:], "many"], "owner": "w", "ttl": 1, "wait": 0.01}
         await run.send(Call("POST /v1/locks:acquire", body=waiting), EITHER)
     async with run.case("a forced release of 1,000 holders"):
-        await run.send(Call("DELETE /v1/locks/{name}", ["many"]), keyed=False)
+        await run.send(Call("DELETE /v1/locks/{name}", ["many"]))
 
 
 async def full_sessions(run: Run) -> None:

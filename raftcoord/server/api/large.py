@@ -3,7 +3,7 @@
 A ring, the holders of a lock and a lookup have no pages, and can be tens of megabytes.
 """
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from typing import Any
 
 from msgspec import Raw
@@ -14,37 +14,58 @@ from raftcoord.server.api.response import Response
 from raftcoord.steps import Steps, batches
 
 STEP = 15
-"""Entries per step: the most that MessagePack frames with one byte, which is easy to strip."""
+"""Maximum entries per step: the most that MessagePack frames with one byte, which is easy to strip."""
+MIN_STEPS = 64
+"""Steps for a shorter collection: each of the 100 keys of a lookup can have 500 KB of members."""
 _ARRAY_32, _MAP_32 = b"\xdd", b"\xdf"
 
 
 async def encode_ahead(response: Response, pacer: Pacer, *, msgpack: bool) -> None:
-    """Replace the long lists and objects at the top of a response by their encoding."""
+    """Replace the value of a response by its encoding, if it has a long list or object."""
     body = response.value
-    if type(body) is dict and not response.problem and "next" not in body:  # pages are bounded
-        for field, value in body.items():
-            if type(value) in (list, dict) and len(value) > STEP:
-                encoded = await pacer.run((_as_msgpack if msgpack else _as_json)(value))
-                response.value = {**response.value, field: encoded}
+    if type(body) is not dict or response.problem or "next" in body:  # pages are bounded
+        return
+    if any(map(_is_long, body.values())):
+        response.value = Raw(await pacer.run(_as_msgpack(body) if msgpack else _as_json(body)))
 
 
-def _as_json(value: list[Any] | dict[str, Any]) -> Steps[Raw]:
-    opening, closing = (b"[", b"]") if isinstance(value, list) else (b"{", b"}")
-    data = bytearray(opening)
-    yield from _append(data, value, lambda part: to_json(part)[1:-1] + b",")
-    data[-1:] = closing
-    return Raw(data)
+def _is_long(value: Any) -> bool:
+    return type(value) in (list, dict) and len(value) > STEP
 
 
-def _as_msgpack(value: list[Any] | dict[str, Any]) -> Steps[Raw]:
-    data = bytearray((_ARRAY_32 if isinstance(value, list) else _MAP_32) + len(value).to_bytes(4))
-    yield from _append(data, value, lambda part: to_msgpack(part)[1:])
-    return Raw(data)
+def _as_json(body: dict[str, Any]) -> Steps[bytearray]:
+    data = bytearray(b"{")
+    for field, value in body.items():
+        data += to_json(field) + b":"
+        if _is_long(value):
+            data += b"[" if isinstance(value, list) else b"{"
+            for part in _parts(value):
+                data += to_json(part)[1:-1] + b","
+                yield
+            data[-1:] = b"]" if isinstance(value, list) else b"}"
+        else:
+            data += to_json(value)
+        data += b","
+    data[-1:] = b"}"
+    return data
 
 
-def _append(
-    data: bytearray, value: list[Any] | dict[str, Any], encode: Callable[[Any], bytes]
-) -> Steps[None]:
-    for batch in batches(value, STEP):
-        data += encode(batch if isinstance(value, list) else {key: value[key] for key in batch})
-        yield
+def _as_msgpack(body: dict[str, Any]) -> Steps[bytearray]:
+    data = bytearray(_MAP_32 + len(body).to_bytes(4))
+    for field, value in body.items():
+        data += to_msgpack(field)
+        if _is_long(value):
+            data += (_ARRAY_32 if isinstance(value, list) else _MAP_32) + len(value).to_bytes(4)
+            for part in _parts(value):
+                data += to_msgpack(part)[1:]
+                yield
+        else:
+            data += to_msgpack(value)
+    return data
+
+
+def _parts(value: list[Any] | dict[str, Any]) -> Iterator[list[Any] | dict[str, Any]]:
+    size = min(len(value) // MIN_STEPS + 1, STEP)
+    return (
+        batches(value, size) if isinstance(value, list) else map(dict, batches(value.items(), size))
+    )

@@ -14,6 +14,7 @@ from typing import Any
 
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest, StreamResponse
+from msgspec import Raw
 
 from raftcoord.server.api.encoded import to_json, to_msgpack
 from raftcoord.server.api.media import wants_msgpack
@@ -32,6 +33,7 @@ _HEAD = b"%bContent-Type: %b\r\nContent-Length: %d\r\nRaftcoord-Revision: %d\r\n
 _STATUS_LINES = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus
 }
+_PIECE = 1 << 20
 _NO_BODY = frozenset((204, 304))
 
 
@@ -94,13 +96,16 @@ class Response:
 class SerializedResponse(StreamResponse):
     """An aiohttp response that is already serialized.
 
+    Args:
+        rest: the end of a large response, which is written piece by piece after `data`.
+
     Attributes:
         on_write_failed: called if the bytes cannot be written.
     """
 
-    def __init__(self, data: bytes, keep_alive: bool) -> None:
+    def __init__(self, data: bytes, keep_alive: bool, rest: memoryview | bytes = b"") -> None:
         # The base class is not initialized: its state only serves to build these bytes.
-        self._data = data
+        self._data, self._rest = data, rest
         self._keep_alive = keep_alive
         self._payload_writer = None
         self.on_write_failed: Callable[[], None] | None = None
@@ -110,6 +115,9 @@ class SerializedResponse(StreamResponse):
         protocol = request.protocol
         try:
             await request.writer.write(self._data)
+            for at in range(0, len(self._rest), _PIECE):
+                await request.writer.write(self._rest[at : at + _PIECE])
+                await asyncio.sleep(0)  # a write waits only if the client is slower than the node
             if protocol.writing_paused:
                 # aiohttp applies backpressure within a response, but not between responses. A
                 # client that pipelines requests without reading would exhaust the node's memory.
@@ -154,13 +162,18 @@ def serialize(response: Response, request: BaseRequest, revision: int) -> Serial
         revision: value of the Raftcoord-Revision header.
     """
     keep_alive = request.keep_alive and not response.close
-    kind, body = _body(response, msgpack=wants_msgpack(request))
+    msgpack, encoded = wants_msgpack(request), memoryview(b"")
+    if type(response.value) is Raw:  # by `large.encode_ahead`; a copy could take 50 ms
+        kind, body, encoded = MSGPACK if msgpack else JSON, b"", memoryview(response.value)
+    else:
+        kind, body = _body(response, msgpack=msgpack)
     if request.method in SAFE_METHODS and response.media is None and not response.problem:
         response.headers += _VARY_CONTENT if "Content-Type" in request.headers else VARY
-    head = _head(response, kind, len(body), revision, _connection(request, keep_alive))
+    size = len(body) + len(encoded)
+    head = _head(response, kind, size, revision, _connection(request, keep_alive))
     if request.method == "HEAD":
-        body = b""
-    return SerializedResponse(head + body, keep_alive)
+        return SerializedResponse(head, keep_alive)
+    return SerializedResponse(head + body, keep_alive, encoded)
 
 
 def serialize_json(response: Response, revision: int) -> bytes:

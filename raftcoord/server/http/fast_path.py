@@ -18,6 +18,7 @@ from aiohttp.web import RequestHandler, Server
 from raftcoord.commands.access import NOBODY
 from raftcoord.errors import RaftcoordError
 from raftcoord.server.api.client_certificates import peer_certificate
+from raftcoord.server.api.encoded import to_json
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.response import (
     JSON,
@@ -26,7 +27,6 @@ from raftcoord.server.api.response import (
     Response,
     ResponseTemplate,
     serialize_json,
-    to_json,
 )
 from raftcoord.server.api.router import Handler
 from raftcoord.server.gateway.outcomes import CommandOutcome, GroupResult, too_many
