@@ -9,7 +9,7 @@ from raftcoord.steps import Steps
 Handler = Callable[[Any, Envelope], Reply | Steps[Reply]]
 """Executes a command and returns its reply. It may raise a `RaftcoordError` before any change.
 
-A handler whose work can take long returns its reply in steps.
+A handler that can take long returns its reply in steps.
 """
 
 Method = TypeVar("Method", bound=Callable[[Any, Any, Envelope], Reply | Steps[Reply]])

@@ -1,7 +1,7 @@
 """The longest turn of a node's event loop that a request causes: `python3 -m bench --stalls`.
 
 - `routes`: every route with its largest allowed and its smallest refused input.
-- `states`: requests that are expensive because of what the cluster holds.
+- `states`: requests that are expensive because of the state of the cluster.
 - `run`: sends the requests and collects the stalls.
 - `measure`: starts the clusters and prints the report.
 - `timed_node`: a node that records the processor time of its turns.

@@ -127,7 +127,7 @@ class Run:
             keyed: send an idempotency key, so that a slow write can be retried.
 
         Raises:
-            BenchError: the status is not the expected one, so the case is not what it claims.
+            BenchError: the status is not in `expected`.
         """
         key = {"Idempotency-Key": secrets.token_hex(8)} if keyed else {}
         status, body = await self._request(self._port, call, key)

@@ -1,4 +1,4 @@
-"""Requests that are small, but expensive because of what the cluster holds."""
+"""Requests that are small, but expensive because of the state of the cluster."""
 
 from __future__ import annotations
 

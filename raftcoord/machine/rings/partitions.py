@@ -53,8 +53,8 @@ class PartitionEditor:
 
     Args:
         filled: bitmap of the non-empty buckets.
-        released: former owner → the last version whose losses it has acknowledged. Such owners
-            are cleared from the partitions of a bucket when it is copied.
+        released: former owner → the last version that it has acknowledged. A bucket is cleaned
+            when it is copied.
     """
 
     def __init__(

@@ -14,7 +14,7 @@ from raftcoord.server.api.response import Response
 from raftcoord.steps import Steps, batches
 
 STEP = 15
-"""Maximum entries per step: the most that MessagePack frames with one byte, which is easy to strip."""
+"""Maximum entries per step. MessagePack frames up to 15 with one byte, which is easy to strip."""
 MIN_STEPS = 64
 """Steps for a shorter collection: each of the 100 keys of a lookup can have 500 KB of members."""
 _ARRAY_32, _MAP_32 = b"\xdd", b"\xdf"
