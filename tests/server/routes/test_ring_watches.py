@@ -85,40 +85,52 @@ async def expected(server: Harness, name: str) -> tuple[int | None, set[Bounds],
 
 async def change_at_random(server: Harness, rng: random.Random, name: str, weight: float) -> None:
     member, target = server.machine.rings.members.get(("r", name)), f"{RING}/members/{name}"
-    action = rng.choice(["join", "leave", "expire", "update", "update", "ack", "ack", "ack"])
+    action = rng.choice(["join", "leave", "expire", "update", "update"])
     if member is None or action == "join":
         await join(server, name)
     elif action == "leave":
         await server.delete(target)
     elif action == "expire":
         await server.delete(f"/v1/sessions/{member.session}")
-    elif action == "update":
+    else:
         state = rng.choice(["active", "active", "draining"])
         await server.put(target, {"session": member.session, "state": state, "weight": weight})
-    else:
-        version = server.machine.rings.table.rows["r"].version - rng.randrange(2)
-        await server.post(f"{target}/ack", {"session": member.session, "version": version})
+
+
+async def release_at_random(server: Harness, rng: random.Random) -> None:
+    """Let most of the incarnations that owe an acknowledgement send it, or lose their session."""
+    for known in list(server.machine.rings.handoff.incarnations.rows.values()):
+        if known.waited_for and (chance := rng.random()) < 0.7:
+            body = {"session": known.session, "version": known.lost - (chance < 0.1)}
+            await server.post(f"{RING}/members/{known.member}/ack", body)
+        elif known.waited_for and chance > 0.9:
+            await server.delete(f"/v1/sessions/{known.session}")
 
 
 @pytest.mark.parametrize("algorithm", ["md5", "ketama"])
 @pytest.mark.parametrize("handoff", [True, False], ids=["handoff", "advisory"])
 @in_loop
 async def test_updates_add_up_to_the_ranges_of_each_member(algorithm: str, handoff: bool) -> None:
-    rng, names = random.Random(1), "abcde"
+    async def check() -> None:
+        late = rng.choice(names)
+        newcomer = View(await watching(server, late))
+        for name, view in (*views.items(), (late, newcomer)):
+            await view.reach(*await expected(server, name))
+        newcomer.watcher.connection.close()
+
+    rng, names = random.Random(1), "abcd"
     async with served() as server:
         views = {name: View(await watching(server, name)) for name in names}
         await server.put(RING, {"handoff": handoff, "hash": algorithm, "virtual_nodes": 24})
-        for _ in range(20):
+        for _ in range(12):
             changes = []
             for name in rng.sample(names, rng.randint(1, 3)):
                 weight = 1 if handoff and algorithm == "ketama" else rng.choice([0.5, 1, 2])
                 changes.append(change_at_random(server, rng, name, weight))
             await asyncio.gather(*changes)
-            late = rng.choice(names)
-            newcomer = View(await watching(server, late))
-            for name, view in (*views.items(), (late, newcomer)):
-                await view.reach(*await expected(server, name))
-            newcomer.watcher.connection.close()
+            await check()
+            await release_at_random(server, rng)
+            await check()
 
 
 @in_loop
@@ -163,22 +175,24 @@ async def test_a_member_is_asked_to_acknowledge_ranges_that_it_was_never_told() 
     async with served() as server:
         await server.put(RING, {"handoff": True})
         first, second = await join(server, "a"), await join(server, "b")
+        await server.post(f"{RING}/members/a/ack", {"session": first, "version": 3})
         watcher = await watching(server, "b")
-        assert (await update(watcher))["gained"] == [], "a has not acknowledged"
+        await update(watcher)
         third = (await server.post("/v1/sessions", {"ttl": 600})).json()["id"]
-        # Between two rounds, b gets all ranges and loses them again.
+        # Between two rounds, b gets the ranges of a and loses them again.
         server.node.hold()
         writes = []
         for method, target, body in (
             ("DELETE", f"/v1/sessions/{first}", None),
-            ("PUT", f"{RING}/members/c", {"session": third}),
+            ("PUT", f"{RING}/members/a", {"session": third}),
         ):
             writes.append(asyncio.create_task(server.request(method, target, body)))
             await until(lambda: len(server.node.held or ()) == len(writes))
         server.node.resume()
         await asyncio.gather(*writes)
         found = await update(watcher)
-        assert (found["session"], found["lost"], found["awaited"]) == (second, [], True)
+        assert (found["session"], found["awaited"]) == (second, True)
+        assert found["lost"] == found["gained"] == []
 
 
 @in_loop

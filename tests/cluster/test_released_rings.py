@@ -1,0 +1,34 @@
+"""The Python client's ring members and readers with the nodes of a released build."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import pytest
+
+from cluster.commands.up import PROGRAM
+from raftcoord.client import Client
+from tests.client.test_ring_updates import agree
+from tests.cluster.harness import LocalCluster, wait_for
+from tests.cluster.test_upgrade import BUILD
+from tests.released import Release, each_release, released_build
+
+
+@pytest.mark.slow
+@each_release
+def test_members_hand_over_keys_through_released_nodes(tmp_path: Path, release: Release) -> None:
+    cluster = LocalCluster(tmp_path, fake=False)
+    cluster.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(release))])
+    try:
+        cluster.up()
+        with Client([f"127.0.0.1:{cluster.port + number}" for number in range(3)]) as client:
+            ring = client.ring("r")
+            ring.configure(handoff=True)
+            members = {name: ring.join(name) for name in "abc"}
+            wait_for(lambda: agree(ring, members), "three members to share the keys")
+            members.pop("b").leave()
+            assert list(ring.members()) == ["a", "c"]
+            wait_for(lambda: agree(ring, members), "two members to share the keys")
+    finally:
+        cluster.close()
