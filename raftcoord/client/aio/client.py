@@ -301,8 +301,8 @@ class AsyncClient(Handle):
     async def close(self) -> None:
         """Release everything the client holds, and close its connections.
 
-        Ring members leave first, so this waits for their `serving` blocks and callbacks. Inside
-        one of those it returns at once, and the client closes afterwards.
+        Ring members leave first, so this waits up to 10 s for their `serving` blocks and callbacks.
+        Inside one of those it returns at once, and the client closes afterwards.
         """
         await self._binding.close()
 

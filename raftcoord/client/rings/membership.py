@@ -30,6 +30,7 @@ from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.handover import Callbacks, Handover
 from raftcoord.client.rings.records import MemberRecord
 from raftcoord.client.rings.serving import ServedRanges, View
+from raftcoord.client.runtime import exits
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember, UnknownSession
 
@@ -370,7 +371,7 @@ class Memberships:
         self.connection = connection
         self.new_leases = new_leases
         self._members: set[Membership] = set()
-        self._is_closed = False
+        self._stop_deadline: float | None = None
 
     def current(self) -> set[Membership]:
         """Return the members. Thread-safe."""
@@ -382,7 +383,7 @@ class Memberships:
 
     def add(self, member: Membership) -> None:
         """Add a member. Raises Misused after `stop`."""
-        if self._is_closed:
+        if self._stop_deadline is not None:
             raise Misused("the client is closed", reason="closed")
         self._members.add(member)
 
@@ -390,13 +391,20 @@ class Memberships:
         self._members.discard(member)
 
     async def stop(self) -> None:
-        """End all members, and wait for their blocks and callbacks."""
-        self._is_closed = True
+        """End all members, and wait for their blocks and callbacks.
+
+        The wait ends `exits.STOP_TIMEOUT` after the first call: a callback may be waiting for the
+        client to close. The sessions of such members expire when the client has stopped.
+        """
+        if self._stop_deadline is None:
+            self._stop_deadline = asyncio.get_running_loop().time() + exits.STOP_TIMEOUT
         members = self.current()
         for member in members:
             member.end("its client was closed")
-        for member in members:
-            await member.has_stopped.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(self._stop_deadline):
+                for member in members:
+                    await member.has_stopped.wait()
 
     async def wait_until_left(self) -> None:
         """Wait until the members that have stopped have also told the cluster."""

@@ -27,7 +27,7 @@ from weakref import WeakSet
 from raftcoord.client.errors import Misused
 
 STOP_TIMEOUT: Final = 10.0
-"""Seconds that the blocks and callbacks of ring members may delay the end of the process."""
+"""Seconds that the blocks and callbacks of ring members may delay `close` or the process's end."""
 RELEASE_TIMEOUT: Final = 1.5
 """Seconds that the release may delay the end of the process."""
 _SIGNALS: Final = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]

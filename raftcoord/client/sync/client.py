@@ -296,8 +296,8 @@ class Client(Forkable, Handle):
     def close(self) -> None:
         """Release everything the client holds, and close its connections.
 
-        Ring members leave first, so this waits for their `serving` blocks and callbacks. Inside
-        one of those it returns at once, and the client closes afterwards.
+        Ring members leave first, so this waits up to 10 s for their `serving` blocks and callbacks.
+        Inside one of those it returns at once, and the client closes afterwards.
         """
         self._core.close()
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import AsyncClient, Client, Ring
+from raftcoord.client.runtime import exits
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster
 from tests.client.members.scenes import (
     KEY,
@@ -99,6 +100,23 @@ def test_an_ending_waits_for_on_assigned(driver: Driver, elsewhere: Ring, end: E
         assert KEY in revoked[0] or KEY in revoked[1]
         await driver.until(lambda: serves_all(new))
 
+    driver.run(scenario)
+
+
+def test_close_lets_the_session_expire_if_a_callback_does_not_end(
+    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        flush = SlowCallback(driver)
+        await sole_owner(driver, on_revoked=flush.function)
+        await driver.call(driver.client.close())
+        new = elsewhere.join("new", ttl=600)
+        await stays_true(driver, lambda: serves_none(new))
+        driver.cluster.advance(60)
+        await driver.until(lambda: serves_all(new))
+        flush.finish.set()
+
+    monkeypatch.setattr(exits, "STOP_TIMEOUT", 0.1)
     driver.run(scenario)
 
 
