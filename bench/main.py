@@ -53,7 +53,7 @@ def _go(options: argparse.Namespace) -> int:
     if options.smoke:
         return smoke(options.data, _say) | smoke_stalls(options.data, _say)
     if options.stalls:
-        return report(stalls(options.data, is_short=options.quick))
+        return report(stalls(options.data, _say, is_short=options.quick))
     if options.versus:
         return _compare_revisions(options)
     # Read first, so that an unreadable file does not waste minutes of measuring.

@@ -139,7 +139,7 @@ def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raft
 def smoke_stalls(data: Path, say: Callable[[str], None]) -> int:
     """Run the short stall scenario. Return 1 if a turn of a node's event loop is too long."""
     before = calibrate()
-    found = stalls(data, is_short=True)
+    found = stalls(data, lambda _: None, is_short=True)
     case = max(found, key=found.__getitem__)
     units = 2 * found[case] / (before + calibrate())
     return int(_verdict(f"the longest stall ({case})", units, STALL_LIMIT, say))

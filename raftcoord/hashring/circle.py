@@ -116,6 +116,10 @@ class Circle:
             yield from self._chunks[number % len(self._chunks)]
         yield from chunk[:inside]
 
+    def chunks(self) -> list[tuple[bytes, ...]]:
+        """Return all points in ascending order, in tuples of a few hundred at most."""
+        return self._chunks.copy()
+
     def __iter__(self) -> Iterator[bytes]:
         for chunk in self._chunks:
             yield from chunk

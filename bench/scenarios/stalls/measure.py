@@ -20,7 +20,11 @@ Section = Callable[[Run], Awaitable[None]]
 
 
 def measure(
-    cluster: TimedCluster, sections: Sequence[Section], *, is_short: bool
+    cluster: TimedCluster,
+    sections: Sequence[Section],
+    say: Callable[[str], None],
+    *,
+    is_short: bool,
 ) -> dict[str, float]:
     """Return the longest stall of each case in seconds. Raises BenchError."""
 
@@ -29,19 +33,22 @@ def measure(
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as http:
             run = Run(cluster, http, is_short)
             for section in sections:
+                known = set(run.stalls)
                 await section(run)
+                longest = max(run.stalls[label] for label in set(run.stalls) - known)
+                say(f"{section.__name__}: longest stall {longest * 1000:.0f} ms")
             return run.stalls
 
     with running([cluster]):
         return asyncio.run(run_all())
 
 
-def stalls(data: Path, *, is_short: bool) -> dict[str, float]:
+def stalls(data: Path, say: Callable[[str], None], *, is_short: bool) -> dict[str, float]:
     """Measure all routes, and unless `is_short`, the large states on a second cluster."""
     with data_folder(data, anywhere=True) as folder:
-        found = measure(TimedCluster(folder / "routes"), routes.SECTIONS, is_short=is_short)
+        found = measure(TimedCluster(folder / "routes"), routes.SECTIONS, say, is_short=is_short)
         if not is_short:
-            found |= measure(TimedCluster(folder / "states"), states.SECTIONS, is_short=False)
+            found |= measure(TimedCluster(folder / "states"), states.SECTIONS, say, is_short=False)
     return found
 
 

@@ -71,7 +71,7 @@ class MultiLocks:
         return self._take(command, holder, options, limit, pending)
 
     @handles(ReleaseLocks)
-    def release(self, command: ReleaseLocks, envelope: Envelope) -> AllReleased:
+    def release(self, command: ReleaseLocks, envelope: Envelope) -> Steps[AllReleased]:
         """Release all the locks, or none if one of them is not held."""
         releases = [
             ReleaseLock(name, command.owner, token, command.session)
@@ -79,8 +79,10 @@ class MultiLocks:
         ]
         for release in releases:
             self._locks.require_holder(release, envelope)
+            yield
         for release in releases:
             self._locks.release(release, envelope)
+            yield
         return AllReleased(command.tokens)
 
     def _obstacle(

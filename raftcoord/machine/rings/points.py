@@ -19,6 +19,8 @@ POINT_BYTES = 80
 """Memory of a point, without the id of its member."""
 RING_BYTES = 1_024
 """Memory of an empty ring."""
+FREED_PER_STEP = 64
+"""Chunks of points that one step frees."""
 CACHE_BYTES = bounds.GUARDED_RINGS * (
     bounds.RING_POINTS * (POINT_BYTES + bounds.NAME_BYTES) + RING_BYTES
 )
@@ -44,6 +46,7 @@ class PointCache:
         self._cached: dict[str, _Entry] = {}
         # Weak, so that a computation ends when all its callers have been cancelled.
         self._computing: WeakValueDictionary[str, Shared[_Entry]] = WeakValueDictionary()
+        self._evicted: list[tuple[bytes, ...]] = []
         self.size = 0
 
     def load(self, name: str, ring: Ring, members: Mapping[str, Member | None]) -> Steps[HashRing]:
@@ -63,7 +66,9 @@ class PointCache:
         if entry is None or entry.ring is not ring:
             computing = Shared(self._compute(name, ring, weights, zones, entry))
             self._computing[name] = computing
+            del entry  # so that `free_evicted` holds the last reference to its points
             entry = yield from computing.join()
+        yield from self.free_evicted()
         return entry.points
 
     def _compute(
@@ -85,6 +90,10 @@ class PointCache:
 
     def keep(self, name: str, ring: Ring, points: HashRing) -> None:
         """Cache the points of a ring as the most recently used ones."""
+        cached = self._cached.get(name)
+        if cached is not None and cached.points is points:
+            self._cached[name] = self._cached.pop(name)
+            return
         self.drop(name)
         longest_id = max(map(len, map(str.encode, points.members)), default=0)
         size = points.size * (POINT_BYTES + longest_id) + RING_BYTES
@@ -94,10 +103,17 @@ class PointCache:
             self.drop(next(iter(self._cached)))
 
     def drop(self, name: str) -> None:
-        """Evict a ring."""
+        """Evict a ring. Its memory is released by `free_evicted`."""
         cached = self._cached.pop(name, None)
         if cached is not None:
             self.size -= cached.size
+            self._evicted += cached.points.circle.chunks()
+
+    def free_evicted(self) -> Steps[None]:
+        """Release the points of evicted rings. Freeing the largest one at once takes 50 ms."""
+        while self._evicted:
+            del self._evicted[-FREED_PER_STEP:]
+            yield
 
 
 def _alike(before: Ring, ring: Ring) -> bool:

@@ -212,9 +212,8 @@ class RingReads:
             ring = self.table.get(name)
             if ring is not None and not ring.settings.handoff:
                 loaded.append((name, ring, (yield from self.points(name))))
-        if len(loaded) > 1:  # readers may have evicted the first ones during a pause
-            for name, ring, points in loaded:
-                self._points.keep(name, ring, points)
+        for name, ring, points in loaded:  # readers may have evicted them during a pause
+            self._points.keep(name, ring, points)
 
     def settled(self, name: str, key: str) -> str | None:
         """Return the member that may serve a key now; None if the key is moving or unowned."""

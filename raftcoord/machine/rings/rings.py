@@ -186,7 +186,7 @@ class Rings(RingReads):
         return RingChanged(name, ring.version, released)
 
     @handles(DeleteRing)
-    def delete(self, command: DeleteRing, envelope: Envelope) -> RingDeleted:
+    def delete(self, command: DeleteRing, envelope: Envelope) -> Steps[RingDeleted]:
         """Delete a ring."""
         name, store = command.name, self._store
         ring = self._require(name)
@@ -204,6 +204,7 @@ class Rings(RingReads):
         floor = max(store.counters.get("ring", 0), ring.version)
         store.set(store.counters, "ring", floor)
         store.emit("ring.deleted", name, ring.version)
+        yield from self._points.free_evicted()
         return RingDeleted(name, ring.version)
 
     def session_ended(self, name: str, member_id: str) -> Steps[None]:

@@ -386,7 +386,7 @@ def test_the_points_kept_for_all_rings_are_bounded(monkeypatch: pytest.MonkeyPat
     assert list(machine.rings.lookup("big", ("key",))[0].members) == ["m"]
     assert list(kept._cached) == ["big"]  # one ring is kept, whatever its size
     apply(machine, DeleteRing("big"))
-    assert (kept.size, kept._cached) == (0, {})
+    assert (kept.size, kept._cached, kept._evicted) == (0, {}, [])
 
 
 def test_lookup_size_is_limited() -> None:
