@@ -29,7 +29,7 @@ from raftcoord.server.api.auth import HEADER
 from raftcoord.server.api.client_certificates import peer_certificate
 from raftcoord.server.api.encoded import to_msgpack
 from raftcoord.server.api.large import encode_ahead
-from raftcoord.server.api.request import Request
+from raftcoord.server.api.request import PACED_BODY, Request
 from raftcoord.server.api.response import Response, date
 from raftcoord.server.api.router import Handler
 from raftcoord.server.gateway.outcomes import CommandOutcome, GroupResult, too_many
@@ -44,8 +44,8 @@ FRAMES_PER_ITERATION = 64
 """Frames read from one client before yielding to the event loop."""
 WORK_PER_ITERATION = 32 << 10
 """Bytes of requests started before yielding to the event loop. A frame can hold 300,000."""
-REQUEST_WORK = 64
-"""Bytes that a request counts for besides its target and body."""
+REQUEST_WORK, HANDLER_WORK = 64, 320
+"""Bytes that a request counts for besides its target and body, and further ones for its handler."""
 MAX_IN_FLIGHT = 1_024
 HEARTBEAT = 15.0
 MORE = 100
@@ -197,6 +197,7 @@ class Stream:
             self._check_in_flight(frame)
             dispatched = self._submit_directly(request, frame)
             if dispatched == "needs-handler":
+                self._work += HANDLER_WORK
                 request.task = self._loop.create_task(self._run_handler(request, frame))
             elif dispatched == "overloaded":
                 self._on_outcome(request, too_many())
@@ -211,9 +212,9 @@ class Stream:
                 raise LimitReached(detail, field="in_flight", limit=limit)
 
     def _submit_directly(self, request: StreamRequest, frame: RequestFrame) -> Dispatched:
-        """Submit the request if it is a lock write or keepalive without headers."""
+        """Submit the request if it is a small lock write or keepalive without headers."""
         target = frame.target
-        if frame.method != "POST" or frame.headers:
+        if frame.method != "POST" or frame.headers or len(frame.body) > PACED_BODY:
             return "needs-handler"
         if target.startswith(_LOCKS):
             name, _, action = target[len(_LOCKS) :].partition("/")
