@@ -1,4 +1,4 @@
-"""Combination of what several nodes report: their problems and their errors."""
+"""Combination of the problems and errors of several nodes."""
 
 import re
 from collections.abc import Iterable, Sequence

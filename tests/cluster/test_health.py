@@ -1,4 +1,4 @@
-"""What the tools report about real nodes."""
+"""Reports of the tools about real nodes."""
 
 from contextlib import closing
 from pathlib import Path
