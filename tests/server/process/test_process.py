@@ -345,4 +345,6 @@ def test_a_callback_is_delivered_after_a_crash(started: Any, tmp_path: Path) -> 
             time.sleep(0.05)
         server.shutdown()
     expected = {"cluster": "t", "transaction": begun["id"], "participant": "a"}
-    assert Receiver.received == [{**expected, "decision": "commit", "vote": "commit"}]
+    (message,) = Receiver.received
+    message.pop("uid", None)  # present if the feature level rose before the transaction began
+    assert message == {**expected, "decision": "commit", "vote": "commit"}
