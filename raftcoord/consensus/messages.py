@@ -214,7 +214,7 @@ class Survey(Message, frozen=True, tag="survey"):
 
 
 class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
-    """Response to `Survey`. The sender lists itself if it is ready and not about to stop."""
+    """Response to `Survey`. The sender lists itself if it has caught up and is not stopping."""
 
     round: Number
     available: list[str]

@@ -275,7 +275,7 @@ class Process:
             secret=callbacks.secret,
         )
         self.members = Members(self.node, self.gateway)
-        self.restarts = Restarts(self.node, environment)
+        self.restarts = Restarts(self.node, self.gateway, environment)
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)

@@ -59,7 +59,10 @@ class Surveys:
     def on_survey(self, node: PeerNode, m: msg.Survey) -> None:
         """Respond with the voters that this node could form a quorum with."""
         core = self._core
-        available = self.available() - {core.me} if self.leaving else self.available()
+        available = self.available()
+        # As leader, a node with entries left to apply would serve nothing until it has finished.
+        if self.leaving or core.commit - core.applied > core.settings.promote_within:
+            available -= {core.me}
         core.send(
             node, msg.SurveyAnswer(term=core.term, round=m.round, available=sorted(available))
         )

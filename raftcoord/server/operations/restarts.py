@@ -15,10 +15,13 @@ from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.consensus.status import NodeStatus, available_voters
 from raftcoord.errors import NotReady
+from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health import is_cut_off, voters_of
 
 _log = logging.getLogger("raftcoord.process")
 
+READ_TIMEOUT = 0.4
+"""Seconds in which a node that has caught up completes a linearizable read."""
 RETRY = 0.5
 """Maximum seconds between two surveys of a node that waits to stop."""
 CUT_OFF = 2.0
@@ -50,15 +53,16 @@ class Restarts:
         successor: a member of the majority that `wait_to_stop` found, to take over as leader.
     """
 
-    def __init__(self, node: Node, environment: Environment) -> None:
+    def __init__(self, node: Node, gateway: Gateway, environment: Environment) -> None:
         self.successor: str | None = None
         self._node = node
+        self._gateway = gateway
         self._environment = environment
         self._reached = False
         self._first_checked_at: float | None = None
 
     async def require_reached(self) -> None:
-        """Raise NotReady until this node has once been connected to all live voters.
+        """Raise NotReady until this node has once been up to date and connected to all live voters.
 
         Call it only while the node is ready. Later losses do not count: members notice a dead node
         at different times, and would all turn unready meanwhile.
@@ -66,6 +70,12 @@ class Restarts:
         if self._reached:
             return
         status = self._node.status()
+        # A ready node has received the log, but may need seconds more to apply it.
+        try:
+            async with asyncio.timeout(READ_TIMEOUT):
+                await self._gateway.read(lambda: None)
+        except TimeoutError:
+            raise NotReady(f"{status.id} is still applying the log", reason="catching-up") from None
         if missing := await self._unconnected_live_voters(status):
             text = f"{status.id} is not connected to {', '.join(sorted(missing))} yet"
             raise NotReady(text, reason="not-reached")

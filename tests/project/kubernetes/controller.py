@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 
 class Version(NamedTuple):
-    """What differs between Kubernetes versions (kubernetes/kubernetes#119234)."""
+    """Differences between Kubernetes versions (kubernetes/kubernetes#119234)."""
 
     honours_min_ready: bool
 

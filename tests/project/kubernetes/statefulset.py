@@ -51,7 +51,7 @@ class StatefulSet:
         data = self.objects["Secret", "raftcoord"]["data"]
         self.write_secret("raftcoord", {key: base64.b64decode(data[key]) for key in data})
         network.create_hub(folder)
-        # In memory: all pods would share one disk, whose stalls would fail requests.
+        # Keep the volumes in memory, because a stall of the shared disk would hit all pods.
         (folder / "volumes").mkdir()
         run("mount", "-t", "tmpfs", "tmpfs", folder / "volumes")
         self.dns = network.DnsCache(self._records, network.DNS_CACHE)

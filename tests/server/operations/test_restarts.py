@@ -2,12 +2,15 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from chaos.simulation.cluster.members import PROMOTE_WITHIN
 from chaos.simulation.cluster.processes import Processes
-from raftcoord.commands import LEVELS, Levels
+from raftcoord.commands import LEVELS, Levels, OpenSession
 from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.errors import NotReady
 from raftcoord.server.operations.restarts import OLD_LEADER_WAIT
@@ -64,8 +67,18 @@ class Cluster(Processes):
         self.up(name)
         assert self.soon(lambda: self.is_ready(name))
 
+    @contextmanager
+    def backlog(self, name: str) -> Iterator[None]:
+        """Let a node hold committed entries that it does not apply during the block."""
+        with patch.object(self[name].node.raft.proposals, "apply_committed"):
+            for _ in range(2 * PROMOTE_WITHIN):
+                self.call("n1", self["n1"].gateway.submit(OpenSession(60_000)))
+            self.run(1)
+            yield
+        self.run(1)
+
     def terminate(self, *names: str) -> None:
-        """Do what SIGTERM does to nodes with `node.stop_wait`."""
+        """Stop nodes as SIGTERM does with `node.stop_wait`."""
 
         async def wait_and_stop(name: str) -> None:
             await self[name].restarts.wait_to_stop(STOP_WAIT)
@@ -125,6 +138,13 @@ def test_probe_waits_for_the_connection_to_another_follower(create: Create) -> N
         cluster.call("n2", cluster["n2"].restarts.require_reached())
     cluster.loop.net.heal_all()
     cluster.run()
+    assert cluster.is_reached("n2")
+
+
+def test_probe_waits_until_the_log_is_applied(create: Create) -> None:
+    cluster = create()
+    with cluster.backlog("n2"):
+        assert not cluster.is_reached("n2")
     assert cluster.is_reached("n2")
 
 
@@ -200,6 +220,14 @@ def test_stop_waits_for_a_node_that_has_not_caught_up(create: Create) -> None:
     cluster.run()
     cluster.terminate("n2")
     assert not cluster.stops("n2")
+
+
+def test_stop_waits_for_a_node_that_has_not_applied_the_log(create: Create) -> None:
+    cluster = create()
+    with cluster.backlog("n2"):
+        cluster.terminate("n1")
+        assert not cluster.stops("n1", 2)
+    assert cluster.stops("n1")
 
 
 def test_leader_waits_until_its_followers_are_connected(
