@@ -40,7 +40,7 @@ class AsyncGrant(BaseGrant):
         self.lost = asyncio.Event()
         self._binding = binding
         self._locker = binding.locker
-        self._on_lost = on_lost
+        self._on_lost: OnLost = on_lost
         self._scope: _CancelScope | None = None
 
     def _notify_loss(self) -> None:

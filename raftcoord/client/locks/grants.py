@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from abc import abstractmethod
 from typing import Generic, TypeVar
 
@@ -24,6 +25,8 @@ class BaseGrant(Handle):
         hold: identifies this acquisition in `held`.
     """
 
+    _on_lost: object
+
     def __init__(self, held: HeldLock, hold: Hold) -> None:
         self._held = held
         self._hold = hold
@@ -32,6 +35,13 @@ class BaseGrant(Handle):
     @abstractmethod
     def _notify_loss(self) -> None:
         """Tell the holder that the lock is lost. It is called in any thread."""
+
+    def _awaits_loss(self) -> bool:
+        """Return whether the program has passed `on_lost`, or refers to the event `lost`."""
+        fields = vars(self)
+        # The two references are the field and the argument.
+        is_event_used = "lost" in fields and sys.getrefcount(fields["lost"]) > 2
+        return is_event_used or self._on_lost is not None
 
     @property
     def _is_released(self) -> bool:
@@ -139,22 +149,24 @@ class BaseLock(Handle, Generic[G]):
         if enter:
             self._entered[hold.block or hold] = grant
 
-    def _latest(self, grants: list[G], *, any_job: bool) -> G | None:
+    def _of_caller(self, grants: list[G], *, to_release: bool = False) -> G | None:
         """Return the caller's latest grant, or else one left by a finished task, job or thread.
 
-        Args:
-            any_job: see `Hold.is_left_to`.
+        Of several left grants it returns the oldest: if that one is lost, a later one belongs to
+        another request. Only a query by a job gets the latest that its thread has left.
         """
         caller = self._owners.caller(self._spec)
         for grant in reversed(grants):
             if grant._hold.owner == caller.owner and not grant._hold.is_abandoned():
                 return grant
-        left = (grant for grant in reversed(grants) if not grant._is_released)
-        return next((each for each in left if each._hold.is_left_to(caller, any_job=any_job)), None)
+        left = [each for each in grants if not each._is_released and each._hold.is_left_to(caller)]
+        if not left:
+            return None
+        return left[-1] if not to_release and left[-1]._hold.is_of_thread(caller) else left[0]
 
     def _current_grant(self) -> G:
         """Return the grant that the caller may release. Raises NotHolder."""
-        grant = self._latest(list(self._grants.values()), any_job=True)
+        grant = self._of_caller(list(self._grants.values()), to_release=True)
         if grant is None:
             name, owner = self._spec.names[0], self._owners.caller(self._spec).owner
             raise NotHolder(
@@ -178,7 +190,7 @@ class BaseLock(Handle, Generic[G]):
             else:  # a signal handler kept its `__exit__` from running
                 self._entered.pop(key, None)
         assert keys, "__exit__ without __enter__"
-        grant = self._latest(list(keys), any_job=True) or next(reversed(keys))
+        grant = self._of_caller(list(keys), to_release=True) or next(reversed(keys))
         return keys[grant], grant
 
     def owned(self) -> bool:
@@ -187,11 +199,11 @@ class BaseLock(Handle, Generic[G]):
 
     def remaining(self) -> float:
         """Return `remaining()` of the current thread's or task's grant, or 0 if it has none."""
-        grant = self._latest(list(self._grants.values()), any_job=False)
+        grant = self._of_caller(list(self._grants.values()))
         return 0.0 if grant is None else grant.remaining()
 
     @property
     def token(self) -> int | None:
         """The fencing token of the current thread or task, or None if it does not hold the lock."""
-        grant = self._latest(list(self._grants.values()), any_job=False)
+        grant = self._of_caller(list(self._grants.values()))
         return grant.token if grant is not None and grant.remaining() > 0 else None

@@ -63,6 +63,7 @@ class Hold:
     _grant: ref[Any] | None = None
     _grant_parts: tuple[type[Any], dict[str, Any]] | None = None
     _lock: ref[Any] | None = None
+    _excluded_job: FrameType | None = None
 
     def __init__(self, spec: LockSpec, caller: Caller, block: Block | None) -> None:
         self.spec = spec
@@ -88,24 +89,30 @@ class Hold:
         lock._grants[self] = grant
 
     def notify_loss(self, reason: str) -> None:
-        """Tell the grant that the lock is lost. If the program has dropped it, rebuild it first.
+        """Tell the grant that the lock is lost."""
+        if (grant := self._find_grant()) is not None:
+            grant._notify_loss()
 
-        The program may still wait for the grant's event `lost`, or for `on_lost`.
-        """
+    def awaits_loss(self) -> bool:
+        """Return whether the program has a way to learn of a loss, and so may be at work."""
+        return (grant := self._find_grant()) is not None and grant._awaits_loss()
+
+    def _find_grant(self) -> Any:
+        """Return the grant, rebuilt if the program has dropped it; None once the hold has ended."""
         parts = self._grant_parts
         if parts is None or self._grant is None:
-            return
+            return None
         grant: Any = self._grant()
         if grant is None:
             grant = object.__new__(parts[0])
             grant.__dict__ = parts[1]
-        grant._notify_loss()
+        return grant
 
     def end(self) -> bool:
         """End the hold and drop its references. Return False if it had already ended."""
         is_first = next(self._ends) == 0
         self.has_ended = True
-        self._grant_parts = self.root = self.call_site = None
+        self._grant_parts = self.root = self.call_site = self._excluded_job = None
         self.generators = ()
         # After a release by another thread, the name is taken until the hold has left `HeldLock`.
         if self.job_holds is not None and self._runner() is threading.current_thread():
@@ -142,23 +149,28 @@ class Hold:
             return not runner.is_alive()
         return runner is None or runner.done()
 
-    def is_left_to(self, caller: Caller, *, any_job: bool) -> bool:
-        """Return whether another caller may treat the hold as its own, as after `wait_for`.
+    def is_of_thread(self, caller: Caller) -> bool:
+        """Return whether a pool's job has acquired the lock in the caller's thread."""
+        return self.job_holds is not None and caller.runner is self._runner()
 
-        Args:
-            any_job: whether a finished job leaves it to all jobs, or only to those of its thread.
-        """
+    def exclude(self, failed: Hold) -> None:
+        """Keep a job whose acquire has failed from releasing this hold in its `finally` clause."""
+        if failed.job_holds is not None and failed._runner() is self._runner():
+            self._excluded_job = failed.root
+
+    def is_left_to(self, caller: Caller) -> bool:
+        """Return whether another caller may treat the hold as its own, as after `wait_for`."""
         if self.process != os.getpid() or self.is_in_generator():
             return False
         if self._has_runner_ended():
             return True
-        if self.job_holds is None or not self.has_caller_finished():
-            return False
-        return caller.runner is self._runner() or (any_job and caller.job_holds is not None)
+        is_excluded = caller.stack is not None and caller.stack.root is self._excluded_job
+        return self.is_of_thread(caller) and self.has_caller_finished() and not is_excluded
 
     def keeps_finished_frames(self) -> bool:
         """Return whether the hold keeps the variables of a finished function alive."""
-        return any(frame and has_finished(frame) for frame in (self.root, *self.generators))
+        frames = self.root, self._excluded_job, *self.generators
+        return any(frame and has_finished(frame) for frame in frames)
 
     def drop_finished_frames(self) -> None:
         """Record how the caller has ended, and free its variables, which may run finalizers."""
@@ -166,6 +178,8 @@ class Hold:
         if root is not None and has_finished(root):
             self._has_finished, self._has_raised = True, has_raised(root)
             self.root = self.call_site = None
+        if (excluded := self._excluded_job) is not None and has_finished(excluded):
+            self._excluded_job = None
         self.generators = tuple(frame for frame in self.generators if not has_finished(frame))
         if not self.generators:
             self.call_site = None

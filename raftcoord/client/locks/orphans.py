@@ -3,8 +3,8 @@
 A lock is released only if its holder is certainly gone, because the program may still rely on it:
 
 - An exception, as from a signal handler, has ended the `with` block, the acquire or the release.
-- The thread, job or task has ended with an exception, and nothing refers to the grant or the lock
-  object.
+- The thread, job or task has ended with an exception, nothing refers to the grant, its event
+  `lost` or the lock object, and there is no `on_lost`.
 
 If the holder has ended in another way, or nothing refers to the grant, the client only warns.
 """
@@ -101,7 +101,7 @@ class Orphans:
                 self._check_holder(held, hold)
 
     def _check_holder(self, held: HeldLock, hold: Hold) -> None:
-        if hold.has_caller_raised() and not hold.is_referenced():
+        if hold.has_caller_raised() and not (hold.is_referenced() or hold.awaits_loss()):
             hold.end()
             _warn_released(held, "its holder ended with an exception; use `with` or `finally`")
             # The cluster applies `delay` only to a holder that fails without a release.
@@ -142,10 +142,10 @@ def _free_variables(holds: list[Hold]) -> None:
 
 def _doubt(held: HeldLock, hold: Hold) -> str | None:
     """Return why the holder may be gone, or None."""
+    if hold.has_caller_raised():
+        return "its holder ended with an exception, but the program still refers to it"
     if not hold.is_referenced():
         return "nothing refers to its grant or lock object, so the program cannot release it"
-    if hold.has_caller_raised():
-        return "its holder ended with an exception, but the grant or lock object is still in use"
     if not hold.has_caller_finished():
         return None
     # This is normal after `asyncio.wait_for(lock.acquire())`, so short holds get no warning.

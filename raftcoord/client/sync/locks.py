@@ -37,16 +37,14 @@ class Grant(BaseGrant):
         super().__init__(held, hold)
         self._is_lost = False
         self._core = core
-        self._on_lost = on_lost
+        self._on_lost: OnLost = on_lost
 
     @property
     def lost(self) -> threading.Event:
         """Event that is set if the lock is lost before it is released."""
         # Created on demand: most programs never use it, and it is a third of the cost of a grant.
         fields = vars(self)
-        event: threading.Event = fields.get("_lost") or fields.setdefault(
-            "_lost", threading.Event()
-        )
+        event: threading.Event = fields.get("lost") or fields.setdefault("lost", threading.Event())
         if self._is_lost:
             event.set()
         return event
@@ -54,7 +52,7 @@ class Grant(BaseGrant):
     def _set_lost(self) -> None:
         # Set first, so that a thread that creates the event concurrently sees the flag.
         self._is_lost = True
-        if "_lost" in vars(self):
+        if "lost" in vars(self):
             self.lost.set()
 
     def _notify_loss(self) -> None:
@@ -198,6 +196,8 @@ class Acquirable(Forkable, BaseLock[G]):
             return grant
         except BaseException as error:
             self._entered.pop(block or hold, None)
+            for other in list(self._grants):
+                other.exclude(hold)
             core.sweeper.orphans.end_failed(hold, error)
             raise
 

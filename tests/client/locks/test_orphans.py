@@ -119,6 +119,33 @@ def test_the_lock_is_released_once_the_last_reference_is_gone(
     driver.run(scenario)
 
 
+@pytest.mark.parametrize("way", ["on_lost", "event"])
+def test_a_lock_is_kept_while_the_program_awaits_its_loss(
+    driver: Driver, caplog: pytest.LogCaptureFixture, way: str
+) -> None:
+    events: list[Any] = []
+
+    def acquire() -> Any:
+        if way == "on_lost":
+            return driver.client.lock("a", on_lost=id).acquire()
+        if isinstance(driver.client, Client):
+            return events.append(driver.client.lock("a").acquire().lost)
+        return keep_event()
+
+    async def keep_event() -> None:
+        events.append((await driver.client.lock("a").acquire()).lost)
+
+    async def scenario(driver: Driver) -> None:
+        await run_to_end(driver, acquire, fails=True)
+        await check_until(driver, lambda: "locks/a" in caplog.text)
+        assert "is still renewed" in caplog.text
+        if events:
+            events.clear()
+            await check_until(driver, lambda: not driver.cluster.holders("a"))
+
+    driver.run(scenario)
+
+
 def test_a_living_holder_needs_no_reference_and_still_learns_of_a_loss(
     driver: Driver, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -167,13 +167,41 @@ def test_a_generator_keeps_its_lock_when_another_job_resumes_it(client: Client, 
 
 def test_one_job_may_acquire_and_another_release(client: Client, run: Run) -> None:
     lock = client.lock("a", reentrant=True, wait=0)
-    for release_in in (run, in_new_pool):
-        grant = run(lock.acquire)
-        assert run(lock.try_lock) is None
-        assert run(lambda: lock.token) == grant.token
-        assert not lock.owned()
-        assert release_in(lock.release)
-    assert run(lock.acquire).release()
+    grant = run(lock.acquire)
+    assert run(lock.try_lock) is None
+    assert run(lambda: lock.token) == grant.token
+    assert not lock.owned()
+    with pytest.raises(NotHolder, match=r"use grant\.release"):
+        in_new_pool(lock.release)
+    assert run(lock.release)
+    assert in_new_pool(run(lock.acquire).release)
+
+
+def test_a_job_whose_acquire_failed_releases_nothing(client: Client, run: Run) -> None:
+    lock = client.lock("a", wait=0)
+    grant = run(lock.acquire)
+
+    def job() -> None:
+        try:
+            lock.acquire()
+        finally:
+            lock.release()
+
+    with pytest.raises(NotHolder):
+        run(job)
+    grant.ensure_held()
+
+
+def test_the_release_of_a_lost_grant_spares_its_successor(
+    cluster: InspectedCluster, client: Client, run: Run
+) -> None:
+    for start in (run, in_new_pool):
+        lock = client.lock("a")
+        start(lock.acquire)
+        cluster.end_sessions()
+        successor = start(lock.acquire)
+        assert not start(lock.release)
+        assert successor.release()
 
 
 def test_a_job_is_not_taken_for_one_whose_release_is_under_way(client: Client, run: Run) -> None:
