@@ -14,7 +14,8 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
 
 from raftcoord.client.errors import Misused, NotOwner
 from raftcoord.client.leases import Lease
@@ -41,19 +42,36 @@ class View(NamedTuple):
 
 
 class Work:
-    """A `serving` block or a callback, in the thread and the task that started it.
+    """A `serving` block or a callback, in the thread, task and context that started it.
 
     Args:
+        running: the set to which the work belongs until it ends.
         point: position of the block's key; None for a callback.
     """
 
-    __slots__ = ("point", "task", "thread")
+    __slots__ = ("_running", "point", "task", "thread")
 
-    def __init__(self, point: int | None) -> None:
+    def __init__(self, running: set[Work], point: int | None) -> None:
+        self._running = running
         self.point = point
         self.thread = threading.get_ident()
         # Without a loop `current_task` raises an exception, which takes several times as long.
         self.task = None if asyncio._get_running_loop() is None else asyncio.current_task()
+        _STARTED.set((*(work for work in _STARTED.get() if work in work._running), self))
+
+    def waits_for(self, task: asyncio.Task[Any] | None) -> bool:
+        """Return whether the work ends only after the caller; see `ServedRanges.waits_for`."""
+        in_thread, in_context = self.thread == threading.get_ident(), self in _STARTED.get()
+        if task is None and self.task is not None and in_thread:
+            return True  # the caller blocks the work's event loop
+        if self.point is None:
+            return in_context  # a callback awaits the tasks and threads that it starts
+        # FastAPI runs other requests in the thread while a dependency keeps its block open.
+        return in_context and (in_thread if task is None else self.task is task)
+
+
+_STARTED: Final[ContextVar[tuple[Work, ...]]] = ContextVar("raftcoord_work", default=())
+"""The work that was started in the current context, or in the one that it was copied from."""
 
 
 class ServedRanges:
@@ -91,7 +109,7 @@ class ServedRanges:
             found = view.find(point)
             if found is None or self.is_closed or not view.handoff:
                 raise self._refusal(key)
-            blocks.append(block := Work(point))
+            blocks.append(block := Work(self._work, point))
             self._work.add(block)
             if self.view is view:
                 return found
@@ -119,7 +137,7 @@ class ServedRanges:
     @contextmanager
     def in_callback(self, then_served: Ranges) -> Iterator[None]:
         """Record that the caller runs a callback, and serve the given ranges if that succeeds."""
-        self._work.add(callback := Work(None))
+        self._work.add(callback := Work(self._work, None))
         try:
             yield
             self.view = self.view._replace(ranges=then_served)
@@ -137,11 +155,8 @@ class ServedRanges:
         Args:
             task: the calling task; None for a caller that blocks its whole thread.
         """
-        thread = threading.get_ident()
-        return os.getpid() == self._process and any(
-            work.thread == thread if task is None else work.task is task
-            for work in self._work.copy()
-        )
+        is_own_process = os.getpid() == self._process
+        return is_own_process and any(work.waits_for(task) for work in self._work.copy())
 
 
 class Serving:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
+from collections.abc import Iterator
+from contextvars import copy_context
 from typing import Any
 
 import pytest
 
 from raftcoord.client import Malformed, Misused, NotOwner, Range, Ring
 from raftcoord.hashring import ALGORITHMS
-from tests.client.harness import Driver
+from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.members.scenes import (
     KEY,
     KEYS,
@@ -20,6 +23,7 @@ from tests.client.members.scenes import (
     sole_owner,
     stays_true,
 )
+from tests.cluster.harness import wait_for
 
 
 def test_handover_waits_for_open_blocks_then_for_on_revoked(
@@ -146,6 +150,43 @@ def test_drain_returns_when_the_ranges_are_handed_over(driver: Driver, elsewhere
         await driver.until(lambda: not serves_none(old))
 
     driver.run(scenario)
+
+
+def test_drain_waits_for_the_block_of_another_request_in_its_thread(
+    cluster: InspectedCluster,
+) -> None:
+    def dependency() -> Iterator[Range]:
+        with member.serving(KEY) as mine:
+            yield mine
+
+    with cluster.client() as client:
+        client.ring("r").configure(handoff=True)
+        member = client.ring("r").join("old")
+        wait_for(lambda: serves_all(member), "the member to own all keys")
+        request = dependency()
+        copy_context().run(next, request)  # as the thread pool of FastAPI does
+        with pytest.raises(TimeoutError):
+            copy_context().run(member.drain, 0.05)
+        request.close()
+        member.drain()
+
+
+def test_a_callback_may_leave_in_a_task_that_it_awaits(cluster: InspectedCluster) -> None:
+    async def scenario() -> None:
+        joined, left = asyncio.Event(), asyncio.Event()
+
+        async def leave(ranges: Any) -> None:
+            await joined.wait()
+            await asyncio.gather(member.leave())
+            left.set()
+
+        async with cluster.async_client() as client:
+            member = await client.ring("r").join("old", on_assigned=leave)
+            joined.set()
+            await asyncio.wait_for(left.wait(), WAIT_TIMEOUT)
+
+    asyncio.run(scenario())
+    assert listed(cluster) == {}
 
 
 def test_drain_rejects_a_call_that_could_never_return(driver: Driver) -> None:
