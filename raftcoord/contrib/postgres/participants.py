@@ -4,13 +4,13 @@ import asyncio
 import inspect
 import json
 import math
-from collections.abc import Callable, Iterable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from importlib import import_module
 from typing import Any
 
 from raftcoord import arguments
-from raftcoord.client import InvalidMessage, Message, Misused, receive
+from raftcoord.client import InvalidMessage, Message, Misused, StepRefused, receive
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.adapters import resolve
@@ -133,7 +133,8 @@ class Participant:
         if isinstance(message, StepResponse):
             return message
         with self._connect() as connection, step(connection, message) as current:
-            self._check_returned(self._work(connection, current))
+            with _refusing(current):
+                self._check_returned(self._work(connection, current))
         return current.response
 
     async def async_respond(self, headers: Any, body: bytes) -> StepResponse:
@@ -147,7 +148,8 @@ class Participant:
         if not hasattr(opening, "__aenter__"):  # psycopg.AsyncConnection.connect() is a coroutine
             opening = await resolve(opening)
         async with opening as connection, async_step(connection, message) as current:
-            self._check_returned(await self._work(connection, current))
+            with _refusing(current):
+                self._check_returned(await self._work(connection, current))
         return current.response
 
     def _verify(self, headers: Any, body: bytes) -> Message | StepResponse:
@@ -165,3 +167,12 @@ class Participant:
                 " set step.result, or call step.refuse()"
             )
             raise Misused(text, reason="step")
+
+
+@contextmanager
+def _refusing(current: Step) -> Iterator[None]:
+    """Treat `StepRefused` as `Step.refuse`, as the steps of a `Saga` do."""
+    try:
+        yield
+    except StepRefused as refusal:
+        current.refuse(refusal.result)

@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 from psycopg import Connection
 
-from raftcoord.client import AsyncClient, Client, Malformed, Message, Saga
+from raftcoord.client import AsyncClient, Client, Malformed, Message, Saga, StepRefused
 from raftcoord.contrib import postgres
 from raftcoord.server.callbacks.messages import sign
 from raftcoord.testing import MemoryCluster
@@ -111,6 +111,8 @@ def work(step: postgres.Step) -> object:
     step.result = "done"
     if step.message.participant == "refuses":
         step.refuse("sold out")
+    if step.message.participant == "raises":
+        raise StepRefused("sold out")
     return ("sold out", 409) if step.message.participant == "returns" else None
 
 
@@ -138,6 +140,7 @@ def test_an_endpoint_builds_the_response(server: Server, is_async: bool) -> None
             for _ in range(2):
                 assert await post(browser, "works") == (200, '"done"')
                 assert await post(browser, "refuses") == (409, '"sold out"')
+            assert await post(browser, "raises") == (409, '"sold out"')
             assert (await post(browser, "returns"))[0] == 500
             assert (await post(browser, "unsigned", b"x" * 16))[0] == 401
 
