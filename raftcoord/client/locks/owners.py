@@ -135,12 +135,14 @@ def _is_of_other_job(holds: set[ref[Hold]], stack: Stack) -> bool:
 def _is_next_iteration(earlier: Hold, stack: Stack) -> bool:
     """Return whether a thread's own loop has left a lock in a generator and called its next job.
 
-    Such a loop is a thread pool that `stacks` does not know. A loop that fills an `ExitStack` looks
-    the same, but is real re-entry.
+    Such a loop is a thread pool that `stacks` does not know. A loop inside a known pool's job, or
+    one that advances generators itself or fills an `ExitStack`, looks the same but is real re-entry.
     """
     site = earlier.call_site
     return (
         site is not None
+        and not stack.is_job
+        and stack.callee not in stack.generators
         and earlier.root is stack.root
         and earlier.is_in_generator()
         and site[0] == stack.root.f_lasti

@@ -147,6 +147,21 @@ def test_nested_calls_of_one_job_reenter(client: Client, run: Run) -> None:
     job()
 
 
+def test_generators_that_one_caller_advances_reenter(client: Client, run: Run) -> None:
+    tokens: list[tuple[int, ...]] = []
+
+    def rows() -> Iterator[int]:
+        with client.lock("a", reentrant=True, wait=0) as grant:
+            yield grant.token
+
+    def job() -> None:
+        tokens.extend(zip(rows(), rows(), strict=True))
+
+    run(job)
+    in_new_thread(job)
+    assert [first == second for first, second in tokens] == [True, True]
+
+
 def test_a_generator_keeps_its_lock_when_another_job_resumes_it(client: Client, run: Run) -> None:
     lock = client.lock("a", reentrant=True, wait=0)
 
