@@ -136,7 +136,7 @@ def _is_next_iteration(earlier: Hold, stack: Stack) -> bool:
     """Return whether a thread's own loop has left a lock in a generator and called its next job.
 
     Such a loop is a thread pool that `stacks` does not know. A loop inside a known pool's job, or
-    one that advances generators itself or fills an `ExitStack`, looks the same but is real re-entry.
+    one that advances generators itself or fills an `ExitStack`, looks the same but is re-entry.
     """
     site = earlier.call_site
     return (
