@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 SHORT_CONNECT_TIMEOUT: Final = 0.5
 """Seconds allowed for connecting to a node that may be down, if the connection for requests can
 serve instead."""
+BRIEF_OVERLOAD: Final = 1.0
+"""Longest `retry_after`, in seconds, of an overload that a watch waits out at the same node."""
 
 
 class WatchNodes:
@@ -91,7 +93,7 @@ class WatchNodes:
                 self._postpone(connection.url)
                 raise
             error = error_of(response)
-            is_full = isinstance(error, Overloaded | LimitReached)
+            is_full = _is_at_limit(error)
             if is_full or isinstance(error, NotReady | NoLeader | RevisionNotReached):
                 self._leave(connection)
             if has_begun or not is_full:  # after a message, only the caller knows where to resume
@@ -181,3 +183,10 @@ class WatchNodes:
         own, self._own, self._closed = self._own, None, True
         if own is not None:
             await own.close()
+
+
+def _is_at_limit(error: RaftcoordError) -> bool:
+    """Return whether the rejection will last. A new connection adds to an overload."""
+    if isinstance(error, Overloaded):
+        return bool(error.fields.get("retry_after", 0) > BRIEF_OVERLOAD)
+    return isinstance(error, LimitReached)

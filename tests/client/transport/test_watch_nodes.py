@@ -89,6 +89,23 @@ def test_a_watch_fails_if_all_nodes_reject_it(nodes: list[InspectedCluster]) -> 
         client.watch("locks/").ready()
 
 
+def test_a_watch_waits_out_a_brief_overload_at_its_node(
+    nodes: list[InspectedCluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, accept = list[Watches](), Watches.open
+
+    def reject_once(node: Watches, prefix: str, since: int) -> Any:
+        asked.append(node)
+        if len(asked) == 1:
+            raise Overloaded("too many reads are pending", retry_after=0.01)
+        return accept(node, prefix, since)
+
+    monkeypatch.setattr(Watches, "open", reject_once)
+    with Client([node.address for node in nodes]) as client:
+        client.watch("locks/").ready().close()
+    assert asked == [asked[0]] * 2
+
+
 def test_a_watch_skips_nodes_that_are_down(nodes: list[InspectedCluster]) -> None:
     for node in nodes[1:]:
         node.close()
