@@ -120,7 +120,7 @@ def cycled(system: System) -> float:
 MACHINE = Check("a lock+unlock in the state machine", 16, applied)
 LOOKUP = Check("a lookup in a client's ring", 0.25, looked_up)
 CYCLE_LIMIT = 36.0  # measured: 18.5 to 23.8 units on Python 3.11
-STALL_LIMIT = 40_000.0
+STALL_LIMIT = 25_000.0  # 0.1 s on a machine on which a unit takes 4 µs
 
 
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:

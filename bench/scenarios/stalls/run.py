@@ -20,7 +20,7 @@ from bench.systems.nodes import HOST, Node
 from bench.systems.processes import BenchError
 from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
 
-CONCURRENCY = 300
+CONCURRENCY = 64
 ATTEMPTS = 120
 JSON, MSGPACK = "application/json", "application/msgpack"
 SUCCESS, REJECTION, EITHER = range(200, 300), range(400, 500), range(200, 500)
@@ -150,9 +150,9 @@ class Run:
             await asyncio.sleep(0.2)
         return reply.status, body
 
-    async def together(self, calls: Iterable[Call]) -> list[Any]:
-        """Send many requests concurrently, and return the bodies of their responses."""
-        slots = asyncio.Semaphore(CONCURRENCY)
+    async def together(self, calls: Iterable[Call], most: int = CONCURRENCY) -> list[Any]:
+        """Send requests, `most` at a time, and return the bodies of their responses."""
+        slots = asyncio.Semaphore(most)
 
         async def one(call: Call) -> Any:
             async with slots:

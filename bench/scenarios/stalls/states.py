@@ -6,13 +6,12 @@ import asyncio
 from typing import Any
 
 from bench.scenarios.stalls.routes import DAY, META, NAME, text, texts
-from bench.scenarios.stalls.run import EITHER, Call, Run
+from bench.scenarios.stalls.run import EITHER, REJECTION, Call, Run
 from raftcoord.commands import bounds
 from raftcoord.machine.locks.deadlocks import MAX_SKIPPED
 from raftcoord.machine.locks.locks import MAX_HOLDERS
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
-from raftcoord.steps import batches
 
 RING, MEMBER = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
 ACQUIRE, CLOSE = "POST /v1/locks/{name}/acquire", "DELETE /v1/sessions/{id}"
@@ -51,13 +50,16 @@ async def shared_locks(run: Run) -> None:
     async with run.case("1,000 holders with the largest meta acquire a lock, 32 at a time"):
         holders = [("many", owner) for owner in texts(MAX_HOLDERS)]
         holders += [(f"few{lock}", owner) for lock in range(40) for owner in texts(16)]
-        for batch in batches(holders, 32):
-            await run.together(
-                Call(ACQUIRE, [name], {**shared, "owner": owner, "meta": META})
-                for name, owner in batch
-            )
+        acquires = [
+            Call(ACQUIRE, [name], {**shared, "owner": owner, "meta": META})
+            for name, owner in holders
+        ]
+        await run.together(acquires, 32)
     async with run.case("a page of locks with 16 holders each"):
         await run.send(Call("GET /v1/locks", query={"prefix": "few", "limit": MAX_PAGE_SIZE}))
+    async with run.case("a refused acquire of 40 locks with 16 holders each"):
+        taken = {"names": [f"few{lock}" for lock in range(40)], "owner": "w", "ttl": 1}
+        await run.send(Call("POST /v1/locks:acquire", body=taken), REJECTION)
     async with run.case("a read of a lock with 1,000 holders"):
         await run.send(Call("GET /v1/locks/{name}", ["many"]))
         await run.frame([[0, "GET", "/v1/locks/many"]])
@@ -159,7 +161,7 @@ async def _join_handoff(run: Run, ring: str, points: int, sessions: list[int]) -
 
 
 async def full_members(run: Run) -> None:
-    async with run.case("128 members of 1,024 points join a handoff ring together"):
+    async with run.case("128 members of 1,024 points join a handoff ring"):
         sessions = await open_sessions(run, FULL_MEMBERS // bounds.HANDOFF_MEMBERS)
         await _join_handoff(run, "full", bounds.HANDOFF_POINTS, sessions * bounds.HANDOFF_MEMBERS)
     async with run.case("the end of a session with 16 full handoff members"):
@@ -172,16 +174,21 @@ async def full_members(run: Run) -> None:
 
 async def many_sessions(run: Run) -> None:
     points = bounds.RING_POINTS // SESSIONS
-    async with run.case("300 members fill a handoff ring together"):
+    async with run.case("300 members fill a handoff ring"):
         sessions = await open_sessions(run, SESSIONS)
         await _join_handoff(run, "closed", points, sessions)
-    async with run.case("300 members read their ranges together"):
-        await run.together(
-            Call(f"GET {RING}/ranges", ["closed"], query={"member": f"m{number}"})
-            for number in range(SESSIONS)
-        )
+    queries: dict[str, dict[str, Any]] = {
+        "": {},
+        "/ranges": {"member": "m0"},
+        "/lookup": {"key": "k"},
+    }
+    for path, query in queries.items():
+        async with run.case(f"300 reads of {RING}{path} at once"):
+            await run.together(
+                [Call(f"GET {RING}{path}", ["closed"], query=query)] * SESSIONS, SESSIONS
+            )
     async with run.case("300 sessions of handoff members are closed together"):
-        await run.together(Call(CLOSE, [session]) for session in sessions)
+        await run.together([Call(CLOSE, [session]) for session in sessions], SESSIONS)
     async with run.case("300 sessions of handoff members expire together"):
         await _join_handoff(run, "expired", 128, await open_sessions(run, SESSIONS, ttl=30))
         found: Any = None

@@ -94,6 +94,9 @@ class MultiLocks:
             held = self._locks.held_by(name, holder)
             if held is not None:
                 raise errors.already_held(name, self._locks.grants.view(*held, limit))
+            lock = self._locks.table.get(name)
+            if first is not None and lock is not None and lock.limit == limit:
+                continue  # it can only be held too, and that error would decode 16 holders
             try:
                 self._locks.check_free(name, holder, options, limit)
             except LockHeld as error:

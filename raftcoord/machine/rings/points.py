@@ -46,6 +46,7 @@ class PointCache:
         self._cached: dict[str, _Entry] = {}
         # Weak, so that a computation ends when all its callers have been cancelled.
         self._computing: WeakValueDictionary[str, Shared[_Entry]] = WeakValueDictionary()
+        self._last_asked: tuple[Ring, dict[str, float], dict[str, str]] | None = None
         self._evicted: list[tuple[bytes, ...]] = []
         self.size = 0
 
@@ -56,7 +57,9 @@ class PointCache:
         if cached is not None and cached.ring is ring:
             self._cached[name] = self._cached.pop(name)
             return as_steps(cached.points)
-        return self._load(name, ring, *active_members(members))
+        if self._last_asked is None or self._last_asked[0] is not ring:
+            self._last_asked = ring, *active_members(members)  # once for concurrent lookups
+        return self._load(name, *self._last_asked)
 
     def _load(
         self, name: str, ring: Ring, weights: dict[str, float], zones: dict[str, str]

@@ -11,7 +11,7 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest
 
 from raftcoord.errors import RaftcoordError, SlowReader
-from raftcoord.server.api.encoded import to_json
+from raftcoord.server.api.encoded import Encoded, to_json
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.response import Response, SerializedResponse, streaming_head
 
@@ -64,7 +64,7 @@ class EventStream(SerializedResponse):
         try:
             await super().prepare(request)
             while True:
-                await _write(request, b"".join(map(_serialize, await self._messages.next())))
+                await _write(request, _pieces(await self._messages.next()))
         except RaftcoordError as error:
             _close_with_error(request, error)
         finally:
@@ -72,10 +72,20 @@ class EventStream(SerializedResponse):
         return None
 
 
-async def _write(request: BaseRequest, data: bytes) -> None:
+def _pieces(messages: list[Message]) -> list[bytes | memoryview]:
+    """Serialize messages. A large encoded value is not copied: a ring can have 25 MB."""
+    value = messages[0].value if len(messages) == 1 else None
+    if isinstance(value, Encoded) and len(value.json) > CHUNK:
+        fields = _serialize(messages[0]._replace(value=None)).removesuffix(b"\n")
+        return [fields + b"data: ", memoryview(value.json), b"\n\n"]
+    return [b"".join(map(_serialize, messages))]
+
+
+async def _write(request: BaseRequest, pieces: list[bytes | memoryview]) -> None:
     try:
         async with asyncio.timeout(SLOW_READER_TIMEOUT):
-            await request.writer.write(data)
+            for piece in pieces:  # without a wait in between, so that a timeout cuts no message
+                await request.writer.write(piece, drain=False)  # type: ignore[call-arg]
             await request.writer.drain()
     except TimeoutError:
         raise SlowReader(

@@ -18,7 +18,14 @@ from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import MAX_PAGE_SIZE, MAX_REVISION, READ_PARAMS, AppContext, read
+from raftcoord.server.context import (
+    MAX_PAGE_SIZE,
+    MAX_REVISION,
+    READ_PARAMS,
+    AppContext,
+    read,
+    read_paced,
+)
 from raftcoord.server.schemas import rings as schemas
 
 LOOKUP_KEYS = 10_000
@@ -76,16 +83,18 @@ async def look_up_many(context: AppContext, request: Request) -> Response:
     if body.n is not None:
         fields.number("n", body.n, 1, bounds.MEMBERS)
     if body.loads is not None or body.balance is not None:
-        return await _spread(context, params, name, body)
+        return await _spread(context, request, params, name, body)
     keys = tuple(dict.fromkeys(body.keys))
-    result = await read(context, params, lambda: context.machine.rings.find(name, keys, body.n))
+    result = await read_paced(
+        context, request, params, lambda: context.machine.rings.find(name, keys, body.n)
+    )
     places = await context.pacer.run(result.value)
     view = _many(dict(zip(keys, places, strict=True)))
     return Response(view, result.revision, headers=result.headers)
 
 
 async def _spread(
-    context: AppContext, params: dict[str, str], name: str, body: _Lookup
+    context: AppContext, request: Request, params: dict[str, str], name: str, body: _Lookup
 ) -> Response:
     """Assign each key to one member that has spare capacity."""
     balance = DEFAULT_BALANCE if body.balance is None else body.balance
@@ -93,8 +102,8 @@ async def _spread(
     if body.n not in (None, 1):
         raise Malformed("n must be 1 when balancing by load", field="n", allowed="1")
     keys, loads = dict.fromkeys(body.keys), body.loads or {}
-    result = await read(
-        context, params, lambda: context.machine.rings.spread(name, keys, loads, balance)
+    result = await read_paced(
+        context, request, params, lambda: context.machine.rings.spread(name, keys, loads, balance)
     )
     placing, version = result.value
     placed = await context.pacer.run(placing)
@@ -135,7 +144,9 @@ async def member_ranges(context: AppContext, request: Request) -> Response:
         fields.name("member", _required(params, "member")),
     )
     limit = _limit(params)
-    result = await read(context, params, lambda: context.machine.rings.owned(name, member))
+    result = await read_paced(
+        context, request, params, lambda: context.machine.rings.owned(name, member)
+    )
     owned: Owned = result.value
     ranges = await context.pacer.run(owned.ranges)
     view = {
@@ -154,7 +165,9 @@ async def plan(context: AppContext, request: Request) -> Response:
     before = parse_int(params, "from", None, 0, MAX_REVISION) or 0
     after = parse_int(params, "to", None, 0, MAX_REVISION)
     limit = _limit(params)
-    result = await read(context, params, lambda: context.machine.rings.plan(name, before, after))
+    result = await read_paced(
+        context, request, params, lambda: context.machine.rings.plan(name, before, after)
+    )
     planned: Plan = result.value
     ranges = await context.pacer.run(planned.ranges)
     view = {
@@ -216,8 +229,8 @@ async def shares(context: AppContext, request: Request) -> Response:
     params = request.query("version", *READ_PARAMS)
     name = fields.name("name", request.names[0])
     version = parse_int(params, "version", None, 0, MAX_REVISION)
-    result = await read(
-        context, params, lambda: context.machine.rings.whole(name, version, SAMPLES)
+    result = await read_paced(
+        context, request, params, lambda: context.machine.rings.whole(name, version, SAMPLES)
     )
     whole: Whole = result.value
     lengths, samples = await context.pacer.run(whole.shares)
