@@ -3,5 +3,6 @@
 - `rings`, `reads`, `records`: commands, queries and stored records.
 - `history`, `points`: earlier versions, and the cache of computed points.
 - `ranges`: lists of owned and moved ranges.
+- `ownership`: the ranges that members gain and lose between two moments.
 - `handoff`, `partitions`: exclusive ownership of keys while members change.
 """
