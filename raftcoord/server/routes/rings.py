@@ -40,7 +40,7 @@ from raftcoord.server.context import (
     idempotency_key,
     page,
     page_size,
-    read,
+    read_paced,
     submit,
     to_response,
 )
@@ -232,7 +232,9 @@ async def get_ring(context: AppContext, request: Request) -> Response:
     name = fields.name("name", request.names[0])
     version = parse_int(params, "version", None, 0, MAX_REVISION)
     only = fields.name("member", params["member"]) if "member" in params else None
-    result = await read(context, params, lambda: _read_ring(context, name, version, only))
+    result = await read_paced(
+        context, request, params, lambda: _read_ring(context, name, version, only)
+    )
     ring: RingView = result.value
     tag = entity_tag(request.http, ring.version)
     headers = result.headers + b"ETag: %b\r\n" % tag.encode()
@@ -268,7 +270,7 @@ async def list_rings(context: AppContext, request: Request) -> Response:
         rings = [{"name": name, "version": version} for name, version in rows]
         return {"rings": rings, "next": cursor}
 
-    result = await read(context, params, query)
+    result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
 
 

@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
 from raftcoord.server import context
-from raftcoord.server.api import pacing
+from raftcoord.server.api import pacing, streaming
+from raftcoord.server.api.encoded import Encoded
 from raftcoord.server.api.pacing import Pacer
 from raftcoord.server.api.request import MAX_LIST, Body, Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.steps import Steps
-from tests.server.harness import in_loop, raise_level, served
+from tests.server.harness import in_loop, raise_level, served, until
 
 META = {"text": "x" * 300}
 HELD = {"owner": "w", "ttl": 60, "meta": META}
@@ -177,3 +178,30 @@ async def test_all_computations_share_one_budget_per_turn() -> None:
             jobs.pop().cancel()
     assert [one.result() for one in jobs] == list(range(48))
     assert max(later - earlier for earlier, later in itertools.pairwise(totals)) <= 20
+
+
+@pytest.mark.parametrize("path", ["locks", "rings/r", "rings/r/ranges?member=m", "rings/r/shares"])
+@in_loop
+async def test_an_expensive_read_waits_for_the_budget(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with served() as server:
+        await server.put("/v1/rings/r/members/m")
+        waiting, budget = asyncio.Event(), asyncio.Event()
+
+        async def next_turn(request: Request) -> None:
+            waiting.set()
+            await budget.wait()
+
+        monkeypatch.setattr(Request, "next_turn", next_turn)
+        reply = asyncio.ensure_future(server.get(f"/v1/{path}"))
+        await until(waiting.is_set)
+        budget.set()
+        assert (await reply).status == 200
+
+
+def test_a_large_event_is_serialized_like_a_small_one() -> None:
+    members = ["x" * 1_000] * 300
+    pieces = streaming._pieces([streaming.Message("", "7", Encoded(members))])
+    assert len(pieces) > 1
+    assert b"".join(pieces) == b"id: 7\ndata: %b\n\n" % msgspec.json.encode(members)
