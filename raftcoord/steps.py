@@ -7,7 +7,7 @@ at most. The computation knows no clock: its caller decides at which steps to pa
 from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from types import GeneratorType
-from typing import Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 _T = TypeVar("_T")
 
@@ -26,9 +26,12 @@ def finish(steps: Steps[_T]) -> _T:
 
 def as_steps(result: Steps[_T] | _T) -> Steps[_T]:
     """Return the steps of a function that may also have returned its result at once."""
-    if isinstance(result, GeneratorType):
-        return cast(_T, (yield from result))
-    return cast(_T, result)
+    return result if isinstance(result, GeneratorType) else _no_steps(result)
+
+
+def _no_steps(result: Any) -> Steps[Any]:
+    yield from ()
+    return result
 
 
 def batches(items: Iterable[_T], size: int) -> Iterator[list[_T]]:
