@@ -8,8 +8,8 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 
 from raftcoord.commands import LEVELS, Levels
@@ -33,6 +33,7 @@ from raftcoord.server.http.tls_listener import TlsListener
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
+from raftcoord.server.operations.collector import PassLimit, loading
 from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
@@ -166,6 +167,7 @@ async def _serve(config: Config, start: Start) -> None:
             return
         with loading():
             await process.start(listener)
+        gc.callbacks.append(PassLimit())
         await stop.wait()
         _log.info("%s: stopping", config.id)
         if config.stop_wait:
@@ -183,21 +185,6 @@ async def _completes(work: Coroutine[None, None, None], stop: asyncio.Event) -> 
         return False
     working.result()
     return True
-
-
-@contextmanager
-def loading() -> Iterator[None]:
-    """Load data without the garbage collector, and exclude it from all later collections.
-
-    Nothing loaded is garbage, but the collector would examine the growing data again and again.
-    Pages that it never touches later are not copied for a child process that writes a snapshot.
-    """
-    gc.disable()
-    try:
-        yield
-        gc.freeze()
-    finally:
-        gc.enable()
 
 
 async def _create_process(config: Config, start: Start, stop: asyncio.Event) -> "Process | None":

@@ -8,6 +8,7 @@
 - `certificates`, `expiry`: loading and reloading of TLS certificates, and their expiry dates.
 - `quotas`: per-caller rate limits.
 - `members`: member removal and leadership transfer.
+- `collector`: limits on the passes of the garbage collector.
 - `restarts`: the probe and the delayed stop that protect the quorum during a rollout.
 - `leader_duties`: log entries that the leader appends by itself.
 """

@@ -24,6 +24,7 @@ from cluster.data.layout import free_port
 from raftcoord.errors import CannotListen
 from raftcoord.server import process
 from raftcoord.server.config.config import development
+from raftcoord.server.operations.collector import loading
 
 PROCESS_TIMEOUT = 60.0
 
@@ -126,12 +127,12 @@ def test_data_is_loaded_without_the_garbage_collector() -> None:
 
     gc.callbacks.append(note)
     try:
-        with process.loading():
+        with loading():
             loaded = [[number] for number in range(100_000)]
             assert collections == []
         assert gc.isenabled()
         assert gc.get_freeze_count() > len(loaded)
-        with pytest.raises(CannotListen), process.loading():
+        with pytest.raises(CannotListen), loading():
             raise CannotListen("the port is taken")
         assert gc.isenabled()
     finally:
