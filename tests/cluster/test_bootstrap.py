@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import os
-import resource
 import shutil
 import signal
 import subprocess
@@ -203,34 +202,13 @@ def test_certificate_packages_are_installed_on_demand(tmp_path: Path) -> None:
     assert subprocess.check_output(command, cwd="/", env=project.environment) == b"3.0\n"
 
 
-def test_later_starts_cost_under_a_fifth_of_a_second(project: Project) -> None:
+def test_later_starts_are_silent_and_load_no_installer(project: Project) -> None:
     code, _, err = project.run()
-    assert (code, err) == (0, ""), "silent when there is nothing to do"
-
-    def seconds(command: list[str]) -> float:
-        """Return the command's processor time, which other load hardly changes."""
-        before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        subprocess.run(
-            command,
-            cwd=project.folder,
-            env=project.environment,
-            check=True,
-            capture_output=True,
-        )
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-
-    # Take the fastest run, because other load also inflates processor time.
-    whole, bare = [], []
-    for _ in range(20):
-        whole.append(seconds([PYTHON, "-m", "probe"]))
-        starts = [
-            seconds([python, "-c", "pass"]) for python in (PYTHON, str(project.venv / "bin/python"))
-        ]
-        bare.append(sum(starts))
-        if min(whole) - min(bare) < 0.2:
-            return
-    raise AssertionError(f"{min(whole):.2f} s, and {min(bare):.2f} s without it")
+    assert (code, err) == (0, "")
+    _, _, imports = project.run(PYTHONPROFILEIMPORTTIME="1")
+    loaded = {line.rpartition("|")[2].strip() for line in imports.splitlines()}
+    assert "cluster.environment" in loaded
+    assert loaded.isdisjoint({"cluster.installation", "importlib.metadata", "pip", "subprocess"})
 
 
 def test_changed_pins_are_installed_and_an_interrupted_change_is_repaired(project: Project) -> None:
