@@ -91,10 +91,10 @@ def test_rejection_cost_is_independent_of_closed_grants(monkeypatch: pytest.Monk
     last = take("last")
     live = caller.machine.locks.grants.live
 
-    def counted(token: int) -> Grant | None:
+    def counted(token: int, grant: Grant | None = None) -> Grant | None:
         nonlocal seen
         seen += 1
-        return live(token)
+        return live(token, grant)
 
     monkeypatch.setattr(caller.machine.locks.grants, "live", counted)
     refused = take("late")
