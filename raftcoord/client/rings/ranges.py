@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raftcoord.hashring import position
@@ -88,10 +88,11 @@ def _first(each: Range) -> int:
 
 
 def subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
-    """Return the parts of `ranges` not in `others` with the same token. Both must be sorted."""
-    found, kept = [], iter(intersect(ranges, others))
+    """Return the parts of `ranges` not in `others` with the same token."""
+    _, mine, theirs = _split_common(ranges, others)
+    found, kept = [], _overlaps(mine, theirs)
     piece = next(kept, None)
-    for each in ranges:
+    for each in mine:
         first = each.first
         while piece is not None and piece.first <= each.last:
             if piece.first > first:
@@ -104,15 +105,27 @@ def subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
 
 def intersect(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
     """Return the parts that both sequences contain with the same token."""
-    mine, theirs = list(ranges), list(others)
-    found, i, j = [], 0, 0
+    common, mine, theirs = _split_common(ranges, others)
+    return tuple(sorted([*common, *_overlaps(mine, theirs)]))
+
+
+def _split_common(
+    ranges: Iterable[Range], others: Iterable[Range]
+) -> tuple[set[Range], list[Range], list[Range]]:
+    """Return the ranges that are in both, and the sorted rest of each. A change touches few."""
+    mine, theirs = set(ranges), set(others)
+    return mine & theirs, sorted(mine - theirs), sorted(theirs - mine)
+
+
+def _overlaps(mine: list[Range], theirs: list[Range]) -> Iterator[Range]:
+    """Yield the parts that both sorted lists contain with the same token."""
+    i = j = 0
     while i < len(mine) and j < len(theirs):
         one, other = mine[i], theirs[j]
         first, last = max(one.first, other.first), min(one.last, other.last)
         if first <= last and one.token == other.token:
-            found.append(Range(first, last, one.token))
+            yield Range(first, last, one.token)
         if one.last < other.last:
             i += 1
         else:
             j += 1
-    return tuple(found)
