@@ -13,27 +13,16 @@ import os
 import resource
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from raftcoord.client import AsyncClient, Range, core
 from raftcoord.client.runtime.background import Background
 
-TTL = 600.0
-TIMEOUTS = {
-    "transport.cluster.CONNECT_TIMEOUT": 90.0,
-    "transport.cluster.LEADER_CHECK_INTERVAL": 300.0,
-    "transport.dialer.CONNECT_TIMEOUT": 90.0,
-    "transport.dialer.HANDSHAKE_TIMEOUT": 60.0,
-    "transport.stream.HEARTBEAT": 120.0,
-    "transport.watch_nodes.CONNECT_TIMEOUT": 90.0,
-    "rings.cache.CATCH_UP_TIMEOUT": 60.0,
-}
-"""Seconds that replace the client's own. Hundreds of clients share this interpreter, and would
-take the delays that they cause each other for failures of the nodes."""
-CONNECTING = 250
-"""Clients that start at the same time."""
+TTL = 60.0
+"""Seconds. Hundreds of clients share this interpreter, which delays their renewals."""
+CONNECTING = 50
+"""Clients of this process that start at the same time."""
 
 
 class State(NamedTuple):
@@ -119,8 +108,5 @@ async def _run(addresses: str) -> None:
 if __name__ == "__main__":
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    for constant, seconds in TIMEOUTS.items():
-        with suppress(AttributeError):  # another revision may lack it
-            patch(f"raftcoord.client.{constant}", seconds).start()
     gc.disable()  # each collection would scan the rings of all clients
     asyncio.run(_run(sys.argv[1]))
