@@ -164,6 +164,7 @@ class Deployments(Workload):
                 "native.member",
                 ring=plan.ring,
                 member=plan.member,
+                process=plan.process,
                 session=self._entry["session"],
             )
         else:  # a late join would replace the next process of this name

@@ -229,6 +229,7 @@ class LeaseManager:
         meta: session metadata, visible to other clients.
 
     Attributes:
+        closes_ended: whether to close a session as soon as the client counts it as ended.
         is_wanted: returns whether user code can still release its resources. If not, renewal stops.
         check_holders: starts a check for resources of a session whose holder is gone.
         verify: checks a grant with the cluster and notifies its holder if it is gone. Used while
@@ -240,6 +241,7 @@ class LeaseManager:
     def __init__(
         self, background: Submitter, connection: ClusterConnection, meta: dict[str, Any]
     ) -> None:
+        self.closes_ended = True
         self.is_wanted: Callable[[], bool] = lambda: True
         self.check_holders: Callable[[Lease], None] = lambda _: None
         self._background = background
@@ -317,7 +319,8 @@ class LeaseManager:
                 await self._renew(lease)
         self._forget(lease)
         # If the cluster was unreachable, the session and its resources may still exist there.
-        await self._close(lease)
+        if self.closes_ended:
+            await self._close(lease)
 
     async def _renew(self, lease: Lease) -> None:
         sent = now()
@@ -396,11 +399,14 @@ class LeaseManager:
 
     async def _close(self, lease: Lease) -> None:
         lease.end("the client closed its session")
+        await self.close_session(lease.id)
+
+    async def close_session(self, number: int) -> None:
+        """Try for a second to close a session that is no longer renewed."""
         try:
             async with asyncio.timeout(1.0):
-                await self._connection.request(
-                    "DELETE", f"/v1/sessions/{lease.id}", retry_timeout=0.5
-                )
+                target = f"/v1/sessions/{number}"
+                await self._connection.request("DELETE", target, retry_timeout=0.5)
         except (RaftcoordError, TimeoutError):
             return  # the session will expire
 

@@ -85,9 +85,10 @@ def _members_stay(history: History) -> Iterator[Violation]:
     reads = [item for item in history.of("native.ring") if item.ok]
     for term in history.of("native.member"):
         member, session = term.arguments["member"], term.arguments["session"]
+        meta = {"process": term.arguments["process"]}  # the process may rejoin with a new session
         until = min(term.end, _leases(history).get(session, 0))
         for read in (item for item in reads if term.begin < item.begin and item.end < until):
-            if not any(each["session"] == session for each in read.answer["members"]):
+            if not any(each["meta"] == meta for each in read.answer["members"]):
                 text = f"{member} was removed from the ring while its session {session} was alive"
                 yield Violation("member removed", text, evidence(term, read))
                 break

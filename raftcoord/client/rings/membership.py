@@ -62,6 +62,7 @@ class Membership:
         self._member = arguments.name("member", member)
         self.served = ServedRanges(cache.name, self._member)
         self.leases = group.new_leases()
+        self.leases.closes_ended = False  # closing would hand the keys over during `on_revoked`
         self.has_stopped = asyncio.Event()
         self._group = group
         self._connection = group.connection
@@ -201,6 +202,8 @@ class Membership:
         async with self._writing:
             body = {**self._fields, "session": lease.id}
             version = await self._record.reclaim(body, self._own_sessions)
+            for former in sorted(self._own_sessions - {lease.id}):
+                await self.leases.close_session(former)  # acknowledges its ranges
             if version is None:
                 return None
             self._own_sessions = {lease.id}

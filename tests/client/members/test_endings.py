@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 
-from raftcoord.client import AsyncClient, Client, Ring
+from raftcoord.client import AsyncClient, Client, Ring, leases
 from raftcoord.client.runtime import exits
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster
 from tests.client.members.scenes import (
     KEY,
+    KEYS,
     SlowCallback,
     listed,
     serves_all,
@@ -117,6 +118,23 @@ def test_close_lets_the_session_expire_if_a_callback_does_not_end(
         flush.finish.set()
 
     monkeypatch.setattr(exits, "STOP_TIMEOUT", 0.1)
+    driver.run(scenario)
+
+
+def test_a_session_that_only_the_client_gave_up_lasts_until_on_revoked_returns(
+    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        flush = SlowCallback(driver)
+        old = await sole_owner(driver, on_revoked=flush.function, ttl=600)
+        old._membership._lease.end("the responses to its renewals were lost")
+        await flush.started()
+        new = elsewhere.join("new")
+        await stays_true(driver, lambda: serves_none(new))
+        flush.finish.set()
+        await driver.until(lambda: all(old.range_of(key) or new.range_of(key) for key in KEYS))
+
+    monkeypatch.setattr(leases, "CHECK_INTERVAL", 0.01)
     driver.run(scenario)
 
 

@@ -23,11 +23,12 @@ def lease(at: float, session: int) -> Operation:
 
 
 def term(begin: float, end: float) -> Operation:
-    return op(begin, end, "native.member", member="m", session=1)
+    return op(begin, end, "native.member", member="m", process="a", session=1)
 
 
-def ring(at: float, *sessions: int) -> Operation:
-    answer = {"members": [{"id": "m", "session": session} for session in sessions]}
+def ring(at: float, *sessions: int, process: str = "a") -> Operation:
+    meta = {"process": process}
+    answer = {"members": [{"id": "m", "session": session, "meta": meta} for session in sessions]}
     return op(at, at + 0.01, "native.ring", answer=answer)
 
 
@@ -62,7 +63,8 @@ CASES: dict[str, tuple[Scenario, str | None]] = {
         "member removed",
     ),
     "member expired": (lambda: [term(0, 9), lease(1, 1), ring(5)], None),
-    "member replaced": (lambda: [term(0, 1.5), lease(1, 1), ring(2, 2)], None),
+    "member replaced": (lambda: [term(0, 1.5), lease(1, 1), ring(2, 2, process="b")], None),
+    "member rejoined": (lambda: [term(0, 5), lease(1, 1), ring(2, 2)], None),
     "handoff waits for a lease": (lambda: moving(1, 5), None),
     "handoff never completes": (lambda: moving(1, 5, 18), "handoff stuck"),
     "no member gets a key": (lambda: [term(n, n + 1) for n in range(10)], "nothing acknowledged"),
