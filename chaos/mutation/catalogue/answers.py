@@ -84,15 +84,15 @@ MUTATIONS = (
                 "pass",
             ),
             Edit(
-                "machine.locks.locks:Locks.refresh",
-                "return Refreshed(",
-                "if command.token % 5 == 0:\n"
+                "machine.sessions:Sessions.open",
+                "return SessionOpened(",
+                "if envelope.seq % 5 == 0:\n"
                 "        raise RuntimeError('a bug')\n"
-                "    return Refreshed(",
+                "    return SessionOpened(",
             ),
         ),
         within=10,
-        focus={"workloads": ("locks",)},
+        focus={"workloads": ("sessions",)},
     ),
     Mutation(
         "retry-under-no-id",

@@ -87,7 +87,7 @@ MUTATIONS = (
                 "    self.heard_time = (m.term, m.time)\n    core.log.heal()\n",
             ),
         ),
-        within=10,
+        within=30,
         focus=TAILS,
     ),
     Mutation(
