@@ -32,7 +32,7 @@ def test_a_failed_step_is_reported_by_the_test_run(tmp_path: Path) -> None:
     *steps, last = [line for line in done.stdout.splitlines() if line.startswith("python ")]
     assert [line.split()[2:4] for line in steps] == [
         ["chaos", "simulate"],
-        ["chaos", "mutate,"],
+        ["chaos", "mutate"],
         ["chaos", "run"],
         ["chaos", "run"],
         ["bench", "--smoke,"],

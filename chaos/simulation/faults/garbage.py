@@ -91,8 +91,13 @@ def _frames(ctx: FaultContext, target: str, port: int) -> bytes:
 
 
 def _replay(ctx: FaultContext, target: str, port: int) -> bytes:
-    """Return the recorded start of an earlier connection to this port, with its handshake."""
-    return ctx.world.loop.net.recordings.get(port, b"") or _noise(ctx, target, port)
+    """Return the recorded start of an earlier peer connection, with its handshake.
+
+    A client's connection is not replayed: its requests are valid, and not in the history.
+    """
+    peer, _ = ctx.world.hosts[target].addresses
+    recorded = ctx.world.loop.net.recordings.get(port) if peer.endswith(f":{port}") else None
+    return recorded or _noise(ctx, target, port)
 
 
 def _silence(ctx: FaultContext, target: str, port: int) -> bytes:
