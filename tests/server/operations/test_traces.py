@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import shlex
 import sys
 import threading
 import urllib.request
@@ -18,6 +19,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
+from cluster.commands.up import PROGRAM
 from raftcoord.client import Client
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import load
@@ -163,6 +165,8 @@ def test_a_request_is_followed_from_its_caller_through_a_follower_to_the_leader(
     with receiving() as receiver:
         spans = receiver.spans
         cluster.environment |= {
+            # By default the nodes may run in `.venv`, which need not have OpenTelemetry.
+            PROGRAM: shlex.join([sys.executable, "-m", "raftcoord"]),
             "OTEL_EXPORTER_OTLP_ENDPOINT": receiver.url,
             "OTEL_BSP_SCHEDULE_DELAY": "50",
         }
