@@ -288,7 +288,8 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
                 number += 10
             await asyncio.sleep(0.01)
         assert stream.MAX_UNREAD < most < 10_000_000
-        assert not server.http_server.app._active
+        # Losing the connection cancels its handler, which ends the requests in a later iteration.
+        await until(lambda: not server.http_server.app._active)
 
 
 class _Wire:
