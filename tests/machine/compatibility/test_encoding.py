@@ -157,7 +157,13 @@ def test_meta_is_bounded() -> None:
     assert bounds.meta_problem({}) is None
     assert bounds.meta_problem(nested(16)) is None
     assert "deeper" in (bounds.meta_problem(nested(17)) or "")
-    assert "deeper" in (bounds.meta_problem(nested(50_000)) or "")
+    # The encoder overflows the stack at a depth that depends on the interpreter. The first value
+    # is only too deep; the second is also too large, so either problem may be reported.
+    assert "deeper" in (bounds.meta_problem(nested(4_000)) or "")
+    assert bounds.meta_problem(nested(50_000)) in (
+        "is nested deeper than 16",
+        "has 50003 bytes as MessagePack, at most 4096 are allowed",
+    )
     assert bounds.meta_problem({"x": "y" * 4_000}) is None
     assert "4096" in (bounds.meta_problem({"x": "y" * 4_200}) or "")
 
