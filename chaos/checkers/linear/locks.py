@@ -53,22 +53,29 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[L
 
 
 def _without_keys(history: History) -> Iterator[Operation]:
-    """Yield the operations, with keyed lock requests as plain ones.
-
-    The response to a retry may describe an earlier attempt, so a retry counts as a request with an
-    unknown outcome. After a success, retries have no effect; `idempotency` checks their responses.
-    """
-    has_succeeded: dict[str, bool] = {}
+    """Yield the operations, with keyed lock requests as plain ones."""
+    keys: dict[str, list[Operation]] = defaultdict(list)
     for item in history.operations:
         if item.kind not in _KEYED:
             yield item
         elif item.outcome != "never-sent":
-            key, plain = item.arguments["idempotency_key"], replace(item, kind=_KEYED[item.kind])
-            if key not in has_succeeded:
-                yield plain
-            elif not has_succeeded[key]:
-                yield replace(plain, outcome="unknown")
-            has_succeeded[key] = item.ok or has_succeeded.get(key, False)
+            keys[item.arguments["idempotency_key"]].append(replace(item, kind=_KEYED[item.kind]))
+    for attempts in keys.values():
+        yield from _plain_requests(attempts)
+
+
+def _plain_requests(attempts: list[Operation]) -> list[Operation]:
+    """Return the plain requests that are equivalent to the attempts with one key.
+
+    A success may replay the result of any earlier attempt, so it begins with the first one. Later
+    attempts have no effect; `idempotency` checks their responses. A rejection is never replayed.
+    """
+    success = next((item for item in attempts if item.ok), None)
+    if success is None:
+        return attempts
+    # A release runs once. An acquire runs again if a node released an undelivered grant.
+    earlier = attempts[: attempts.index(success)] if success.kind == "lock.acquire" else []
+    return [*earlier, replace(success, begin=attempts[0].begin)]
 
 
 def _is_complete(item: Operation) -> bool:

@@ -63,6 +63,24 @@ VALID: dict[str, Scenario] = {
         keyed(release(6, 7, "a", 1)),
         keyed(acquire(8, 9, "b", 2)),
     ],
+    "a keyed retry replays a grant that a read has already shown": lambda: [
+        keyed(acquire(0, None, "a")),
+        read(1, 2, holder("a", 1)),
+        keyed(acquire(3, 4, "a", 1)),
+    ],
+    "a keyed acquire runs again after its undelivered grant was released": lambda: [
+        keyed(acquire(0, None, "a")),
+        read(1, 2, holder("a", 1)),
+        acquire(3, 4, "b", 2),
+        keyed(held(5, 6, "a", holder("b"))),
+        release(7, 8, "b", 2),
+        keyed(acquire(9, 10, "a", 3)),
+    ],
+    "the lease of a replayed grant counts from the first attempt": lambda: [
+        keyed(acquire(0, None, "a")),
+        keyed(acquire(8, 9, "a", 1)),
+        acquire(11, 12, "b", 2),
+    ],
     "a killed process of the client library still holds a listed lock": lambda: [
         listed(0, 1, {"name": "native/1", "holders": [holder("host:7", 3)]}),
     ],
@@ -149,6 +167,21 @@ INVALID: dict[str, Scenario] = {
         keyed(acquire(0, 1, "a", 1)),
         keyed(acquire(2, 3, "b", 2)),
     ],
+    "granted to a second client while a keyed retry holds it": lambda: [
+        keyed(acquire(0, None, "a")),
+        keyed(acquire(1, 2, "a", 1)),
+        acquire(3, 4, "b", 2),
+    ],
+    "still held after a keyed retry released it": lambda: [
+        acquire(0, 1, "a", 1),
+        keyed(release(2, None, "a", 1)),
+        keyed(release(3, 4, "a", 1)),
+        read(5, 6, holder("a", 1)),
+    ],
+    "a keyed retry is rejected because of a holder that never acquired it": lambda: [
+        keyed(acquire(0, None, "a")),
+        keyed(held(1, 2, "a", holder("b"))),
+    ],
     "held by two in turn, while the first still has it": lambda: [
         acquire(0, 1, "a", 1),
         acquire(2, 3, "b", 2),
@@ -226,6 +259,23 @@ def test_invalid_history_is_not_linearizable(name: str) -> None:
     assert isinstance(violation, Violation)
     assert violation.rule == "not linearizable"
     assert 1 <= len(violation.operations) <= 4
+
+
+def test_many_keyed_retries_leave_the_lock_decidable() -> None:
+    operations = []
+    for at in range(0, 12, 2):
+        first, second = f"a{at}", f"b{at}"
+        operations += [
+            keyed(acquire(at, None, first, wait=4)),
+            keyed(acquire(at + 0.1, None, first, wait=4)),
+            keyed(acquire(at + 0.2, at + 0.3, first, at + 1, wait=4)),
+            acquire(at + 0.4, at + 0.6, second, at + 2, wait=4),
+            keyed(release(at + 0.5, at + 1.5, first, at + 1)),
+            keyed(release(at + 0.7, None, second, at + 2)),
+            keyed(release(at + 0.8, at + 0.9, second, at + 2)),
+            keyed(acquire(at + 0.35, None, f"c{at}", wait=4)),
+        ]
+    assert linearizability_findings(*operations) == []
 
 
 def test_an_order_by_time_that_contradicts_the_revisions_is_a_violation() -> None:
