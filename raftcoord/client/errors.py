@@ -33,7 +33,7 @@ class Misused(CallerError):
     """Raised when the client is used or configured in a way that cannot work.
 
     Fields: reason (closed | forked | blocked-loop | other-loop | not-begun | not-joined | foreign |
-    tls | no-handoff | own-work | shared-thread).
+    tls | no-handoff | own-work | reactivated | shared-thread).
     """
 
 

@@ -125,7 +125,8 @@ class AsyncMember(Handle):
 
         Raises:
             TimeoutError: a block or a callback is still running. The drain continues.
-            Misused: the caller is inside such a block or callback.
+            Misused: the caller is inside such a block or callback, or `update` made the member
+                active again before the drain finished.
         """
         draining = self._active.drain(timeout, asyncio.current_task())
         await asyncio.wrap_future(self._core.background.submit(draining))

@@ -78,7 +78,7 @@ class Membership:
         self._reader: AssignmentReader | None = None  # None until the ring lists `_lease`
         self._acknowledged = 0
         self._changed = asyncio.Event()
-        self._drains: list[asyncio.Future[None]] = []
+        self._drains: list[asyncio.Future[bool]] = []  # False if the member is reactivated
         self._task: asyncio.Task[None] | None = None
         self._end_reason: str | None = None
         self._ending: asyncio.Task[RaftcoordError | None] | None = None
@@ -237,6 +237,8 @@ class Membership:
                     raise
                 raise self._not_a_member(self._end_reason) from error  # it closed the session
             self._fields = changed
+            if not self._is_draining():
+                self._finish_drains(list(self._drains), is_drained=False)
         await self._cache.catch_up(version)
 
     async def _write(self, fields: Mapping[str, Any]) -> int:
@@ -283,26 +285,44 @@ class Membership:
         draining.result()
 
     async def _drain(self) -> None:
+        is_member = False
         while True:
             try:
                 with suppress(UnknownMember):  # then it gives up its ranges anyway
                     await self.update({"state": "draining"})
+                    is_member = True
                 break
             except SessionGone:
                 await asyncio.sleep(RETRY_DELAY)
         if self._reader is not None:
             with suppress(Misused):  # the reader was stopped, after all ranges were revoked
                 await self._reader.refresh()
-        if self._ending is None or not self._ending.done():
-            self._drains.append(drained := asyncio.get_running_loop().create_future())
-            self._changed.set()
-            await drained
+        if self._ending is not None and self._ending.done():
+            return
+        if is_member and not self._is_draining():
+            raise self._reactivated()
+        self._drains.append(drained := asyncio.get_running_loop().create_future())
+        self._changed.set()
+        if not await drained:
+            raise self._reactivated()
 
-    def _finish_drains(self, drains: list[asyncio.Future[None]]) -> None:
+    def _is_draining(self) -> bool:
+        return self._fields.get("state") == "draining"
+
+    def _reactivated(self) -> Misused:
+        text = (
+            f"member {self._member} was set to active while drain was waiting, so it may still"
+            " serve keys; call drain again to hand them over"
+        )
+        return Misused(text, reason="reactivated")
+
+    def _finish_drains(
+        self, drains: list[asyncio.Future[bool]], *, is_drained: bool = True
+    ) -> None:
+        self._drains = [drained for drained in self._drains if drained not in drains]
         for drained in drains:
-            self._drains.remove(drained)
             if not drained.done():
-                drained.set_result(None)
+                drained.set_result(is_drained)
 
     # Ending.
 

@@ -105,7 +105,8 @@ class Member(Handle):
 
         Raises:
             TimeoutError: a block or a callback is still running. The drain continues.
-            Misused: the caller is inside such a block or callback.
+            Misused: the caller is inside such a block or callback, or `update` made the member
+                active again before the drain finished.
         """
         self._core.background.run(self._membership.drain(timeout, None))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import threading
 from collections.abc import Iterator
 from contextvars import copy_context
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Malformed, Misused, NotOwner, Range, Ring
+from raftcoord.client.rings.assignments import AssignmentReader
 from raftcoord.hashring import ALGORITHMS
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.members.scenes import (
@@ -24,6 +26,7 @@ from tests.client.members.scenes import (
     stays_true,
 )
 from tests.cluster.harness import wait_for
+from tests.server.harness import until
 
 
 def test_handover_waits_for_open_blocks_then_for_on_revoked(
@@ -150,6 +153,50 @@ def test_drain_returns_when_the_ranges_are_handed_over(driver: Driver, elsewhere
         await driver.until(lambda: not serves_none(old))
 
     driver.run(scenario)
+
+
+@pytest.mark.parametrize("state", ["active", None])
+@pytest.mark.parametrize("is_waiting", [True, False], ids=["waiting", "starting"])
+def test_drain_raises_if_the_member_is_reactivated(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch, state: Any, is_waiting: bool
+) -> None:
+    refresh, may_refresh = AssignmentReader.refresh, threading.Event()
+
+    async def delayed_refresh(reader: AssignmentReader) -> None:
+        while not may_refresh.is_set():
+            await asyncio.sleep(0.001)
+        await refresh(reader)
+
+    async def scenario() -> None:
+        revoking, may_return = asyncio.Event(), asyncio.Event()
+
+        async def flush(ranges: Any) -> None:
+            revoking.set()
+            await may_return.wait()
+
+        async with cluster.async_client() as client, asyncio.timeout(WAIT_TIMEOUT):
+            await client.ring("r").configure(handoff=True)
+            member = await client.ring("r").join("old", on_revoked=flush)
+            await until(lambda: serves_all(member))
+            monkeypatch.setattr(AssignmentReader, "refresh", delayed_refresh)
+            draining = asyncio.create_task(member.drain())
+            await revoking.wait()
+            if is_waiting:
+                may_refresh.set()
+                await until(lambda: bool(member._active._drains))
+            await member.update(weight=2)
+            assert not draining.done(), "only a change of the state ends a drain"
+            await member.update(state=state)
+            may_refresh.set()
+            may_return.set()
+            with pytest.raises(Misused, match="old was set to active") as raised:
+                await draining
+            assert raised.value.fields["reason"] == "reactivated"
+            await until(lambda: serves_all(member))
+            await member.drain()
+            assert serves_none(member)
+
+    asyncio.run(scenario())
 
 
 def test_drain_waits_for_the_block_of_another_request_in_its_thread(
