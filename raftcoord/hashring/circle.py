@@ -6,69 +6,66 @@ stops scanning a tuple that holds only bytes.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from raftcoord.steps import Steps, batches
 
 CHUNK = 128
 SORTED_ABOVE = 8
 STEP = 4_096
-"""Points that one step hashes, sorts or inserts."""
+"""Points that one step hashes, sorts or copies."""
 
 
-def sorted_in_steps(points: Iterable[bytes], count: int) -> Steps[tuple[bytes, ...]]:
+def sorted_chunks(points: Iterable[bytes], count: int) -> Steps[list[tuple[bytes, ...]]]:
     """Sort `count` points. They are hashes, so their first byte splits them into equal groups."""
     if count <= STEP:
-        return tuple(sorted(points))
+        return [tuple(sorted(points))]
     groups: list[list[bytes]] = [[] for _ in range(256)]
     for batch in batches(points, STEP):
         for point in batch:
             groups[point[0]].append(point)
         yield
-    ordered: list[bytes] = []
+    chunks: list[tuple[bytes, ...]] = []
     for group in groups:
-        ordered += sorted(group)
+        chunks += _even([tuple(sorted(group))])
         group.clear()
         yield
-    return tuple(ordered)
+    return chunks
+
+
+def sorted_in_steps(points: Iterable[bytes], count: int) -> Steps[tuple[bytes, ...]]:
+    """Sort `count` points into one tuple."""
+    return tuple(chain.from_iterable((yield from sorted_chunks(points, count))))
 
 
 class Circle:
-    """Circular list of `size` points, which must be passed in ascending order."""
+    """Circular list of `size` points, which must be passed in ascending order, in any chunks."""
 
     __slots__ = ("_chunks", "_lasts", "size")
 
-    def __init__(self, ordered: Sequence[bytes] = ()) -> None:
-        self._chunks = [tuple(ordered[at : at + CHUNK]) for at in range(0, len(ordered), CHUNK)]
+    def __init__(self, chunks: Iterable[tuple[bytes, ...]] = ()) -> None:
+        self._chunks = list(_even(chunks))
         self._lasts = [chunk[-1] for chunk in self._chunks]
-        self.size = len(ordered)
+        self.size = sum(map(len, self._chunks))
 
-    def changed(self, gone: Iterable[bytes], come: Iterable[bytes]) -> "Circle":
-        """Return a copy without the points in `gone`, which must exist, and with those in
-        `come`."""
+    def changed(self, gone: Iterable[bytes], come: Iterable[bytes]) -> Steps["Circle"]:
+        """Return a copy without the existing points in `gone`, and with those in `come`."""
         lasts = self._lasts
         if not lasts:
-            return Circle(sorted(come))
-        chunks: list[Sequence[bytes]] = list(self._chunks)
-        fresh: dict[int, list[bytes]] = {}
-        size = self.size
+            return Circle([tuple(sorted(come))])
+        changes: dict[int, tuple[list[bytes], list[bytes]]] = defaultdict(lambda: ([], []))
         for point in gone:
-            at = bisect_left(lasts, point)
-            if at not in fresh:
-                fresh[at] = chunks[at] = list(chunks[at])
-            del fresh[at][bisect_left(fresh[at], point)]
-            size -= 1
-        added: dict[int, list[bytes]] = {}
+            changes[bisect_left(lasts, point)][0].append(point)
         for point in come:
-            added.setdefault(min(bisect_left(lasts, point), len(lasts) - 1), []).append(point)
-            size += 1
-        for at, points in added.items():
-            chunks[at] = _merged(fresh[at] if at in fresh else list(chunks[at]), points)
-        result = Circle()
-        result.size = size
-        result._chunks = list(_even(chunks))
-        result._lasts = [chunk[-1] for chunk in result._chunks]
-        return result
+            changes[min(bisect_left(lasts, point), len(lasts) - 1)][1].append(point)
+        chunks = self._chunks.copy()
+        for number, (at, (removed, added)) in enumerate(changes.items(), 1):
+            chunks[at] = _edited(chunks[at], removed, added)
+            if number % (STEP // CHUNK) == 0:
+                yield
+        return Circle(chunks)
 
     def first(self, position: bytes) -> bytes:
         """Return the first point at or after a position. The circle must not be empty."""
@@ -125,21 +122,22 @@ class Circle:
             yield from chunk
 
 
-def _merged(chunk: list[bytes], points: list[bytes]) -> list[bytes]:
-    if len(points) > SORTED_ABOVE:
-        chunk += points
-        chunk.sort()
-    else:
-        for point in points:
-            insort(chunk, point)
-    return chunk
+def _edited(chunk: tuple[bytes, ...], gone: list[bytes], come: list[bytes]) -> tuple[bytes, ...]:
+    points = list(chunk)
+    for point in gone:
+        del points[bisect_left(points, point)]
+    if len(come) > SORTED_ABOVE:
+        return tuple(sorted(points + come))
+    for point in come:
+        insort(points, point)
+    return tuple(points)
 
 
-def _even(chunks: list[Sequence[bytes]]) -> Iterator[tuple[bytes, ...]]:
+def _even(chunks: Iterable[tuple[bytes, ...]]) -> Iterator[tuple[bytes, ...]]:
     """Yield the chunks, dropping empty ones and splitting large ones."""
     for chunk in chunks:
         if len(chunk) > 2 * CHUNK:
             for at in range(0, len(chunk), CHUNK):
-                yield tuple(chunk[at : at + CHUNK])
+                yield chunk[at : at + CHUNK]
         elif chunk:
-            yield tuple(chunk)
+            yield chunk

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from raftcoord.arguments import name, shown
 from raftcoord.errors import Malformed
 from raftcoord.hashring.algorithms import UNENCODABLE, algorithm_of
-from raftcoord.hashring.circle import STEP, Circle, sorted_in_steps
+from raftcoord.hashring.circle import STEP, Circle, sorted_chunks, sorted_in_steps
 from raftcoord.steps import Steps, finish
 
 DEFAULT_BALANCE = 1.25
@@ -134,12 +134,10 @@ class HashRing:
             come += new
             gone += old
         if len(gone) + len(come) <= STEP:
-            return own, self.circle.changed(gone, come)
+            return own, (yield from self.circle.changed(gone, come))
         del gone, come  # or the garbage collector would scan them meanwhile
         size = sum(map(len, own.values()))
-        ordered = yield from sorted_in_steps(chain.from_iterable(own.values()), size)
-        yield
-        return own, Circle(ordered)
+        return own, Circle((yield from sorted_chunks(chain.from_iterable(own.values()), size)))
 
     def _counts(self, members: Mapping[str, float]) -> dict[str, int]:
         """Return the new point counts of the members that the change may affect."""

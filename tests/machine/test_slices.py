@@ -261,6 +261,13 @@ def test_queries_keep_their_version_while_the_ring_changes(monkeypatch: pytest.M
     assert [finish(query) for query in pending] == expected
 
 
+def test_a_change_of_many_chunks_is_made_in_steps() -> None:
+    points = [number.to_bytes(4) for number in range(4 * circle.STEP)]
+    whole, gone = circle.Circle([tuple(points)]), points[:: circle.CHUNK]
+    assert len(list(whole.changed(gone, []))) == 4
+    assert list(finish(whole.changed(gone, []))) == sorted(set(points) - set(gone))
+
+
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_large_changes_give_the_points_of_a_new_ring(algorithm: str) -> None:
     ring = HashRing({}, 1_024, algorithm)
