@@ -42,7 +42,7 @@ def slice_timer(now: Callable[[], float]) -> Callable[[], bool]:
         nonlocal until
         time = now()
         if until is None:
-            until = time + min(max(SLICE, 2 * (time - began)), 3 * SLICE)
+            until = time + min(max(SLICE, 2 * (time - began)), 2 * SLICE)
         return time >= until
 
     return is_over

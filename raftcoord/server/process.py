@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import gc
 import logging
 import signal
 import socket
@@ -33,7 +32,7 @@ from raftcoord.server.http.tls_listener import TlsListener
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
-from raftcoord.server.operations.collector import PassLimit, loading
+from raftcoord.server.operations.collector import limit_passes, loading
 from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
@@ -167,7 +166,7 @@ async def _serve(config: Config, start: Start) -> None:
             return
         with loading():
             await process.start(listener)
-        gc.callbacks.append(PassLimit())
+        limit_passes()
         await stop.wait()
         _log.info("%s: stopping", config.id)
         if config.stop_wait:

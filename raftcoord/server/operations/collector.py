@@ -5,15 +5,19 @@ it from later passes, and reference counting still frees it.
 """
 
 import gc
+import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-SLOW_PASS: Final = 0.025
-"""Processor seconds of a slow pass; a pass over about a million lists takes this long."""
-THAW_EVERY: Final = 32
-"""Number of slow passes after which one pass covers all objects again."""
+THRESHOLDS: Final = (1_000, 7, 2)
+"""Arguments of `gc.set_threshold`. With 2,500 as the first one, a pass over the new chunks of large
+rings takes 60 ms. Full passes are frequent, so that `PassLimit` acts before they are long."""
+SLOW_PASS: Final = 0.01
+"""Processor seconds of a slow pass."""
+THAW_AFTER: Final = 3_600.0
+"""Seconds after a slow pass at which one pass covers all objects again."""
 _OLDEST_GENERATION: Final = 2
 
 
@@ -32,29 +36,41 @@ def loading() -> Iterator[None]:
         gc.enable()
 
 
+def limit_passes() -> None:
+    """Keep the passes of this process short from now on."""
+    gc.set_threshold(*THRESHOLDS)
+    gc.callbacks.append(PassLimit())
+
+
 class PassLimit:
     """Callback for `gc.callbacks` that excludes the survivors of a slow pass from later ones.
 
-    The survivors include open connections, which may end as cycles. To free those, every
-    `THAW_EVERY`th slow pass includes all objects again.
+    The survivors include open connections, which may end as cycles. To free those, a pass includes
+    all objects again after `THAW_AFTER`. That pass is long, so requests cannot cause it earlier.
 
     Args:
         clock: returns the processor seconds of this thread.
+        now: returns monotonic seconds.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.thread_time) -> None:
+    def __init__(
+        self,
+        clock: Callable[[], float] = time.thread_time,
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
         self._clock = clock
+        self._now = now
         self._began = 0.0
-        self._slow_passes = 0
+        self._thaw_at = math.inf
 
     def __call__(self, phase: str, details: dict[str, int]) -> None:
         if details["generation"] != _OLDEST_GENERATION:
             return
         if phase == "start":
             self._began = self._clock()
-        elif self._clock() - self._began > SLOW_PASS:
-            self._slow_passes += 1
-            if self._slow_passes % THAW_EVERY:
-                gc.freeze()
-            else:
+            if self._now() >= self._thaw_at:
                 gc.unfreeze()
+                self._thaw_at = math.inf
+        elif self._clock() - self._began > SLOW_PASS:
+            gc.freeze()
+            self._thaw_at = min(self._thaw_at, self._now() + THAW_AFTER)

@@ -51,7 +51,7 @@ def test_timers_and_syncs_add_no_slices_to_an_iteration() -> None:
     assert max(later - earlier for earlier, later in pairwise(seen)) == 1
 
 
-@pytest.mark.parametrize(("resuming", "length"), [(0, 1), (1, 2), (10, 3)])
+@pytest.mark.parametrize(("resuming", "length"), [(0, 1), (0.75, 1.5), (10, 2)])
 def test_a_slice_grows_with_the_time_to_resume(resuming: int, length: int) -> None:
     times = iter([0, resuming, resuming + length - 0.1, resuming + length + 0.1])
     is_over = slice_timer(lambda: next(times) * SLICE)

@@ -7,8 +7,7 @@ from itertools import count
 
 import pytest
 
-from raftcoord.server.operations import collector
-from raftcoord.server.operations.collector import SLOW_PASS, PassLimit
+from raftcoord.server.operations.collector import SLOW_PASS, THAW_AFTER, PassLimit
 
 
 class Connection:
@@ -16,27 +15,34 @@ class Connection:
         self.cycle = self
 
 
-@pytest.fixture
-def limit() -> Iterator[Callable[[float], None]]:
-    """Provide a function that installs a limit for which each pass takes the given seconds."""
+@pytest.fixture(autouse=True)
+def restored_collector() -> Iterator[None]:
     before = gc.callbacks.copy()
-    yield lambda seconds: gc.callbacks.append(PassLimit(count(0, seconds).__next__))
+    yield
     gc.callbacks[:] = before
     gc.unfreeze()
 
 
-@pytest.mark.parametrize(("seconds", "passes"), [(SLOW_PASS / 2, 1), (SLOW_PASS * 2, 3)])
-def test_survivors_of_a_slow_pass_are_skipped_until_the_thaw(
-    limit: Callable[[float], None], monkeypatch: pytest.MonkeyPatch, seconds: float, passes: int
-) -> None:
-    monkeypatch.setattr(collector, "THAW_EVERY", 3)
+def dropped_after_a_pass(limit: PassLimit) -> Callable[[], object]:
+    """Return a weak reference to a cycle that has survived one pass and is garbage now."""
     connection = Connection()
-    alive = weakref.ref(connection)
+    gc.callbacks.append(limit)
     gc.collect()
-    limit(seconds)
+    return weakref.ref(connection)
+
+
+def test_survivors_of_a_quick_pass_are_collected_by_the_next() -> None:
+    alive = dropped_after_a_pass(PassLimit(count(0, SLOW_PASS / 2).__next__))
     gc.collect()
-    del connection
-    for _ in range(passes):
-        assert alive() is not None
+    assert alive() is None
+
+
+def test_survivors_of_a_slow_pass_are_skipped_until_the_thaw() -> None:
+    now = 0.0
+    alive = dropped_after_a_pass(PassLimit(count(0, SLOW_PASS * 2).__next__, lambda: now))
+    for now in range(0, int(THAW_AFTER), 60):
         gc.collect()
+        assert alive() is not None, now
+    now = THAW_AFTER
+    gc.collect()
     assert alive() is None
