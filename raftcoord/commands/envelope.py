@@ -9,7 +9,7 @@ report the level that it lacks. Values from 0x80 on are reserved for another for
 """
 
 from collections.abc import Iterable
-from functools import reduce
+from functools import cache, reduce
 from hashlib import blake2b
 from operator import or_
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -172,17 +172,23 @@ def keyed(name: str, command: AnyCommand) -> Key:
     The digest omits fields at their default, so a retry is recognised even if it arrives through a
     newer node that knows more fields.
     """
+    tag, defaults = _defaults(type(command))
     requested = command.requested()
     fields = {
-        field.name: value
-        for field in msgspec.structs.fields(command)
-        if (value := getattr(requested, field.name)) != field.default
+        name: value for name, default in defaults if (value := getattr(requested, name)) != default
     }
     try:
-        data = _stable_encoder.encode((command.__struct_config__.tag, fields))
+        data = _stable_encoder.encode((tag, fields))
     except _UNENCODABLE as error:
         raise Malformed(f"the request cannot be stored: {error}", field="body") from error
     return Key(name, blake2b(data, digest_size=16).digest())
+
+
+@cache  # `msgspec.structs.fields` evaluates the annotations on every call
+def _defaults(kind: type[Command]) -> tuple[object, list[tuple[str, Any]]]:
+    """Return a command's tag, and the name and default of each field."""
+    fields = [(field.name, field.default) for field in msgspec.structs.fields(kind)]
+    return kind.__struct_config__.tag, fields
 
 
 def encode(envelope: Envelope, levels: Levels = LEVELS) -> bytes:
