@@ -71,7 +71,7 @@ class StalledCommitLog:
 
 def _lagging_voters(raft: Raft, index: int) -> list[str]:
     """Return the voters that have not acknowledged the entry at `index`."""
-    held = {node.id: match for node, match in raft.core.match_index.items()}
+    held = {name: follower.match_index for name, follower in raft.core.followers.items()}
     held[raft.core.me] = raft.core.log.synced_index
     return sorted(name for name in raft.core.voters if held.get(name, 0) < index)
 

@@ -148,10 +148,7 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
         )
     match = raft.replication.position(peer_node(name))
     lag = None if match is None else last - match
-    full, answers = (
-        raft.replication.peer_full.get(name, False),
-        name in raft.replication.responding_peers(),
-    )
+    full, answers = core.followers[name].full, name in raft.replication.responding_peers()
     return replace(status, match=match, lag=lag, full=full, answers=answers)
 
 

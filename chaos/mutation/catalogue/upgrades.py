@@ -48,7 +48,7 @@ MUTATIONS = (
         changes=(
             Edit(
                 "consensus.raft.raft:Raft._raise_level",
-                "len(links) < len(core.others)",
+                "len(links) < len(core.followers)",
                 "not links",
             ),
         ),

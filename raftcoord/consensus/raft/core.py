@@ -1,7 +1,7 @@
 """State shared by the Raft components, and the binding to PySyncObj 0.3.17.
 
 This is the only module that touches the library's private members. The library holds Raft's
-variables: term, vote, role, log, and the commit, applied, next and match indices. Each method named
+variables: term, vote, role, log, and the commit and applied indices. Each method named
 `_SyncObj__…` overrides one of the library's and names the findings that it fixes.
 
 A message is sent either immediately or, if it promises durability (a vote, an acknowledgement),
@@ -21,6 +21,7 @@ from pysyncobj import SyncObj, SyncObjConf
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.raft.interfaces import Hooks, Host, StateMachine
+from raftcoord.consensus.raft.progress import Progress
 from raftcoord.consensus.rules.elections import LogEnd
 from raftcoord.consensus.rules.membership import (
     Configuration,
@@ -69,10 +70,6 @@ _LIBRARY_FIELDS: Final = {
     "log": "raftLog",
     "commit": "raftCommitIndex",
     "applied": "raftLastApplied",
-    "next_index": "raftNextIndex",
-    "match_index": "raftMatchIndex",
-    "heard": "lastResponseTime",
-    "others": "otherNodes",
     "linked": "connectedNodes",
     "deadline": "raftElectionDeadline",
     "next_heartbeat_at": "newAppendEntriesTime",
@@ -97,10 +94,6 @@ class Core(SyncObj):
     log: Journal
     commit: int
     applied: int
-    next_index: dict[PeerNode, int]
-    match_index: dict[PeerNode, int]
-    heard: dict[PeerNode, float]
-    others: set[PeerNode]
     linked: set[PeerNode]
     deadline: float
     next_heartbeat_at: float
@@ -133,6 +126,8 @@ class Core(SyncObj):
         self.settings = settings
         self.history = ConfigurationHistory()
         self.voters: frozenset[str] = frozenset()
+        self.followers: dict[str, Progress] = {}
+        """All other members of the configuration, by id. The library's own tables stay empty."""
         self.counters = dict.fromkeys(("elections", "caller_errors", "snapshots", "installs"), 0)
         self.held: deque[tuple[int, PeerNode, msg.Message]] = deque()
         self.environment, self.host, self.net, self.snapshots = (
@@ -256,12 +251,11 @@ class Core(SyncObj):
         self._SyncObj__setState(role)
 
     def start_leading(self) -> None:
-        """Enter the leader role and append the term's no-op, using the library's code."""
+        """Reset the followers' progress, enter the leader role and append the term's no-op."""
+        last, now = self.last_index(), self.now()
+        self.followers = {name: old.for_new_term(last, now) for name, old in self.followers.items()}
         super()._SyncObj__onBecomeLeader()
         self.required_sync = self.log.position
-        now = self.now()
-        for node in self.others:
-            self.heard[node] = now
 
     # The configuration.
 
@@ -308,23 +302,23 @@ class Core(SyncObj):
         members = self.history.current.members
         self._peers = None
         self.voters = self.history.current.voters
-        wanted = {peer_node(name): member for name, member in members.items() if name != self.me}
-        for node in sorted(self.others - wanted.keys(), key=lambda node: node.id):
-            self.others.discard(node)
-            self.next_index.pop(node, None)
-            self.match_index.pop(node, None)
-            self.heard.pop(node, None)
-            self.net.drop_peer(node.id)
+        for name in sorted(self.followers.keys() - members.keys()):
+            node = self.followers.pop(name).node
+            self.net.drop_peer(name)
             self.hooks.member_left(node)
-        for node, member in wanted.items():
-            self.net.add_peer(node.id, PeerAddress.read(member.peer), member.incarnation)
-            if node not in self.others:
-                self.others.add(node)
-                self.next_index[node] = self.last_index() + 1
-                self.match_index[node] = 0
-                self.heard[node] = self.now()
-            elif not self.same_incarnation(node):
-                self.match_index[node] = 0
+        for name, member in members.items():
+            if name == self.me:
+                continue
+            self.net.add_peer(name, PeerAddress.read(member.peer), member.incarnation)
+            follower = self.followers.get(name)
+            if follower is None:
+                self.followers[name] = Progress(
+                    peer_node(name), member.incarnation, self.last_index() + 1, self.now()
+                )
+                continue
+            follower.set_incarnation(member.incarnation)
+            if not self.same_incarnation(follower.node):
+                follower.match_index = 0
 
     # Services for the components.
 
@@ -364,7 +358,8 @@ class Core(SyncObj):
     def peers(self) -> list[PeerNode]:
         """Return the connected members, sorted by id."""
         if self._peers is None:
-            self._peers = sorted(self.others & self.linked, key=lambda node: node.id)
+            members = (node for node in self.linked if node.id in self.followers)
+            self._peers = sorted(members, key=lambda node: node.id)
         return self._peers
 
     def send(self, node: PeerNode, message: msg.Message) -> None:

@@ -12,51 +12,37 @@ Source: Moraru, Andersen, Kaminsky: There Is More Consensus in Egalitarian Parli
 "thrifty" operation.
 """
 
-from collections.abc import Mapping
-
-from raftcoord.consensus.transport.peers import PeerNode
+from raftcoord.consensus.raft.core import Core
 
 
 class DeferredAppends:
-    """The followers for which a leader defers appends.
-
-    Args:
-        period: seconds for which a choice holds.
+    """The periods for which a leader defers appends. `Progress.deferred` marks the followers.
 
     Attributes:
-        followers: the followers that are deferred now.
         until: end of the period, on the monotonic clock.
     """
 
-    def __init__(self, period: float) -> None:
-        self.followers: set[PeerNode] = set()
+    def __init__(self, core: Core) -> None:
+        self._core = core
         self.until = 0.0
-        self._period = period
-        self._idle: set[PeerNode] = set()
         self._first_to_all = 0
 
-    def allow(self, node: PeerNode) -> None:
-        """Let a follower be deferred: its log matches, and no client waits there."""
-        self._idle.add(node)
+    def is_active(self) -> bool:
+        """Return whether any follower is deferred."""
+        return True in [follower.deferred for follower in self._core.followers.values()]
 
-    def exempt(self, node: PeerNode) -> None:
-        """Defer nothing for a follower until `allow` is called for it."""
-        self._idle.discard(node)
-        self.followers.discard(node)
+    def committed(self) -> None:
+        """Start a period if none is running: defer the followers that the commit did not need."""
+        core = self._core
+        if core.commit >= self._first_to_all and not self.is_active():
+            self.until = core.now() + core.settings.deferral
+            for follower in core.followers.values():
+                is_late = follower.match_index < core.commit < follower.next_index
+                follower.deferred = is_late and follower.idle
 
-    def committed(
-        self,
-        commit: int,
-        match: Mapping[PeerNode, int],
-        next_index: Mapping[PeerNode, int],
-        now: float,
-    ) -> None:
-        """Start a period if none is running: defer the followers that this commit did not need."""
-        if not self.followers and commit >= self._first_to_all:
-            late = {node for node in match if match[node] < commit < next_index[node]}
-            self.followers, self.until = late & self._idle, now + self._period
-
-    def end_period(self, next_index: Mapping[PeerNode, int]) -> None:
+    def end_period(self) -> None:
         """Send to all followers again, until an entry commits that none of them has been sent."""
-        self.followers = set()
-        self._first_to_all = max(next_index.values(), default=0)
+        followers = self._core.followers.values()
+        for follower in followers:
+            follower.deferred = False
+        self._first_to_all = max((follower.next_index for follower in followers), default=0)

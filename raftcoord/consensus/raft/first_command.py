@@ -11,6 +11,7 @@ import logging
 from itertools import islice
 
 from raftcoord.consensus.raft.core import HEADER, REGULAR, Core, stamp
+from raftcoord.consensus.raft.progress import Progress
 from raftcoord.consensus.rules.replication import Entry
 from raftcoord.consensus.transport.peers import PeerNode
 
@@ -42,9 +43,9 @@ class FirstCommand:
         command, self.index, _ = self._find() or (b"", 0, 0)
         self._level = features.needed(command[HEADER:])
 
-    def needs_snapshot(self, node: PeerNode) -> bool:
+    def needs_snapshot(self, follower: Progress) -> bool:
         """Return whether the follower lacks the first command and could not apply it."""
-        return self._core.next_index[node] <= self.index and not self._supports(node, self._level)
+        return follower.next_index <= self.index and not self._supports(follower.node, self._level)
 
     def _find(self) -> Entry | None:
         entries = islice(self._core.entries, 1, None)

@@ -316,8 +316,7 @@ class Proposals:
         if proposal.done is not None:
             self.waiting.add(index, self._core.term, proposal.done)
         elif proposal.origin is not None:
-            self._replication.awaited_commits[proposal.origin.node] = index
-            self._replication.deferred_appends.exempt(peer_node(proposal.origin.node))
+            self._replication.await_commit(proposal.origin.node, index)
             self._answer_forward(proposal.origin, index=index)
 
     def _advance_clock(self, now: int) -> None:

@@ -176,7 +176,7 @@ class Raft:
         if core.role != LEADER:
             return core.deadline
         due, deadline = core.next_heartbeat_at, self.proposals.wake_for_deadline()
-        if self.replication.deferred_appends.followers:
+        if self.replication.deferred_appends.is_active():
             due = min(due, self.replication.deferred_appends.until)
         return due if deadline is None else min(due, core.now() + deadline)
 
@@ -277,11 +277,12 @@ class Raft:
             return
         # A silent member may have been replaced although its connection still looks alive.
         since = core.now() - core.settings.election_max
-        live = [
-            n for n in core.others if core.same_incarnation(n) and core.heard.get(n, 0.0) > since
+        links = [
+            core.net.connection(name)
+            for name, follower in core.followers.items()
+            if core.same_incarnation(follower.node) and follower.heard_at > since
         ]
-        links = [core.net.connection(node.id) for node in live]
-        if len(links) < len(core.others):
+        if len(links) < len(core.followers):
             return
         level = common_level([features.known, *(link.level for link in links if link)])
         if level > core.machine.level:
@@ -341,8 +342,8 @@ class Raft:
             node = peer_node(name)
             if not member.promote or node not in core.linked or not core.same_incarnation(node):
                 continue
-            behind = core.last_index() - core.match_index.get(node, 0)
-            if behind <= core.settings.promote_within and core.match_index.get(node, 0):
+            match = core.followers[name].match_index
+            if match and core.last_index() - match <= core.settings.promote_within:
                 _log.info("%s has caught up and becomes a voter", name)
                 self.change_configuration(core.history.current.promoted(name), lambda _: None)
                 return
@@ -424,20 +425,20 @@ class Raft:
         if core.role != LEADER or not candidates or self._transfer is not None:
             done(False)
             return
-        best = max(candidates, key=lambda node: core.match_index[node])
+        best = max(candidates, key=lambda node: core.followers[node.id].match_index)
         until = core.now() + core.settings.transfer_timeout
         self._transfer = _Transfer(best.id, until, done)
         self.proposals.paused = True
-        self.replication.deferred_appends.end_period(core.next_index)
+        self.replication.deferred_appends.end_period()
         core.host.wake()
 
     def _continue_transfer(self, transfer: _Transfer) -> None:
         core = self.core
-        node = peer_node(transfer.target)
-        if core.now() >= transfer.until or node not in core.linked:
+        target = core.followers.get(transfer.target)
+        if core.now() >= transfer.until or target is None or target.node not in core.linked:
             self._end_transfer(transfer, False)
-        elif core.match_index.get(node, 0) == core.last_index():
-            core.send(node, msg.TimeoutNow(term=core.term))
+        elif target.match_index == core.last_index():
+            core.send(target.node, msg.TimeoutNow(term=core.term))
 
     def _end_transfer(self, transfer: _Transfer, moved: bool) -> None:
         self._transfer = None
@@ -447,8 +448,9 @@ class Raft:
     def _transfer_for_space(self) -> None:
         core = self.core
         for node in core.peers():
-            has_space = not self.replication.peer_full.get(node.id, True)
-            if has_space and core.vote_counts(node) and core.match_index[node] == core.last_index():
+            follower = core.followers[node.id]
+            has_caught_up = follower.match_index == core.last_index()
+            if has_caught_up and not follower.full and core.vote_counts(node):
                 _log.warning("%s: disk is full, handing over to %s", core.me, node.id)
                 self.transfer(node.id, lambda _: None)
                 return

@@ -14,6 +14,7 @@ from raftcoord.consensus.raft.core import LEADER, REGULAR, Core
 from raftcoord.consensus.raft.deferral import DeferredAppends
 from raftcoord.consensus.raft.elections import Elections
 from raftcoord.consensus.raft.first_command import FirstCommand
+from raftcoord.consensus.raft.progress import Progress
 from raftcoord.consensus.raft.reads import ReadRounds
 from raftcoord.consensus.rules import replication
 from raftcoord.consensus.rules.digests import Digests
@@ -34,32 +35,20 @@ class Replication:
         self.reads = ReadRounds()
         self.digests = Digests()
         self._first_command = FirstCommand(core)
-        self.awaited_commits: dict[str, int] = {}
-        self.peer_full: dict[str, bool] = {}
-        self._in_flight: dict[str, int] = {}
-        self._echoed: dict[str, int] = {}
-        self._sent_commit: dict[str, int] = {}
-        self._probing: set[str] = set()
-        self._acknowledged: dict[str, tuple[int, int]] = {}
         self._matched = (0, 0, "")
-        self._positions: dict[str, tuple[int, int]] = {}
         self.heard_time = (0, 0)
         self._round = 0
         self._recount = True
-        self.deferred_appends = DeferredAppends(0.0)
+        self.deferred_appends = DeferredAppends(core)
 
     def become_leader(self) -> None:
-        """Reset the followers' progress and enter the leader role (§5.3)."""
+        """Enter the leader role (§5.3)."""
         core = self._core
-        for node in core.others:
-            self._note_position(node, core.match_index[node])
         _, index, leader = self._matched
-        if leader:
-            self._note_position(peer_node(leader), index)
-        self.awaited_commits, self.peer_full, self._in_flight = {}, {}, {}
-        self._echoed, self._sent_commit, self._probing, self._acknowledged = {}, {}, set(), {}
+        if (predecessor := core.followers.get(leader)) is not None:
+            predecessor.known_index = max(predecessor.known_index, index)
         self._recount = True
-        self.deferred_appends = DeferredAppends(core.settings.deferral)
+        self.deferred_appends = DeferredAppends(core)
         core.start_leading()
         self._first_command.become_leader()
         core.host.leader_changed()
@@ -69,7 +58,8 @@ class Replication:
         core = self._core
         # The leader's copy alone commits nothing, unless the leader is the only voter.
         if core.role == LEADER:
-            acknowledged = max(core.match_index.values(), default=0) > core.commit
+            matches = [follower.match_index for follower in core.followers.values()]
+            acknowledged = max(matches, default=0) > core.commit
             self._recount = self._recount or acknowledged or len(core.voters) == 1
         else:
             self._elections.count_votes()
@@ -85,7 +75,7 @@ class Replication:
         self._recount = False
         if core.commit == core.last_index():
             return
-        durable = {node.id: index for node, index in core.match_index.items()}
+        durable = {name: follower.match_index for name, follower in core.followers.items()}
         if core.is_voter():
             durable[core.me] = core.log.synced_index
         commit = replication.committed_index(
@@ -98,30 +88,35 @@ class Replication:
         if commit == core.commit:
             return
         core.set_commit(commit)
-        self.deferred_appends.committed(commit, core.match_index, core.next_index, core.now())
-        # Followers with a waiting client need not wait for the next heartbeat (finding 24).
-        for member, index in list(self.awaited_commits.items()):
-            if index <= commit:
-                del self.awaited_commits[member]
-                self.push_commit(peer_node(member), index)
+        self.deferred_appends.committed()
+        for follower in core.followers.values():
+            if 0 < follower.awaited_index <= commit:
+                self.push_commit(follower.node, follower.awaited_index)
+                follower.awaited_index = 0
+
+    def await_commit(self, member: str, index: int) -> None:
+        """Send a follower the entry that it forwarded, and then its commit, without delay.
+
+        A client waits there, and should not wait for the next heartbeat (finding 24).
+        """
+        if (follower := self._core.followers.get(member)) is not None:
+            follower.awaited_index = index
+            follower.stop_deferring()
 
     def has_space(self) -> bool:
         """Return whether this node and a majority of voters have disk space."""
         core = self._core
-        if True not in self.peer_full.values():
+        full = {name for name, follower in core.followers.items() if follower.full}
+        if not full:
             return not core.log.full
-        full = {member for member, is_full in self.peer_full.items() if is_full}
         return not core.log.full and is_quorum(core.voters - full, core.voters)
 
     def push_commit(self, node: PeerNode, index: int) -> None:
         """Send the commit index to a follower, unless it knows that `index` is committed."""
         core = self._core
-        if (
-            self._sent_commit.get(node.id, 0) < index
-            and node in core.linked
-            and node in core.next_index
-        ):
-            self._sent_commit[node.id] = core.commit
+        follower = core.followers.get(node.id)
+        if follower is not None and follower.sent_commit < index and node in core.linked:
+            follower.sent_commit = core.commit
             core.send(node, msg.Committed(term=core.term, commit=core.commit))
 
     def hears_quorum(self) -> bool:
@@ -132,7 +127,7 @@ class Replication:
         """Return the peers that have responded to this leader within `election_max`."""
         core = self._core
         since = core.now() - core.settings.election_max
-        return [node.id for node, at in core.heard.items() if at > since]
+        return [name for name, follower in core.followers.items() if follower.heard_at > since]
 
     def send_appends(self, *, beat: bool) -> None:
         """Send each follower its missing entries, as far as its window allows.
@@ -153,59 +148,54 @@ class Replication:
             self._serve_reads()
         last = core.last_index()
         deferred = self.deferred_appends
-        if deferred.followers and core.now() >= deferred.until:
-            deferred.end_period(core.next_index)
+        if core.now() >= deferred.until and deferred.is_active():
+            deferred.end_period()
         if not broadcast and not self.has_unsent(last):
             return
         sent = 0
         for node in core.peers():
-            if broadcast or node not in deferred.followers:
-                sent += self._replicate_to(node, last, beat=beat, broadcast=broadcast)
+            follower = core.followers[node.id]
+            if broadcast or not follower.deferred:
+                sent += self._replicate_to(follower, last, beat=beat, broadcast=broadcast)
         if beat or sent == len(core.peers()):
             core.next_heartbeat_at = core.now() + core.settings.heartbeat
 
     def has_unsent(self, last: int) -> bool:
         """Return whether a follower that is not deferred was not sent all entries up to `last`."""
-        deferred = self.deferred_appends.followers
-        for node, next_index in self._core.next_index.items():
-            if next_index <= last and node not in deferred:
+        for follower in self._core.followers.values():
+            if follower.next_index <= last and not follower.deferred:
                 return True
         return False
 
-    def _replicate_to(self, node: PeerNode, last: int, *, beat: bool, broadcast: bool) -> bool:
+    def _replicate_to(self, follower: Progress, last: int, *, beat: bool, broadcast: bool) -> bool:
         """Return whether an append was sent. With `broadcast`, send even without new entries."""
         core = self._core
-        next_index = core.next_index[node]
-        is_withheld = self._first_command.needs_snapshot(node)
+        next_index = follower.next_index
+        is_withheld = self._first_command.needs_snapshot(follower)
         if is_withheld or next_index <= core.entries[0][1]:
             if broadcast:
-                core.send(
-                    node,
-                    msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
-                )
-            core.hooks.send_snapshot(node, self._first_command.index if is_withheld else 0)
+                self._send_heartbeat(follower.node)
+            core.hooks.send_snapshot(follower.node, self._first_command.index if is_withheld else 0)
             return False
-        full = self.peer_full.get(node.id, False)
-        if next_index <= last and (beat or not full):
-            # A follower with a full disk is retried once per heartbeat. After a rejection, a
-            # follower gets one append at a time until the logs match.
-            careful = full or node.id in self._probing
-            self._send_entries(node, last, 1 if careful else core.settings.window)
-        if core.next_index[node] > next_index:
+        # A follower with a full disk is retried once per heartbeat.
+        if next_index <= last and (beat or not follower.full):
+            window = 1 if follower.full or follower.probing else core.settings.window
+            self._send_entries(follower, last, window)
+        if follower.next_index > next_index:
             return True
         if broadcast:
-            self._send_append(node, [])
+            self._send_append(follower, [])
         return broadcast
 
-    def _send_entries(self, node: PeerNode, last: int, window: int) -> None:
+    def _send_entries(self, follower: Progress, last: int, window: int) -> None:
         core = self._core
         first = core.entries[0][1]
         while (
-            core.next_index[node] <= last
-            and self._in_flight.get(node.id, 0) < window
-            and core.net.has_capacity(node)
+            follower.next_index <= last
+            and follower.in_flight < window
+            and core.net.has_capacity(follower.node)
         ):
-            start = core.next_index[node] - first
+            start = follower.next_index - first
             batch: list[tuple[int, bytes]] = []
             size = 0
             for command, _, term in core.entries[start : start + 2048]:
@@ -213,20 +203,17 @@ class Replication:
                 if batch and size > core.settings.batch:
                     break
                 batch.append((term, command))
-            self._send_append(node, batch)
-            core.next_index[node] += len(batch)
-            self._in_flight[node.id] = self._in_flight.get(node.id, 0) + 1
+            self._send_append(follower, batch)
+            follower.next_index += len(batch)
+            follower.in_flight += 1
 
-    def _send_append(self, node: PeerNode, entries: list[tuple[int, bytes]]) -> None:
+    def _send_append(self, follower: Progress, entries: list[tuple[int, bytes]]) -> None:
         core = self._core
-        previous = core.entry_at(core.next_index[node] - 1)
+        previous = core.entry_at(follower.next_index - 1)
         if previous is None:
-            core.send(
-                node,
-                msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
-            )
+            self._send_heartbeat(follower.node)
             return
-        self._sent_commit[node.id] = core.commit
+        follower.sent_commit = core.commit
         append = msg.Append(
             term=core.term,
             round=self._round,
@@ -236,101 +223,80 @@ class Replication:
             prev_term=previous[2],
             entries=entries,
         )
-        core.send(node, append)
+        core.send(follower.node, append)
+
+    def _send_heartbeat(self, node: PeerNode) -> None:
+        core = self._core
+        time = core.hooks.leader_time()
+        core.send(node, msg.Heartbeat(term=core.term, round=self._round, time=time))
 
     def restart_peer(self, node: PeerNode) -> None:
-        """Treat the appends in flight as lost and resume after the follower's match index."""
+        """Restart the replication to a peer whose connection has opened or closed."""
         core = self._core
-        self._in_flight[node.id] = 0
-        self.deferred_appends.exempt(node)
-        self._probing.discard(node.id)
         self.digests.forget(node.id)
-        self._sent_commit.pop(node.id, None)
-        if node not in core.next_index:
-            return
-        match = core.match_index[node]
-        if match and not core.same_incarnation(node):
-            self._acknowledged[node.id] = self._incarnation_of(node), match
-            self._note_position(node, match)
-            core.match_index[node] = match = 0
-        core.next_index[node] = match + 1 if match else core.last_index() + 1
+        if (follower := core.followers.get(node.id)) is not None:
+            follower.restart(core.last_index(), connected=core.same_incarnation(node))
 
     def on_append_answer(self, node: PeerNode, m: msg.AppendAnswer) -> None:
         """Update a follower's progress, checking term and incarnation (findings 1, 2, 5, 6)."""
         core = self._core
-        if m.term != core.term or core.role != LEADER or node not in core.next_index:
+        follower = core.followers.get(node.id)
+        if m.term != core.term or core.role != LEADER or follower is None:
             return
         known = core.same_incarnation(node)
         if known:
-            core.heard[node] = core.now()
-        self.peer_full[node.id] = m.full
-        self._echoed[node.id] = max(m.round, self._echoed.get(node.id, 0))
+            follower.heard_at = core.now()
+        follower.full = m.full
+        follower.echoed_round = max(m.round, follower.echoed_round)
         self._serve_reads()
         if m.digest is not None:
             self._compare_digests(node.id, *m.digest)
-        if m.idle and m.ok and node.id not in self.awaited_commits:
-            self.deferred_appends.allow(node)
+        if m.idle and m.ok and not follower.awaited_index:
+            follower.idle = True
         else:
-            self.deferred_appends.exempt(node)
+            follower.stop_deferring()
         if not m.matched:
             return
-        if m.ok:
-            self._probing.discard(node.id)
-        else:
-            self._probing.add(node.id)
+        follower.probing = not m.ok
+        if not m.ok:
+            follower.in_flight = 0
             if known and m.counts:
-                self._check_lost_entries(node, m.index)
-        if m.carried or not m.ok:
-            left = self._in_flight.get(node.id, 0) - 1
-            self._in_flight[node.id] = max(left, 0) if m.ok else 0
-        match, next_index = replication.next_after_response(
+                self._check_lost_entries(follower, m.index)
+        elif m.carried:
+            follower.in_flight = max(follower.in_flight - 1, 0)
+        match, follower.next_index = replication.next_after_response(
             ok=m.ok,
             index=m.index,
-            match=core.match_index[node],
-            next_index=core.next_index[node],
+            match=follower.match_index,
+            next_index=follower.next_index,
             last=core.last_index(),
         )
-        core.next_index[node] = next_index
         if not m.counts or not known:
             match = 0
-        self._recount = self._recount or match > core.match_index[node]
-        core.match_index[node] = match
-
-    def _note_position(self, node: PeerNode, index: int) -> None:
-        """Remember the highest position that the member's current incarnation has reached."""
-        incarnation = self._incarnation_of(node)
-        known, before = self._positions.get(node.id, (incarnation, 0))
-        self._positions[node.id] = incarnation, max(index, before if known == incarnation else 0)
+        self._recount = self._recount or match > follower.match_index
+        follower.match_index = match
 
     def position(self, node: PeerNode) -> int | None:
-        """Return the last index that a member is known to have had, or None.
+        """Return the last index that a follower is known to have had, or None.
 
-        For display only: a silent member may have lost that entry since.
+        For display only: a silent follower may have lost that entry since.
         """
-        if match := self._core.match_index.get(node, 0):
-            return match
-        incarnation, index = self._positions.get(node.id, (0, 0))
-        if not index or incarnation != self._incarnation_of(node):
-            return None
-        return min(index, self._core.last_index())
+        follower = self._core.followers[node.id]
+        return follower.match_index or min(follower.known_index, self._core.last_index()) or None
 
-    def _incarnation_of(self, node: PeerNode) -> int:
-        member = self._core.history.current.members.get(node.id)
-        return 0 if member is None else member.incarnation
-
-    def _check_lost_entries(self, node: PeerNode, missing: int) -> None:
+    def _check_lost_entries(self, follower: Progress, missing: int) -> None:
         """Log an error if a follower has reconnected without entries that it had acknowledged.
 
         Either an old copy of its folder was restored or its disk loses writes. The leader resends
         the entries. Had the follower helped to elect another leader first, entries held only by
         these two nodes would be lost.
         """
-        incarnation, kept = self._acknowledged.pop(node.id, (0, 0))
-        if missing <= kept and incarnation == self._incarnation_of(node):
+        kept, follower.match_at_disconnect = follower.match_at_disconnect, 0
+        if missing <= kept:
             _log.error(
                 "%s had acknowledged entry %d, and came back without entry %d: is its data an older"
                 " copy? That can lose acknowledged writes; start it empty instead, with --join",
-                node.id,
+                follower.node.id,
                 kept,
                 missing,
             )
@@ -343,7 +309,11 @@ class Replication:
         def quorum(ids: list[str]) -> bool:
             return is_quorum(ids, core.voters)
 
-        echoed = {name: n for name, n in self._echoed.items() if core.vote_counts(peer_node(name))}
+        echoed = {
+            name: follower.echoed_round
+            for name, follower in core.followers.items()
+            if core.vote_counts(follower.node)
+        }
         for done, index in self.reads.serve(echoed, quorum, core.me):
             done(index)
 

@@ -336,10 +336,11 @@ class Snapshotter:
     def on_snapshot_answer(self, node: PeerNode, m: msg.SnapshotAnswer) -> None:
         """Continue the transfer, or resume appends if the follower has installed the snapshot."""
         core = self._core
-        if m.term != core.term or core.role != LEADER or node not in core.next_index:
+        follower = core.followers.get(node.id)
+        if m.term != core.term or core.role != LEADER or follower is None:
             return
         if core.same_incarnation(node):
-            core.heard[node] = core.now()
+            follower.heard_at = core.now()
         self.sender.acknowledge(node.id, m.index, m.offset, done=m.done)
         if m.done:
-            core.next_index[node] = max(core.next_index[node], m.index + 1)
+            follower.next_index = max(follower.next_index, m.index + 1)

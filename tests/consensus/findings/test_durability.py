@@ -9,7 +9,6 @@ from pysyncobj.journal import ResizableFile
 
 from chaos.simulation.runtime.disk import Killed, kill_at
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
-from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import DataDamaged
 from tests.consensus.harness.lockstep import JOURNAL, SNAPSHOTS, World, acknowledged
 from tests.consensus.harness.stock import SUCCESS, StockWorld, stock
@@ -137,7 +136,7 @@ def test_finding_11_a_leader_counts_itself_when_it_has_synced() -> None:
     world.deliver("B", "A")
     world.tick("A")
     end = world["A"].core.last().index
-    assert world["A"].core.match_index[PeerNode("B")] == end, "B has it on its disk"
+    assert world["A"].core.followers["B"].match_index == end, "B has it on its disk"
     assert world["A"].core.commit < end
     assert not results
     world.members["A"].environment.release()

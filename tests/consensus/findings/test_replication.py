@@ -4,7 +4,6 @@ import pytest
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER
-from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import World, acknowledged
 from tests.consensus.harness.stock import SUCCESS, stock
 
@@ -68,7 +67,7 @@ def test_finding_01_a_stale_response_commits_nothing() -> None:
         world.inject("F", "L", answer)
     world.tick("L")
     assert not results, "F does not hold it"
-    assert world["L"].core.match_index[PeerNode("F")] < 5
+    assert world["L"].core.followers["F"].match_index < 5
     world.kill("L")
     world.kill("D")
     world.tick("C", dt=1.0)  # C still leads term 2 and must step down
@@ -133,13 +132,13 @@ def test_finding_02_the_next_index_never_falls_below_acknowledged_entries() -> N
     matched = 0
     answers = world.in_flight("F", "L")
     while world.deliver("F", "L", 1):
-        assert world["L"].core.match_index[PeerNode("F")] >= matched
-        matched = world["L"].core.match_index[PeerNode("F")]
-        assert world["L"].core.next_index[PeerNode("F")] == world["L"].core.last().index + 1
+        assert world["L"].core.followers["F"].match_index >= matched
+        matched = world["L"].core.followers["F"].match_index
+        assert world["L"].core.followers["F"].next_index == world["L"].core.last().index + 1
     assert matched == world["L"].core.last().index
     world.inject("F", "L", answers[0])
-    assert world["L"].core.match_index[PeerNode("F")] == matched
-    assert world["L"].core.next_index[PeerNode("F")] == matched + 1
+    assert world["L"].core.followers["F"].match_index == matched
+    assert world["L"].core.followers["F"].next_index == matched + 1
 
 
 def test_finding_03_stock_a_message_of_the_old_socket_truncates() -> None:
@@ -217,7 +216,7 @@ def test_finding_21_the_next_index_stays_within_the_log() -> None:
         term=world["A"].core.term, round=0, ok=False, index=99, counts=True, full=False, digest=None
     )
     world.inject("B", "A", wrong)
-    assert world["A"].core.next_index[PeerNode("B")] == world["A"].core.last().index + 1
+    assert world["A"].core.followers["B"].next_index == world["A"].core.last().index + 1
     world.propose("A", "value")
     world.tick("A", dt=0.06)
     assert all(m.prev_index <= world["A"].core.last().index for m in world.in_flight("A", "B"))

@@ -290,7 +290,7 @@ def test_finding_06_an_unloadable_snapshot_is_not_acknowledged(
             world.inject("B", "A", message)
         world.drop("B", "A")
         assert not results
-        assert world["B"].core.match_index[PeerNode("A")] == 0
+        assert world["B"].core.followers["A"].match_index == 0
     assert world["A"].core.counters["installs"] == 0
     assert world["B"].core.role == LEADER, "it hears A, and that is all it hears"
     disk.capacity = disk.hook = None

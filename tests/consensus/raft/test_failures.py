@@ -7,7 +7,6 @@ import pytest
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER
 from raftcoord.consensus.rules.membership import Member
-from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import World, acknowledged
 from tests.consensus.harness.scenarios import led_by_a
 
@@ -154,7 +153,7 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
     results = world.propose("A", "new")
     world.pump("AF", rounds=5)
     assert world["F"].core.last() == world["A"].core.last()
-    assert world["A"].core.match_index[PeerNode("F")] == 0
+    assert world["A"].core.followers["F"].match_index == 0
     assert world["A"].core.commit < world["A"].core.noop_index
     world.connect("A", "C")
     world.pump(rounds=3)
@@ -240,13 +239,13 @@ def test_a_wiped_member_does_not_count() -> None:
     world = led_by_a()
     world.propose("A", "value")
     world.pump(rounds=2)
-    assert world["A"].core.match_index[PeerNode("C")] == world["A"].core.last().index
+    assert world["A"].core.followers["C"].match_index == world["A"].core.last().index
     wiped(world)
     world.isolate("B")
     results = world.propose("A", "with a stranger")
     world.pump("AC", rounds=5)
     assert world.holds("C", "with a stranger")
-    assert world["A"].core.match_index[PeerNode("C")] == 0
+    assert world["A"].core.followers["C"].match_index == 0
     assert not results
     world.pump("AC", rounds=12)
     assert world["A"].core.role == FOLLOWER

@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import StorageFull
 from tests.consensus.harness.lockstep import World, acknowledged, kinds
 from tests.consensus.harness.scenarios import (
@@ -95,7 +94,7 @@ def test_a_leader_whose_disk_is_full_hands_over_to_one_with_space() -> None:
     world.pump(rounds=2)
     assert acknowledged(results) == ["value"], "of three, one may be full"
     assert not world.holds("A", "value"), "it acknowledges nothing more"
-    assert world[leader].replication.peer_full["A"]
+    assert world[leader].core.followers["A"].full
     world.disks["A"].capacity = None
     retry_allocations(world)
     world.pump(rounds=4)
@@ -137,7 +136,7 @@ def test_a_follower_whose_disk_is_full_acknowledges_nothing_more() -> None:
     assert acknowledged(results) == ["value"], "A and B are a majority"
     assert world["C"].core.last().index == end
     assert not world.holds("C", "value")
-    assert world["A"].core.match_index[PeerNode("C")] <= end
+    assert world["A"].core.followers["C"].match_index <= end
     assert world.leaders == "A"
     world.isolate("B")
     results = world.propose("A", "with C alone")

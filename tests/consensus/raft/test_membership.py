@@ -6,7 +6,6 @@ from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Configuration, Member
-from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import World, acknowledged, kinds
 from tests.consensus.harness.scenarios import led_by_a
 
@@ -297,7 +296,7 @@ def test_section_4_2_1_a_learner_neither_campaigns_nor_counts() -> None:
     results = world.propose("D", "through a learner")
     world.pump(rounds=2)
     assert acknowledged(results) == ["through a learner"]
-    assert world["A"].core.match_index[PeerNode("D")] == world["A"].core.last().index
+    assert world["A"].core.followers["D"].match_index == world["A"].core.last().index
     for name in "BC":
         world.isolate(name)
     results = world.propose("A", "value")

@@ -58,7 +58,8 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
     world.pump("BC", rounds=1)
     assert acknowledged(results) == ["value"]
     # Keep A from stepping down.
-    world["A"].core.heard = dict.fromkeys(world["A"].core.heard, world.now)
+    for follower in world["A"].core.followers.values():
+        follower.heard_at = world.now
     read = world.read("A")
     for answer in old:
         world.inject("B", "A", answer)

@@ -9,7 +9,6 @@ import pytest
 from chaos.simulation.runtime.disk import Killed, kill_at
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft import snapshot_transfer, snapshotter
-from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.fakes import Applied
 from tests.consensus.harness.lockstep import SNAPSHOTS, Log, World, acknowledged, kinds
 
@@ -69,7 +68,7 @@ def arrives(world: World, *, installs: int = 1) -> None:
     assert world.seen("C") == world.seen("A") == [*VALUES, "later"]
     assert world["C"].core.machine.clock == world["A"].core.machine.clock
     assert (
-        world["A"].core.match_index[PeerNode("C")] == world["A"].core.last().index or leader != "A"
+        world["A"].core.followers["C"].match_index == world["A"].core.last().index or leader != "A"
     )
 
 
@@ -161,7 +160,7 @@ def test_a_damaged_transfer_is_not_confirmed(position: int) -> None:
         world.deliver("C", "A")
     assert world["C"].core.applied == world["C"].core.commit
     assert world.seen("C") == []
-    assert world["A"].core.match_index[PeerNode("C")] == 0
+    assert world["A"].core.followers["C"].match_index == 0
     arrives(world)
 
 

@@ -7,7 +7,6 @@ import pytest
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.rules.membership import Member
-from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import acknowledged, kinds
 from tests.consensus.harness.scenarios import (
     led_by_a,
@@ -48,7 +47,7 @@ def test_section_3_10_the_target_catches_up_first_while_writes_wait() -> None:
     results = deque[str]()
     for _ in range(50):
         results += [type(m).__name__ for m in world.in_flight("A", "C")]
-        caught_up = world["A"].core.match_index[PeerNode("C")] == end
+        caught_up = world["A"].core.followers["C"].match_index == end
         assert caught_up or "TimeoutNow" not in results
         assert world["A"].core.last().index == end, "writes wait"
         world.deliver("A", "C")

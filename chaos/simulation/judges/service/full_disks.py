@@ -101,9 +101,7 @@ def _knows(world: Any, leader: str, seconds: float) -> bool:
     core = world.members[leader].node.core
     full = _full_majority(world, leader)
     return bool(full) and all(
-        core.now() - core.heard.get(peer_node(name), float("-inf")) < seconds
-        for name in full
-        if name != leader
+        core.now() - core.followers[name].heard_at < seconds for name in full if name != leader
     )
 
 

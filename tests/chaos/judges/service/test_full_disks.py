@@ -10,7 +10,6 @@ import pytest
 from chaos.simulation.judges.service.full_disks import REPORT_DELAY, TRANSFER_TIMEOUT, FullDisks
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER, NO_OP, REGULAR
-from raftcoord.consensus.transport.peers import peer_node
 
 STAMP = bytes(8)
 CLIENTS, TIME = REGULAR + STAMP + b"lock", REGULAR + STAMP + b"time"
@@ -39,7 +38,7 @@ def _member(name: str, full: str, behind: str) -> Any:
         is_voter=lambda: True,
         vote_counts=lambda node: True,
         now=lambda: 100.0,
-        heard={},
+        followers={other: SimpleNamespace(heard_at=0.0) for other in ("n2", "n3")},
     )
     return SimpleNamespace(
         node=SimpleNamespace(core=core),
@@ -113,7 +112,7 @@ def test_leader_of_full_followers_appends_nothing_of_a_client(
 ) -> None:
     seen = world(full=full, far=far)
     for name in ("n2", "n3"):
-        seen.members["n1"].node.core.heard[peer_node(name)] = heard
+        seen.members["n1"].node.core.followers[name].heard_at = heard
     judge = watch(seen)
     run_ticks(judge, seen, 0.5)
     judge.appended(REPORT_DELAY, "n1", 10, 4, CLIENTS)
@@ -126,7 +125,8 @@ def test_leader_of_full_followers_appends_nothing_of_a_client(
 
 def test_brief_free_space_restarts_the_timer() -> None:
     seen = world(full="n2 n3")
-    seen.members["n1"].node.core.heard.update({peer_node("n2"): 99.9, peer_node("n3"): 99.9})
+    for follower in seen.members["n1"].node.core.followers.values():
+        follower.heard_at = 99.9
     judge = watch(seen)
     run_ticks(judge, seen, 0.5)
     log = seen.members["n2"].node.core.log

@@ -1,0 +1,82 @@
+"""What a leader knows about one follower, like `Progress` in etcd-io/raft."""
+
+from dataclasses import dataclass
+
+from raftcoord.consensus.transport.peers import PeerNode
+
+
+@dataclass(slots=True)
+class Progress:
+    """State of the replication to one other member, voter or learner.
+
+    The record exists while the member is in the configuration. Only a leader may rely on it: each
+    term of leadership starts with a new record (§5.3).
+
+    Attributes:
+        incarnation: the member's incarnation in the configuration.
+        next_index: index of the next entry to send.
+        heard_at: monotonic time of the last response; before the first, of the record's creation.
+        match_index: highest index up to which the follower's log durably matches the leader's;
+            0 if that is unknown, or if the follower's copy must not count.
+        in_flight: number of appends with entries that have no response yet.
+        probing: the follower rejected an append, and gets one at a time until the logs match.
+        full: the follower's disk was full at its last response.
+        echoed_round: highest round that the follower has echoed; see `reads`.
+        sent_commit: the commit index that was last sent over the current connection.
+        awaited_index: index of the last entry that the follower forwarded, until it commits;
+            otherwise 0.
+        idle: the follower's log matches and no client waits there, so it may be deferred.
+        deferred: the follower gets no entries until the period ends; see `deferral`.
+        match_at_disconnect: `match_index` when the connection closed. A follower that then rejects
+            an append at or below it has lost acknowledged entries.
+        known_index: highest index that the follower had at an earlier connection or in an earlier
+            term. For display only.
+    """
+
+    node: PeerNode
+    incarnation: int
+    next_index: int
+    heard_at: float
+    match_index: int = 0
+    in_flight: int = 0
+    probing: bool = False
+    full: bool = False
+    echoed_round: int = 0
+    sent_commit: int = 0
+    awaited_index: int = 0
+    idle: bool = False
+    deferred: bool = False
+    match_at_disconnect: int = 0
+    known_index: int = 0
+
+    def for_new_term(self, last: int, now: float) -> "Progress":
+        """Return the record with which a new leader starts, whose log ends at index `last`."""
+        known = max(self.known_index, self.match_index)
+        return Progress(self.node, self.incarnation, last + 1, now, known_index=known)
+
+    def restart(self, last: int, *, connected: bool) -> None:
+        """Treat the appends in flight as lost, and resume after the match index.
+
+        Args:
+            last: index of the leader's last entry.
+            connected: whether the follower is connected with the configured incarnation. If not,
+                its copy stops counting: it may come back without its data.
+        """
+        self.in_flight = self.sent_commit = 0
+        self.probing = False
+        self.stop_deferring()
+        if self.match_index and not connected:
+            self.match_at_disconnect = self.match_index
+            self.known_index = max(self.known_index, self.match_index)
+            self.match_index = 0
+        self.next_index = (self.match_index or last) + 1
+
+    def stop_deferring(self) -> None:
+        """Send entries at once, until the follower reports again that it is idle."""
+        self.idle = self.deferred = False
+
+    def set_incarnation(self, incarnation: int) -> None:
+        """Adopt the configured incarnation, and forget which entries an earlier one had."""
+        if incarnation != self.incarnation:
+            self.incarnation = incarnation
+            self.match_at_disconnect = self.known_index = 0
