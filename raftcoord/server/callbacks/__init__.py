@@ -1,6 +1,11 @@
-"""HTTP callbacks with which the leader requests votes and delivers decisions.
+"""HTTP callbacks with which the leader runs sagas, TCC, reliable messages and two-phase commits.
 
-- `notifier`: schedules and retries the callbacks.
+A saga is a transaction whose participants vote in order. To run a step, the leader requests that
+participant's vote; to undo it, the leader sends the decision `abort`. This package sends both kinds
+of request, and retries them. The order of the steps is a rule of the state machine
+(`raftcoord.machine.transactions.steps`).
+
+- `notifier`: schedules and retries saga steps, undos and other callbacks.
 - `messages`: builds and signs a request, and interprets its response.
 - `dtm`: requests and responses in dtm's format.
 - `limits`: the limits on concurrent requests.

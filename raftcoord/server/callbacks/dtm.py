@@ -1,4 +1,4 @@
-"""Requests to the branches of a dtm transaction, and the meaning of their responses.
+"""Requests to the branches of a dtm saga, TCC or message, and the meaning of their responses.
 
 They are not signed. The client chooses the whole body, so a signature would let it forge a native
 callback.

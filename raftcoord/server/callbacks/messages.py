@@ -1,4 +1,8 @@
-"""Requests to participants, and the meaning of their responses."""
+"""Requests to participants, and the meaning of their responses.
+
+The response to a saga's step is a vote: success continues the saga, and 409 aborts it. The response
+to an undo or any other decision is an acknowledgement.
+"""
 
 import hashlib
 import hmac

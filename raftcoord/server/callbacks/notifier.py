@@ -1,4 +1,7 @@
-"""Scheduler of the requests to participants: for their votes, and with the decision.
+"""Scheduling and retries of saga steps, their undos, and all other requests to participants.
+
+A request either asks for a vote (a saga's step, a TCC reservation) or delivers the decision (an
+undo, a confirmation, a reliable message).
 
 The state machine determines whose turn it is (`Transactions.active`). A new leader schedules all
 those callbacks, and each later event of a transaction schedules its next ones. A leader has at most

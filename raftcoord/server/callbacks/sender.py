@@ -1,4 +1,4 @@
-"""HTTP client for callbacks, restricted to allowed IP addresses."""
+"""HTTP client for saga steps and other callbacks, restricted to allowed IP addresses."""
 
 import asyncio
 import errno
