@@ -60,7 +60,7 @@ def _go(options: argparse.Namespace) -> int:
     old = files.read(options.compare) if options.compare else None
     results = files.read(options.file) if options.file else _measure(options)
     if options.report:
-        places = fill(options.report, results)
+        places = fill(options.report, results, options.sections)
         _say(f"{options.report}: {places} places are filled")
     elif old is None:
         show(results, console())
@@ -137,7 +137,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--smoke",
         action="store_true",
-        help="check in under a minute that no request costs too much",
+        help="check in about a minute that no request costs too much",
     )
     parser.add_argument(
         "--stalls",
@@ -156,6 +156,13 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--report", type=Path, metavar="PAGE", help="write the figures into this page"
+    )
+    parser.add_argument(
+        "--sections",
+        type=lambda text: text.split(","),
+        default=[],
+        metavar="NAME,…",
+        help="with --report, fill only these sections of the page",
     )
     parser.add_argument(
         "--data", type=Path, default=DATA, help="folder for the data of all nodes, not in memory"

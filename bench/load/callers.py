@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from time import perf_counter
 
 from bench.load.dialects import DIALECTS, Conversation, UnexpectedResponse
 from bench.load.jobs import CONNECT, PAUSE, Job, Tally
-from bench.load.wire import Connection
+from bench.load.wire import Connection, with_production_headers
 
 
 class HttpCaller:
@@ -17,6 +18,7 @@ class HttpCaller:
         self._loop = asyncio.get_running_loop()
         self._job = job
         self._tally = tally
+        self._authorization = job.authorization.encode()
         self._name = f"{job.prefix}-{number}"
         self._renamed = 0
         ttl = 60 + int(job.seconds + job.warmup)
@@ -49,8 +51,12 @@ class HttpCaller:
             self._connection.close()
 
     async def _open(self) -> None:
+        job = self._job
         _, self._connection = await self._loop.create_connection(
-            lambda: Connection(self._on_response, self._on_lost), self._job.host, self._job.port
+            lambda: Connection(self._on_response, self._on_lost),
+            job.host,
+            job.port,
+            ssl=ssl.create_default_context(cafile=job.ca) if job.ca else None,
         )
 
     def _send(self, request: bytes | None) -> None:
@@ -62,6 +68,8 @@ class HttpCaller:
             else:
                 self.ready.set_result(None)
         elif self._connection is not None:
+            if self._authorization:
+                request = with_production_headers(request, self._authorization)
             self._connection.send(request)
 
     def _on_response(self, status: int, body: bytes) -> None:

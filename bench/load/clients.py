@@ -1,7 +1,7 @@
 """Callers that use Python client libraries: raftcoord's, redis-py and kazoo.
 
 All callers share one client in one process, like the tasks or threads of a program. The operation
-is `lock` (a lock per caller) or `queue` (one lock for all).
+is `lock` (a lock per caller), `queue` (one lock for all), or raftcoord's `saga`.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from importlib import import_module
 from time import perf_counter, sleep
 from typing import Any
 
-from bench.load.jobs import PAUSE, Caller, Job, Tally
+from bench.load.jobs import DRAIN, PAUSE, Caller, Job, Tally
+from bench.load.participants import participants
 
 TTL = 60
 Cycle = Callable[[str], Awaitable[None]]
-"""Function that acquires and releases the named lock."""
+"""Function that runs one operation, given the name of the caller's lock."""
 
 
 class TaskCaller:
@@ -33,6 +34,7 @@ class TaskCaller:
 
     async def connect(self) -> None:
         await self._cycle(self._name)
+        self._tally.total += 1
 
     def begin(self) -> None:
         self.done = asyncio.ensure_future(self._go())
@@ -67,6 +69,7 @@ class ThreadCaller:
 
     async def connect(self) -> None:
         await asyncio.to_thread(self._cycle, self._name)
+        self._tally.total += 1
 
     def begin(self) -> None:
         threading.Thread(target=self._go, daemon=True).start()
@@ -94,8 +97,24 @@ async def open_callers(job: Job, tally: Tally) -> AsyncIterator[Sequence[Caller]
         job.prefix if job.operation == "queue" else f"{job.prefix}-{n}" for n in range(job.callers)
     ]
     openers = _THREAD_OPENERS if job.threads else _OPENERS
-    async with openers[job.system](job, names, tally) as callers:
+    opener = _sagas if job.operation == "saga" else openers[job.system]
+    async with opener(job, names, tally) as callers:
         yield callers
+
+
+@asynccontextmanager
+async def _sagas(job: Job, names: list[str], tally: Tally) -> AsyncIterator[Sequence[Caller]]:
+    from raftcoord.client import AsyncClient, RaftcoordError
+
+    async with participants(job.host) as urls, AsyncClient(f"{job.host}:{job.port}") as client:
+
+        async def cycle(_name: str) -> None:
+            saga = await client.saga(urls)
+            decision = await saga.wait(DRAIN, until="finished")
+            if decision != "commit":
+                raise RaftcoordError(f"a saga's decision after {DRAIN:g} s is {decision}")
+
+        yield [TaskCaller(cycle, name, tally, RaftcoordError) for name in names]
 
 
 @asynccontextmanager

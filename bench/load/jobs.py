@@ -14,6 +14,7 @@ PAUSE = 0.02
 """Seconds before a retry, so that errors do not add load."""
 CONNECT = 10.0
 """Timeout for connecting and setup, in seconds."""
+EMPTY_WINDOW = "nothing was answered inside the window"
 
 
 @dataclass(frozen=True)
@@ -22,7 +23,7 @@ class Job:
 
     Args:
         system: name of the measured system.
-        operation: see `bench.load.dialects`; with `client`, `lock` or `queue`.
+        operation: see `bench.load.dialects`; with `client`, `lock`, `queue` or `saga`.
         port: the node's port on `host`.
         callers: number of concurrent operations.
         seconds: length of the window.
@@ -30,6 +31,8 @@ class Job:
         prefix: prefix of caller and lock names.
         client: use the system's Python client instead of plain HTTP.
         threads: with `client`, use the blocking client and one thread per caller.
+        ca: file of the CA that signed the node's certificate; "" for HTTP without TLS.
+        authorization: Authorization header for production requests; "" for plain requests.
     """
 
     system: str
@@ -42,6 +45,8 @@ class Job:
     prefix: str
     client: bool = False
     threads: bool = False
+    ca: str = ""
+    authorization: str = ""
 
 
 @dataclass(frozen=True)

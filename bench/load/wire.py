@@ -8,6 +8,7 @@ parser object adds to the measured time. Responses must have a Content-Length or
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 from collections.abc import Callable
 from typing import cast
@@ -17,6 +18,10 @@ _USUAL_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")  # faster than ignorin
 _CHUNKED = re.compile(rb"\r\ntransfer-encoding:[ \t]*chunked", re.IGNORECASE)
 _END = b"\r\n\r\n"
 _LAST_CHUNK = b"\r\n0\r\n\r\n"
+_PRODUCTION_HEADERS = (
+    b"\r\nAuthorization: %b\r\nIdempotency-Key: %b\r\nX-Request-Id: %b"
+    b"\r\nX-Forwarded-For: 192.0.2.7\r\nX-Forwarded-Proto: https\r\n"
+)
 _MAX_HEAD = 16384
 """Largest response header in bytes."""
 
@@ -43,6 +48,13 @@ def post_template(host: str, path: str) -> bytes:
     """Return a POST with placeholders for the length of its JSON body and for the body."""
     head = f"POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
     return head.replace("%", "%%").encode() + b"Content-Length: %d\r\n\r\n%b"
+
+
+def with_production_headers(request: bytes, authorization: bytes) -> bytes:
+    """Add a credential, a new idempotency key, and the headers that a reverse proxy adds."""
+    digits = os.urandom(32).hex().encode()
+    headers = _PRODUCTION_HEADERS % (authorization, digits[:32], digits[32:])
+    return request.replace(b"\r\n", headers, 1)
 
 
 class Connection(asyncio.Protocol):

@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from bench.report.results import OURS, Figure, Results, ratio
-from bench.report.tables import Grid, number
+from bench.report.tables import Grid, number, ratio_range
 
 BESIDE = "etcd"
 CALLERS = (1, 16, 64)
+PRODUCTION = (
+    "A production request has TLS, a credential, an idempotency key and proxy headers; etcd then",
+    "has TLS and authentication too. A plain request has none of these.",
+)
 
 
 def sentences(results: Results) -> Iterator[str]:
@@ -19,28 +23,43 @@ def sentences(results: Results) -> Iterator[str]:
     machine = f"{here['cpu']}, {memory}, {here['kernel']}, {disk}"
     python = f"{here['python']} with uvloop {here['uvloop']}"
     rounds = max((len(figure.samples) for figure in _cycles(results)), default=0)
-    beside = f", beside {results.versions[BESIDE]}" if BESIDE in results.versions else ""
+    version = results.versions.get(BESIDE)
+    beside = f", beside {version} through its JSON gateway" if version else ""
     yield f"Three nodes and the load generator on one machine of {here['cores']} cores ({machine};"
     yield f"{python}), every system syncing to disk{beside}; medians of {rounds} interleaved"
-    yield "repetitions, times of the whole cycle. Measured by `python3 -m bench`:"
+    yield "repetitions, times of the whole cycle. Measured by `python3 -m bench`."
+    if any(results.cases("production")):
+        yield from PRODUCTION
 
 
 def cycles(results: Results) -> Grid:
-    """Return a row per node role and connection count. Raise ValueError if one is missing."""
-    rows = []
+    """Return the rows of production requests, if they were measured, and then of plain ones.
+
+    Raises ValueError if a case of the plain requests is missing.
+    """
+    rows = [
+        _row("production", figure, results)
+        for figure in results.figures
+        if (figure.scenario, figure.system) == ("production", OURS)
+    ]
     for where in ("leader", "follower"):
         for callers in CALLERS:
             ours = results.find("locks", f"{where}, {callers}", OURS)
             if ours is None:
                 raise ValueError("this run has no lock cycles of raftcoord: --only locks,failover")
-            theirs = results.find("locks", ours.case, BESIDE)
-            found = ratio(ours, theirs) if theirs else None
-            label = f"{callers} connection{'s' if callers > 1 else ''} to {_article(where)}"
-            beside = f"{number(found.median)} ×" if found else ""
-            rows.append([label, *_cells(ours), *_cells(theirs), beside])
+            rows.append(_row("plain", ours, results))
     times = ["p50", "p99"]
-    heads = ["lock+unlock over HTTP", "cycles/s", *times, f"{BESIDE}: cycles/s", *times]
-    return Grid([*heads, "ratio of pairs"], rows)
+    heads = ["request", "lock+unlock over HTTP", "cycles/s", *times, f"{BESIDE}: cycles/s", *times]
+    return Grid([*heads, "ratio of pairs", "range"], rows)
+
+
+def _row(request: str, ours: Figure, results: Results) -> list[str]:
+    where, callers = ours.case.split(", ")
+    label = f"{callers} connection{'' if callers == '1' else 's'} to {_article(where)}"
+    theirs = results.find(ours.scenario, ours.case, BESIDE)
+    found = ratio(ours, theirs) if theirs else None
+    beside = f"{number(found.median)} ×" if found else ""
+    return [request, label, *_cells(ours), *_cells(theirs), beside, ratio_range(found)]
 
 
 def failover_summary(results: Results) -> Iterator[str]:

@@ -8,7 +8,7 @@ after the page. Only `bench.soak` fills the section `soak`.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 
 from bench.report import brief
@@ -21,8 +21,11 @@ _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOT
 _ELSEWHERE = "soak"
 
 
-def fill(page: Path, results: Results) -> int:
+def fill(page: Path, results: Results, sections: Collection[str] = ()) -> int:
     """Write a run's figures into a page, and return the number of filled sections.
+
+    Args:
+        sections: names of the sections to fill; empty for all of them.
 
     Raises:
         ValueError: the page has no marked section, or names a scenario that was not measured.
@@ -32,8 +35,11 @@ def fill(page: Path, results: Results) -> int:
         name for names in _MARK.findall(page.read_text(encoding="utf-8")) for name in _split(names)
     }
 
+    if unknown := set(sections) - asked:
+        raise ValueError(f"{page} has no section {min(unknown)!r}, only {', '.join(sorted(asked))}")
+
     def lines(name: str) -> Iterable[str] | None:
-        if name == _ELSEWHERE:
+        if name == _ELSEWHERE or (sections and name not in sections):
             return None
         if name == "all":
             write_plots(results, plots)
@@ -78,7 +84,7 @@ def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[
     elif name == "stages" and results.stages:
         yield from markdown(stages(results), 1)
     elif name == "brief":
-        yield from (*brief.sentences(results), "", *markdown(brief.cycles(results), 1), "")
+        yield from (*brief.sentences(results), "", *markdown(brief.cycles(results), 2), "")
         yield from brief.failover_summary(results)
     elif name == "all":
         for scenario in results.titles:

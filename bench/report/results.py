@@ -25,6 +25,7 @@ class Sample(Struct, frozen=True, omit_defaults=True):
         cpu: processor time of all nodes per operation, in microseconds.
         generator: share of one core that the load generator used.
         refused: share of requests rejected as overloaded.
+        of_capacity: the value as a share of the capacity, which was measured directly before.
         others: share of all processors that unrelated processes used.
     """
 
@@ -35,6 +36,7 @@ class Sample(Struct, frozen=True, omit_defaults=True):
     cpu: float | None = None
     generator: float | None = None
     refused: float | None = None
+    of_capacity: float | None = None
     others: float = 0.0
     errors: dict[str, int] = field(default_factory=dict)
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from bench.machine_info import BUSY
 from bench.report.results import OURS, Figure, Results, ratio
+from bench.stats import Ratio
 
 _ERRORS = 12
 
@@ -31,7 +32,7 @@ def grid(results: Results, scenario: str) -> Grid:
     """Return a table with one row per case and system, without empty columns."""
     found = [figure for _, figures in results.cases(scenario) for figure in figures]
     heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "CPU µs"]
-    heads += ["refused", "ratio"]
+    heads += ["refused", "of capacity", "ratio", "range"]
     rows = [
         _row(figure, beside)
         for _, figures in results.cases(scenario)
@@ -43,17 +44,22 @@ def grid(results: Results, scenario: str) -> Grid:
     )
 
 
-def _beside(figures: list[Figure]) -> Iterator[tuple[Figure, str]]:
+def _beside(figures: list[Figure]) -> Iterator[tuple[Figure, Ratio | None]]:
     ours = next((figure for figure in figures if figure.system == OURS), None)
     for figure in figures:
-        found = ratio(ours, figure) if ours is not None and figure is not ours else None
-        text = f"{OURS} {number(found.median)} × as good" if found else ""
-        yield figure, text
+        yield figure, ratio(ours, figure) if ours is not None and figure is not ours else None
 
 
-def _row(figure: Figure, beside: str) -> list[str]:
+def ratio_range(found: Ratio | None) -> str:
+    """Return the lowest and highest ratio of the pairs; "" if there is only one."""
+    return (
+        f"{number(found.low)} to {number(found.high)}" if found and found.low < found.high else ""
+    )
+
+
+def _row(figure: Figure, beside: Ratio | None) -> list[str]:
     marks = ("~" if figure.noisy else "") + ("!" if figure.errors else "")
-    refused = figure.typical("refused")
+    shares = [figure.typical(what) for what in ("refused", "of_capacity")]
     several = len(figure.samples) > 1
     cells = [figure.typical(what) for what in ("p50", "p99", "cpu")]
     return [
@@ -62,8 +68,9 @@ def _row(figure: Figure, beside: str) -> list[str]:
         f"{number(figure.value)}{marks}",
         f"{figure.spread / 2:.0%}" if several else "",
         *("" if cell is None else number(cell) for cell in cells),
-        f"{refused:.0%}" if refused else "",
-        beside,
+        *(f"{share:.0%}" if share else "" for share in shares),
+        f"{OURS} {number(beside.median)} × as good" if beside else "",
+        ratio_range(beside),
     ]
 
 
@@ -75,6 +82,8 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
     yield "machine", f"{here['cpu']}, {here['cores']} cores, {memory}; {here['kernel']}; {python}"
     versions = ", ".join(results.versions.values()) or "none"
     yield "systems", f"{versions}; data on one {here['file_system']}, all syncing"
+    if "etcd" in results.versions:
+        yield "etcd", "measured through its JSON gateway, not through gRPC"
     in_place = f"{floor.in_place:.3f} ms in place (p99 {floor.in_place_p99:.3f})"
     appended = f"{floor.appended:.3f} ms appended (p99 {floor.appended_p99:.3f})"
     yield "disk", f"fdatasync of 256 bytes: {in_place}, {appended}"

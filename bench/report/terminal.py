@@ -12,7 +12,7 @@ from bench.report.changes import Change
 from bench.report.results import Results
 from bench.report.tables import Grid, grid, machine, remarks, stages
 
-_WIDE = 132
+_WIDE = 148
 """Line width if the output is not a terminal."""
 
 

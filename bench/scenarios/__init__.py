@@ -4,8 +4,10 @@ from bench.scenarios.crowds import Crowds
 from bench.scenarios.failover import Failover
 from bench.scenarios.loads import Clients, Contended, Locks, Reads, Transactions
 from bench.scenarios.overload import Overload
+from bench.scenarios.production import Production
 from bench.scenarios.queues import Queues
 from bench.scenarios.rings import Lookups
+from bench.scenarios.sagas import Sagas
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.scenarios.sessions import Sessions
 from bench.scenarios.variants import Variants
@@ -15,7 +17,7 @@ from bench.scenarios.watchers import Watchers
 ALL: dict[str, Scenario] = {
     scenario.name: scenario
     for scenario in (
-        Locks(), Clients(), Contended(), Transactions(), Reads(), Lookups(),
+        Production(), Locks(), Clients(), Contended(), Transactions(), Sagas(), Reads(), Lookups(),
         Failover(), Queues(), Watchers(), Crowds(), Sessions(), Overload(), Variants(),
         Held(), Memory(), Restart(), Download(), Backup(),
     )

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from time import monotonic
 from typing import Literal
 
@@ -15,23 +17,29 @@ from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
-from bench.systems.nodes import HOST, System, fetch_json
+from bench.systems.nodes import HOST, System, fetch_json, running
 from bench.systems.processes import BenchError
 
 Where = Literal["leader", "follower"]
 CALLERS = (1, 16, 64, 256)
 MEMBERS = 16
+LEADER_CHANGED = "the leader changed during the run"
 
 
 @dataclass(frozen=True)
 class Operation:
-    """An operation, with the number of callers, their node and their kind of client."""
+    """An operation, with the number of callers, their node and their kind of client.
+
+    Attributes:
+        production: send production requests, as a new identity. This enables access control.
+    """
 
     name: str
     callers: int
     where: Where = "leader"
     client: bool = False
     threads: bool = False
+    production: bool = False
 
     def measure(self, plan: Plan, system: System, number: int) -> Sample:
         """Run the generator once. The sample records errors and leader changes."""
@@ -51,6 +59,8 @@ class Operation:
             prefix=f"bench-{self.name}-{way}-{self.where}-{self.callers}-{number}-{os.getpid()}",
             client=self.client,
             threads=self.threads,
+            ca=system.ca,
+            authorization=system.add_identity(f"client-{number}") if self.production else "",
         )
         before, begun = system.cpu_seconds(), monotonic()
         outcome = generate(job, system.source)
@@ -58,7 +68,7 @@ class Operation:
         spent = system.cpu_seconds() - before - system.idle * (monotonic() - begun)
         errors = dict(outcome.errors)
         if system.roles()[0] is not leader:
-            errors["the leader changed during the run"] = 1
+            errors[LEADER_CHANGED] = 1
         return Sample(
             value=outcome.per_second,
             p50=outcome.p50,
@@ -69,6 +79,20 @@ class Operation:
             refused=outcome.refused / max(1, outcome.refused + outcome.total),
             errors=errors,
         )
+
+    def measure_in_new_cluster(
+        self, plan: Plan, create: Callable[[Path], System], system: System, number: int
+    ) -> Sample:
+        """Run the generator once against a temporary cluster that stands in for `system`.
+
+        Args:
+            create: returns the cluster, given its folder.
+        """
+        with TemporaryDirectory(dir=system.folder) as folder:
+            cluster = create(Path(folder) / system.name)
+            cluster.source, cluster.idle = system.source, system.idle
+            with running([cluster]):
+                return self.measure(plan, cluster, number)
 
 
 def _fill_ring(port: int) -> None:

@@ -17,6 +17,7 @@ from bench.load.generator import run_fast
 from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.report.results import Sample
+from bench.scenarios.loads import LEADER_CHANGED
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.scenarios.sessions import StreamKeeper, Tally
 from bench.stats import percentile
@@ -88,19 +89,21 @@ def sustained(node: Node, seconds: float) -> float:
 def served(plan: Plan, factor: float, system: System, number: int) -> Sample:
     """Measure the grants per second at `factor` times the capacity."""
     leader, _ = system.roles()
-    rate = factor * sustained(leader, plan.seconds)
+    capacity = sustained(leader, plan.seconds)
     errors: Counter[str] = Counter()
     try:
-        (found,) = run_fast(measure(leader, [rate], 2 * plan.seconds, errors))
+        (found,) = run_fast(measure(leader, [factor * capacity], 2 * plan.seconds, errors))
     except OSError as error:
         raise BenchError(f"cannot connect: {error}") from error
     if system.roles()[0] is not leader:
-        errors["the leader changed during the run"] += 1
+        errors[LEADER_CHANGED] += 1
+    granted = len(found.seen.served) / found.seconds
     return Sample(
-        len(found.seen.served) / found.seconds,
+        granted,
         p50=found.within(0.5),
         p99=found.within(0.99),
         refused=found.refused,
+        of_capacity=granted / capacity,
         errors=dict(errors),
     )
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import secrets
 import shutil
 import subprocess
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
+from bench.load.dialects import encoded
 from bench.systems.nodes import HOST, Node, System, View, fetch_json
 from bench.systems.processes import Child
 
@@ -18,6 +21,7 @@ class Etcd(System):
 
     name = "etcd"
     package = "etcd-server"
+    scheme = "http"
 
     @classmethod
     def installed(cls) -> bool:
@@ -35,7 +39,7 @@ class Etcd(System):
             (f"e{number}", http, peer)
             for number, (http, peer) in enumerate(zip(ports[::2], ports[1::2], strict=True), 1)
         ]
-        peer_list = ",".join(f"{name}=http://{HOST}:{peer}" for name, _, peer in members)
+        peer_list = ",".join(f"{name}={self.scheme}://{HOST}:{peer}" for name, _, peer in members)
         return [
             Node(Child(name, self._command(name, http, peer, peer_list), log, self.folder), http)
             for name, http, peer in members
@@ -43,7 +47,7 @@ class Etcd(System):
         ]
 
     def _command(self, name: str, http: int, peer: int, peer_list: str) -> list[str]:
-        callers, peers = f"http://{HOST}:{http}", f"http://{HOST}:{peer}"
+        callers, peers = f"{self.scheme}://{HOST}:{http}", f"{self.scheme}://{HOST}:{peer}"
         return [
             PROGRAM,
             f"--name={name}",
@@ -60,9 +64,33 @@ class Etcd(System):
         ]
 
     def view(self, node: Node) -> View | None:
-        status = fetch_json("POST", node.port, "/v3/maintenance/status", b"{}")
+        path = "/v3/maintenance/status"
+        status = fetch_json(
+            "POST", node.port, path, b"{}", ca=self.ca, authorization=self._administrator
+        )
         leader = status.get("leader", "0") if isinstance(status, dict) else "0"
         if leader == "0":
             return None
         applied = int(status.get("raftAppliedIndex", 0))
         return View(str(status["header"]["member_id"]), str(leader), applied)
+
+    def add_identity(self, name: str) -> str:
+        """Create a user, and return its token. etcd checks the password only this once."""
+        send = partial(self._administer, self.settle(), "POST")
+
+        def add_user(user: str) -> dict[str, str]:
+            login = {"name": user, "password": secrets.token_hex(16)}
+            send("/v3/auth/role/add", {"name": user})
+            send("/v3/auth/user/add", login)
+            send("/v3/auth/user/grant", {"user": user, "role": user})
+            return login
+
+        if not self._administrator:
+            root = add_user("root")
+            send("/v3/auth/enable", {})
+            self._administrator = send("/v3/auth/authenticate", root)["token"]
+        login = add_user(name)
+        every_key = {"key": encoded("\0"), "range_end": encoded("\0")}
+        permission = {"permType": "READWRITE", **every_key}
+        send("/v3/auth/role/grant", {"name": name, "perm": permission})
+        return str(send("/v3/auth/authenticate", login)["token"])

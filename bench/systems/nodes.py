@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import ssl
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -18,6 +19,8 @@ from bench.systems.processes import ROOT, BenchError, Child, free_ports, wait_fo
 HOST = "127.0.0.1"
 READY = 60.0
 """Seconds a cluster may take until all nodes follow one leader."""
+_SETUP = 30.0
+"""Seconds that a request for setting up access control may take."""
 _CLOSE = 100
 """Log entries that a node may be behind another and still count as caught up."""
 
@@ -39,11 +42,31 @@ class Node:
     port: int
 
 
-def fetch_json(method: str, port: int, path: str, body: bytes | None = None) -> Any:
-    """Return the JSON body of a 200 response, or None after any failure."""
-    connection = http.client.HTTPConnection(HOST, port, timeout=2.0)
+def fetch_json(
+    method: str,
+    port: int,
+    path: str,
+    body: bytes | None = None,
+    *,
+    ca: str = "",
+    authorization: str = "",
+    timeout: float = 2.0,
+) -> Any:
+    """Return the JSON body of a 200 response, or None after any failure.
+
+    Args:
+        ca: file of the CA that signed the node's certificate; "" for HTTP without TLS.
+        authorization: value of the Authorization header; "" for none.
+        timeout: seconds to wait for the node.
+    """
+    connection = http.client.HTTPConnection(HOST, port, timeout=timeout)
+    if ca:
+        context = ssl.create_default_context(cafile=ca)
+        connection = http.client.HTTPSConnection(HOST, port, timeout=timeout, context=context)
     try:
         headers = {"Content-Type": "application/json"} if body is not None else {}
+        if authorization:
+            headers["Authorization"] = authorization
         connection.request(method, path, body=body, headers=headers)
         response = connection.getresponse()
         content = response.read()
@@ -76,6 +99,10 @@ class System(ABC):
         self.source = ROOT
         """Folder from which the load generator imports `bench` and our Python client."""
         self.nodes: list[Node] = []
+        self.ca = ""
+        """File of the CA that signed the nodes' certificates; "" without TLS."""
+        self._administrator = ""
+        """Authorization header of the administrator; "" until access control is enabled."""
         self.idle = 0.0
         """Share of one core that the nodes use without load."""
         self.held = 0
@@ -112,6 +139,31 @@ class System(ABC):
     @abstractmethod
     def view(self, node: Node) -> View | None:
         """Return a node's status, or None if it does not respond or knows no leader."""
+
+    def add_identity(self, name: str) -> str:
+        """Create an identity that may use locks, and return its Authorization header.
+
+        The first call enables access control. Raises BenchError.
+        """
+        raise BenchError(f"the benchmark cannot enable access control in {self.name}")
+
+    def _administer(self, leader: Node, method: str, path: str, body: object) -> Any:
+        """Send a request as the administrator, and return its response. Raises BenchError."""
+        response = fetch_json(
+            method,
+            leader.port,
+            path,
+            json.dumps(body).encode(),
+            ca=self.ca,
+            authorization=self._administrator,
+            timeout=_SETUP,
+        )
+        if response is None:
+            raise BenchError(
+                f"{self.name}: {method} {path} failed; the log ends with:\n"
+                + leader.child.log_tail()
+            )
+        return response
 
     def start(self) -> None:
         """Start all nodes and wait until they are settled. Raises BenchError."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import raftcoord
@@ -73,7 +74,16 @@ class Raftcoord(System):
         return [sys.executable, "-m", "raftcoord", "serve", "--config", config, *more]
 
     def view(self, node: Node) -> View | None:
-        status = fetch_json("GET", node.port, "/v1/status")
+        status = fetch_json("GET", node.port, "/v1/status", ca=self.ca)
         if not isinstance(status, dict) or not status.get("leader"):
             return None
         return View(str(status["node"]), str(status["leader"]), int(status["revision"]))
+
+    def add_identity(self, name: str) -> str:
+        send = partial(self._administer, self.settle())
+        if not self._administrator:
+            begun = send("POST", "/v1/access:begin", {"identity": "root"})
+            self._administrator = f"Bearer {begun['credential']}"
+        send("PUT", f"/v1/roles/{name}", {"rules": [{"verb": "write", "kind": "locks"}]})
+        send("PUT", f"/v1/identities/{name}", {"roles": [name]})
+        return f"Bearer {send('POST', f'/v1/identities/{name}/credentials', {})['credential']}"

@@ -36,6 +36,7 @@ class LockServer:
         self.requests: Counter[str] = Counter()
         self.held: dict[str, int] = {}
         self.names: set[str] = set()
+        self.heads: list[str] = []
         self.port = 0
         self._misbehave = misbehave or (lambda path, number: None)
         self._token = 0
@@ -77,6 +78,7 @@ class LockServer:
         try:
             while True:
                 head = (await reader.readuntil(b"\r\n\r\n")).decode()
+                self.heads.append(head)
                 path = head.split(" ")[1]
                 length = re.search(r"content-length: (\d+)", head.lower())
                 body = await reader.readexactly(int(length[1])) if length else b""

@@ -44,6 +44,7 @@ def test_a_row_has_median_spread_and_how_many_times_better_we_are() -> None:
     ours, theirs = (dict(zip(shown.heads, row, strict=True)) for row in shown.rows)
     assert (ours["cycles/s"], ours["±"], ours["ratio"]) == ("300", "3%", "")
     assert (theirs["cycles/s"], theirs["ratio"]) == ("100~", "raftcoord 2.90 × as good")
+    assert theirs["range"] == "1.55 to 3.00"
 
 
 def test_less_is_better_where_seconds_are_measured() -> None:
@@ -94,6 +95,7 @@ def test_a_page_is_filled_and_filled_again(tmp_path: Path) -> None:
     assert "old" not in text
     assert "said by hand" in text
     assert "- machine: Abacus, 2 cores, 2.0 GiB" in text
+    assert "- etcd: measured through its JSON gateway" in text
     assert "- load: one Python process: 33.3 µs for raftcoord, 100 µs for etcd" in text
     assert "![lock+unlock over HTTP](speed/locks.svg)" in text
     assert "| Raft | 200 | 0.00 |" in text
@@ -117,6 +119,34 @@ def test_brief_report_has_cycles_and_failover(tmp_path: Path) -> None:
     assert "| 1 connection to the leader " + row in text
     assert "medians of 3 interleaved\nrepetitions" in text
     assert "3 kills;\nraftcoord: median 0.040 s, at most 0.050 s." in text
+
+
+def test_brief_report_begins_with_production_requests(tmp_path: Path) -> None:
+    places = [f"{where}, {n}" for where in ("leader", "follower") for n in (1, 16, 64)]
+    plain = [figure("raftcoord", 300, case=place) for place in places]
+    ours = figure("raftcoord", 200, 260, 250, scenario="production")
+    theirs = figure("etcd", 100, 100, 100, scenario="production")
+    page = tmp_path / "README.md"
+    page.write_text("<!-- bench: brief -->\n<!-- /bench -->\n", encoding="ascii")
+    fill(page, results(*plain, ours, theirs))
+    text = page.read_text(encoding="utf-8")
+    _, first, *others = (line for line in text.splitlines() if line.startswith("| "))
+    assert first.startswith("| production | 64 connections to the leader | 250 |")
+    assert first.endswith("| 2.50 × | 2.00 to 2.60 |")
+    assert [row.split(" | ")[0] for row in others] == ["| plain"] * 6
+    assert "beside etcd 3 through its JSON gateway" in text
+
+
+def test_sections_limits_what_is_filled(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    run, page = tmp_path / "run.json", tmp_path / "page.md"
+    write(results(figure("raftcoord", 300)), run)
+    page.write_text(PAGE.replace("all", "locks"), encoding="utf-8")
+    assert main(["--report", str(page), "--sections", "locks", str(run)]) == 0
+    text = page.read_text(encoding="utf-8")
+    assert "| leader, 64 | raftcoord | 300 |" in text
+    assert "<!-- bench: machine -->\nold\n" in text
+    assert main(["--report", str(page), "--sections", "locks,lokcs", str(run)]) == 1
+    assert "has no section 'lokcs'" in capsys.readouterr().err
 
 
 def test_a_page_that_cannot_be_filled_stays_as_it_was(

@@ -306,6 +306,7 @@ def test_our_own_nodes_are_measured_in_every_way(tmp_path: Path) -> None:
     assert {figure.scenario for figure in found.figures} == set(ALL)
     # So few locks may fit into memory that the nodes already have.
     assert all(figure.value > 0 for figure in found.figures if figure.scenario != "memory")
+    assert all(one.typical("of_capacity") for one in found.figures if one.scenario == "overload")
     for spent in found.stages.values():
         assert spent["state machine: applying entries"] > 0
         assert 20 < sum(spent.values()) < 100_000
@@ -316,7 +317,7 @@ def test_our_own_nodes_are_measured_in_every_way(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "scenarios"),
     [
-        ("etcd", "contended,reads,watchers,sessions,failover,restart,download,backup"),
+        ("etcd", "production,contended,reads,watchers,sessions,failover,restart,download,backup"),
         ("redis", "clients,contended"),
         ("zookeeper", "clients,contended"),
     ],

@@ -1,0 +1,69 @@
+"""raftcoord and etcd with the same TLS: HTTPS for clients, and mutual TLS between the nodes."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from bench.systems.etcd import Etcd
+from bench.systems.nodes import Node
+from bench.systems.processes import ROOT, BenchError
+from bench.systems.raftcoord import Raftcoord
+
+
+def create_certificates(folder: Path, nodes: Sequence[Node]) -> None:
+    """Write `ca.pem`, and `NAME.pem` and `NAME.key` for each node. Raises BenchError."""
+    command = [sys.executable, "-m", "raftcoord", "certs", "init", str(folder)]
+    command += [f"--node={node.child.name}" for node in nodes]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise BenchError(f"cannot create certificates: {done.stderr.strip()}")
+
+
+class TlsRaftcoord(Raftcoord):
+    """raftcoord nodes with a `[tls]` table."""
+
+    def _prepare(self, ports: Sequence[int]) -> list[Node]:
+        self.ca = str(self.folder / "ca.pem")
+        nodes = super()._prepare(ports)
+        create_certificates(self.folder, nodes)
+        for node in nodes:
+            stem = self.folder / node.child.name
+            with open(f"{stem}.toml", "a", encoding="utf-8") as config:
+                config.write(
+                    f'[tls]\ncert_file = "{stem}.pem"\nkey_file = "{stem}.key"\n'
+                    f'ca_file = "{self.ca}"\n'
+                )
+        return nodes
+
+
+class TlsEtcd(Etcd):
+    """etcd nodes with certificates for clients and peers."""
+
+    scheme = "https"
+
+    def _prepare(self, ports: Sequence[int]) -> list[Node]:
+        self.ca = str(self.folder / "ca.pem")
+        nodes = super()._prepare(ports)
+        create_certificates(self.folder, nodes)
+        return nodes
+
+    def stop(self) -> None:
+        # After SIGTERM, etcd's leader tries for over 5 s to hand over to nodes that are gone.
+        for node in self.nodes:
+            node.child.kill()
+        super().stop()
+
+    def _command(self, name: str, http: int, peer: int, peer_list: str) -> list[str]:
+        stem = self.folder / name
+        return [
+            *super()._command(name, http, peer, peer_list),
+            f"--cert-file={stem}.pem",
+            f"--key-file={stem}.key",
+            f"--peer-cert-file={stem}.pem",
+            f"--peer-key-file={stem}.key",
+            f"--peer-trusted-ca-file={self.ca}",
+            "--peer-client-cert-auth",
+        ]
