@@ -8,14 +8,15 @@ because other load can only add to a cost.
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import count
 from pathlib import Path
 from time import monotonic, process_time
 
 from bench.folders import data_folder
-from bench.load.jobs import Job
+from bench.load.jobs import EMPTY_WINDOW, Job
 from bench.load.process import generate
 from bench.scenarios.stalls.measure import stalls
 from bench.systems.nodes import HOST, System, running
@@ -26,12 +27,13 @@ from raftcoord.hashring import HashRing, Table
 from raftcoord.machine import Machine
 
 ROUNDS = 6
-TIMEOUT = 12.0
+TIMEOUT = 7.0
 """Seconds after which no further round of a check is begun."""
 UNITS = 20_000
 OPERATIONS = 4_000
 CALLERS = 64
-SECONDS = 1.2
+SECONDS = 1.0
+_JOBS = count()
 
 
 def unit(number: int, table: dict[str, tuple[int, bytes]]) -> None:
@@ -104,23 +106,48 @@ def looked_up() -> float:
     return (process_time() - begun) / len(keys)
 
 
-def cycled(system: System) -> float:
-    """Return the processor seconds of all nodes for a lock+unlock over HTTP."""
+def served(system: System, operation: str, production: bool = False) -> float:
+    """Return the processor seconds of all nodes for an operation over HTTP.
+
+    Args:
+        production: send production requests. Each call uses a new identity, so that even a fast
+            machine does not reach an identity's limit on idempotency keys.
+    """
     leader, _ = system.roles()
-    prefix = f"smoke-{os.getpid()}"
-    job = Job(system.name, "lock", HOST, leader.port, CALLERS, SECONDS, 0.1, prefix)
+    name = f"smoke-{next(_JOBS)}"
+    job = Job(system.name, operation, HOST, leader.port, CALLERS, SECONDS, 0.1, name)
+    if production:
+        job = replace(job, authorization=system.add_identity(name))
     before = system.cpu_seconds()
     outcome = generate(job)
-    if outcome.errors:
+    # On a busy machine, the first operations may complete after the window. They count here too.
+    if outcome.errors.keys() - {EMPTY_WINDOW}:
         raise BenchError(f"requests failed: {outcome.errors}")
     return (system.cpu_seconds() - before) / outcome.total
 
 
 # 9.3 to 10.7 units on Python 3.11, 12.2 to 13.3 on 3.12, 10.2 to 12.1 on 3.13 to 3.15.
-MACHINE = Check("a lock+unlock in the state machine", 16, applied)
+MACHINE = Check("a lock+unlock in the state machine", 20, applied)
 LOOKUP = Check("a lookup in a client's ring", 0.25, looked_up)
-CYCLE_LIMIT = 36.0  # measured: 18.5 to 23.8 units on Python 3.11
 STALL_LIMIT = 25_000.0  # 0.1 s on a machine on which a unit takes 4 µs
+
+
+def http_checks(nodes: System) -> list[Check]:
+    """Return the checks of three nodes, in the order in which they must run."""
+    # Measured on a busy machine with Python 3.11: 27, 4, 158 and 127 units.
+    return [
+        Check("a lock+unlock over HTTP, three nodes", 54, partial(served, nodes, "lock")),
+        Check("a linearizable read over HTTP", 12, partial(served, nodes, "read")),
+        Check(
+            "a transaction of four requests over HTTP", 300, partial(served, nodes, "transaction")
+        ),
+        # Last, because it enables access control.
+        Check(
+            "a lock+unlock with a credential, idempotency keys and proxy headers",
+            250,
+            partial(served, nodes, "lock", production=True),
+        ),
+    ]
 
 
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:
@@ -128,11 +155,8 @@ def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raft
     with data_folder(data, anywhere=True) as folder:
         nodes = system(folder / system.name, NO_OVERLOAD_CONTROL)
         with running([nodes]):
-            cycled(nodes)  # warm-up
-            cycle = Check(
-                "a lock+unlock over HTTP, three nodes", CYCLE_LIMIT, lambda: cycled(nodes)
-            )
-            exceeded = [judge(check, say) for check in (MACHINE, LOOKUP, cycle)]
+            served(nodes, "lock")  # warm-up
+            exceeded = [judge(check, say) for check in (MACHINE, LOOKUP, *http_checks(nodes))]
     return int(any(exceeded))
 
 

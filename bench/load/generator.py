@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 from bench.load.callers import HttpCaller
 from bench.load.clients import open_callers
-from bench.load.jobs import DRAIN, Caller, Job, Outcome, Tally
+from bench.load.jobs import DRAIN, EMPTY_WINDOW, Caller, Job, Outcome, Tally
 from bench.stats import percentile
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ def _outcome(tally: Tally, seconds: float, processor: float) -> Outcome:
     ordered = sorted(latency * 1000 for latency in tally.latencies)
     operations = len(ordered)
     if not ordered:
-        tally.errors["nothing was answered inside the window"] += 1
+        tally.errors[EMPTY_WINDOW] += 1
         ordered = [0.0]
     return Outcome(
         operations=operations,

@@ -80,10 +80,17 @@ class Slowed(Raftcoord):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("system", "code"), [(Raftcoord, 0), (Slowed, 1)], ids=["ours", "slowed"])
-def test_slow_nodes_fail_the_smoke_check(
-    system: type[Raftcoord], code: int, tmp_path: Path
-) -> None:
+def test_our_nodes_pass_the_smoke_check(tmp_path: Path) -> None:
     said: list[str] = []
-    assert smoke.smoke(tmp_path, said.append, system) == code, said
-    assert said[-1].startswith("a lock+unlock over HTTP, three nodes: ")
+    assert smoke.smoke(tmp_path, said.append) == 0, said
+    for request in ("lock+unlock over HTTP", "read", "transaction", "idempotency keys"):
+        assert any(request in line for line in said)
+
+
+@pytest.mark.slow
+def test_slow_nodes_fail_the_smoke_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(smoke, "ROUNDS", 1)
+    said: list[str] = []
+    assert smoke.smoke(tmp_path, said.append, Slowed) == 1, said
+    (plain,) = (line for line in said if line.startswith("a lock+unlock over HTTP"))
+    assert plain.endswith("TOO MUCH")
