@@ -4,7 +4,6 @@ The response to a saga's step is a vote: success continues the saga, and 409 abo
 to an undo or any other decision is an acknowledgement.
 """
 
-import hashlib
 import hmac
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
@@ -159,5 +158,5 @@ def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
         timestamp: Unix time in seconds.
     """
     signed = b"%d." % timestamp + body
-    digest = hmac.new(secret, signed, hashlib.sha256).hexdigest()
+    digest = hmac.digest(secret, signed, "sha256").hex()
     return {TIMESTAMP: str(timestamp), SIGNATURE: f"v1={digest}"}

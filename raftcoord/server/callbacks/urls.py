@@ -68,23 +68,22 @@ class AllowList:
     def allows(self, text: str) -> bool:
         """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
         url = parse(text)
-        return any(
-            _has_prefix(url, prefix.with_port(url.port) if any_port else prefix)
-            for prefix, any_port in self._all
-        )
+        return any(_has_prefix(url, prefix, any_port) for prefix, any_port in self._all)
 
 
 def receiver(text: str) -> str:
     """Return the URL's origin. Requests to one origin share a concurrency limit."""
-    return str(URL(text).origin())
+    url = URL(text)
+    return f"{url.scheme}://{_host(url)}:{url.port}"
 
 
-def _origin(url: URL) -> tuple[str, str, int | None]:
-    return url.scheme, (url.host or "").lower(), url.port
+def _host(url: URL) -> str:
+    return (url.host or "").lower()
 
 
-def _has_prefix(url: URL, prefix: URL) -> bool:
-    if _origin(url) != _origin(prefix):
+def _has_prefix(url: URL, prefix: URL, any_port: bool) -> bool:
+    is_port_allowed = any_port or url.port == prefix.port
+    if url.scheme != prefix.scheme or _host(url) != _host(prefix) or not is_port_allowed:
         return False
     path, allowed = url.raw_path, prefix.raw_path
     return path == allowed or path.startswith(allowed if allowed.endswith("/") else f"{allowed}/")
