@@ -1,4 +1,4 @@
-"""What a leader knows about one follower, like `Progress` in etcd-io/raft."""
+"""The leader's record of one follower, like `Progress` in etcd-io/raft."""
 
 from dataclasses import dataclass
 
@@ -50,7 +50,7 @@ class Progress:
     known_index: int = 0
 
     def for_new_term(self, last: int, now: float) -> "Progress":
-        """Return the record with which a new leader starts, whose log ends at index `last`."""
+        """Return a new leader's initial record. `last` is the index of its last entry."""
         known = max(self.known_index, self.match_index)
         return Progress(self.node, self.incarnation, last + 1, now, known_index=known)
 

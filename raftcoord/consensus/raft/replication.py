@@ -231,7 +231,7 @@ class Replication:
         core.send(node, msg.Heartbeat(term=core.term, round=self._round, time=time))
 
     def restart_peer(self, node: PeerNode) -> None:
-        """Restart the replication to a peer whose connection has opened or closed."""
+        """Restart the replication to a peer after it has connected or disconnected."""
         core = self._core
         self.digests.forget(node.id)
         if (follower := core.followers.get(node.id)) is not None:

@@ -1,8 +1,8 @@
 """HTTP callbacks with which the leader runs sagas, TCC, reliable messages and two-phase commits.
 
-A saga is a transaction whose participants vote in order. To run a step, the leader requests that
-participant's vote; to undo it, the leader sends the decision `abort`. This package sends both kinds
-of request, and retries them. The order of the steps is a rule of the state machine
+In a saga, the participants vote in order. To run a step, the leader requests that participant's
+vote; to undo it, the leader sends the decision `abort`. This package sends both kinds of request,
+and retries them. The order of the steps is a rule of the state machine
 (`raftcoord.machine.transactions.steps`).
 
 - `notifier`: schedules and retries saga steps, undos and other callbacks.
