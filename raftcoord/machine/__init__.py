@@ -2,7 +2,7 @@
 
 Writes go through `Machine.apply`; reads through its components, such as `Machine.locks`.
 
-- `machine`, `execution`, `fast_path`, `handlers`: applying entries and dispatching commands.
+- `machine`, `execution`, `slices`, `handlers`: applying entries and dispatching commands.
 - `store`: tables, savepoints, deadlines, snapshots and the change feed.
 - `requests`, `replays`: request deduplication and idempotency keys.
 - `sessions`, `locks`, `rings`, `transactions`, `simple`, `access`: the resources.

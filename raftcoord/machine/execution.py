@@ -9,15 +9,15 @@ pause it after any step (`slices`), so no iterator over a table or index may liv
 """
 
 import traceback
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable
+from types import GeneratorType
+from typing import Any, cast
 
 from raftcoord.commands import Batch, BatchDone, Envelope, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, RaftcoordError
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.events import AlarmRaised
-from raftcoord.machine.fast_path import FastPath
 from raftcoord.machine.handlers import Handler
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
@@ -55,7 +55,6 @@ class Executor:
         dedup: RequestDedup,
         keys: IdempotencyKeys,
         elections: Elections,
-        fast_path: FastPath,
         handlers: dict[type, Handler],
         due: dict[str, Callable[[Any], Steps[None] | None]],
     ) -> None:
@@ -66,7 +65,6 @@ class Executor:
         self._dedup = dedup
         self._keys = keys
         self._elections = elections
-        self._fast_path = fast_path
         self._handlers = handlers
         self._due = due
 
@@ -85,15 +83,15 @@ class Executor:
             self._store.set(counters, AHEAD, counters.get(AHEAD, 0) + len(ends) - 1)
         return reply, ends
 
-    def run_due(self, index: int) -> Steps[bool]:
-        """Run expired deadlines, within the per-entry limits. Return whether none is left."""
+    def run_due(self, index: int) -> Steps[None]:
+        """Run expired deadlines, within the per-entry limits."""
         store = self._store
         for _ in range(EXPIRIES_PER_ENTRY):
             entry = self._deadlines.first()
             if entry is None or entry[0] > store.clock:
-                return True
+                return
             if store.change_count() >= CHANGES_PER_ENTRY:
-                break
+                return
             (kind, which), events = entry[2], len(store.events)
             savepoint = store.savepoint()
             try:
@@ -101,28 +99,20 @@ class Executor:
                 self._elections.follow(events)
                 if self._deadlines.is_armed(entry):
                     raise RuntimeError("the handler left its deadline armed")
-                store.add_to_digest()
-            except MemoryError:
-                raise
             except Exception as error:  # noqa: BLE001 - a bug must not block the other expiries
                 self._roll_back(savepoint, index, f"{kind} {which}", error)
                 self._deadlines.disarm(entry[2])
             yield
-        return False
 
     def execute_single(self, index: int, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
         """Execute an entry with a single command."""
-        keyed = envelope.seq != 0
-        if keyed:
-            known = yield from self._run_guarded(index, self._dedup.begin, envelope)
+        if envelope.seq:
+            known = self._run_guarded(index, self._dedup.begin, envelope)
             if known is not None:
                 return known
-        reply = yield from self._run_guarded(index, self._execute, envelope)
-        assert reply is not None
-        if keyed and isinstance(reply, InternalError):
-            yield from self._run_guarded(
-                index, lambda it: self._dedup.remember(it, reply), envelope
-            )
+        (reply,), _ = yield from self._run_commands(index, (envelope,), None)
+        if envelope.seq and isinstance(reply, InternalError):
+            self._run_guarded(index, lambda it: self._dedup.remember(it, reply), envelope)
         return reply
 
     def execute_batch(
@@ -138,93 +128,95 @@ class Executor:
                 command. The counts are empty if the batch is a duplicate or was not executed.
         """
         assert isinstance(envelope.command, Batch)
-        known = yield from self._run_guarded(index, self._dedup.begin, envelope)
+        known = self._run_guarded(index, self._dedup.begin, envelope)
         if known is not None:
             return self._dedup.replay_batch(envelope, known), ()
-        store, savepoint = self._store, self._store.savepoint()
+        savepoint = self._store.savepoint()
+        commands = [envelope.single(part) for part in envelope.command.parts]
         low = self._dedup.low(envelope.gateway)
-        replies: list[Any] = []
-        ends: list[int] = []
-        parts = envelope.command.parts
-        while (at := len(replies)) < len(parts):
-            if at:
-                yield
-            if store.clock < store.time and not parts[at].command.priority:
-                store.clock = store.time  # the priority commands, which come first, are done
-            # The fast path expires nothing between its commands, so no expiry may be pending.
-            none_due = yield from self.run_due(index)
-            if none_due and (fast := self._fast_path.apply(envelope, low, parts[at:])):
-                replies += fast.replies
-                ends += fast.ends
-                continue
-            part = parts[at]
-            single = envelope.single(part)
-            reply = self._dedup.check_part(single, low)
-            if reply is None:
-                reply = yield from self._run_guarded(index, self._execute_part, single)
-            replies.append(reply)
-            ends.append(len(store.events))
-        done = BatchDone(first, tuple(replies))
+        replies, ends = yield from self._run_commands(index, commands, low)
+        done = BatchDone(first, cast(Any, tuple(replies)))
         try:
             self._dedup.remember(envelope, done)
-            store.add_to_digest()
-        except MemoryError:
-            raise
         except Exception as error:  # noqa: BLE001 - no effect without a stored reply
-            self._roll_back(savepoint, index, "batch", error)
             self._deadlines.rebuild_soon()
-            return refuse(InternalError, index=index), ()
+            return self._fail(savepoint, index, envelope, error), ()
         return done, tuple(ends)
 
+    def _run_commands(
+        self, index: int, commands: Iterable[Envelope], low: int | None
+    ) -> Steps[tuple[list[Reply | RaftcoordError], list[int]]]:
+        """Execute commands. Return their replies, and the cumulative event count after each.
+
+        One loop serves all commands of an entry, so that a short command needs no generator.
+
+        Args:
+            low: for a batch, its gateway's `RequestDedup.low`; None for a single command.
+        """
+        store, dedup = self._store, self._dedup
+        replies: list[Reply | RaftcoordError] = []
+        ends: list[int] = []
+        for envelope in commands:
+            command = envelope.command
+            reply: Any = None
+            if low is not None:
+                if replies:
+                    yield
+                if store.clock < store.time and not command.priority:
+                    store.clock = store.time  # the priority commands, which come first, are done
+                if self._deadlines.may_be_due():
+                    yield from self.run_due(index)
+                reply = dedup.check_part(envelope, low)
+            if reply is None:
+                changes, events, _, _ = savepoint = store.savepoint()
+                try:
+                    try:
+                        self._access.check(command, envelope.identity, envelope.credential)
+                        handler = self._handlers[type(command)]
+                        if envelope.key is None:
+                            reply = handler(command, envelope)
+                        else:
+                            reply = self._keys.once(envelope, handler)
+                        if type(reply) is GeneratorType:
+                            reply = yield from reply
+                        self._elections.follow(events)
+                    except RaftcoordError as error:
+                        reply = self._rejection(error, envelope, changes)
+                    if envelope.seq if low is None else type(reply) in CHANGING:
+                        dedup.remember(envelope, reply)
+                except Exception as error:  # noqa: BLE001 - a bug must not stop the log
+                    reply = self._fail(savepoint, index, envelope, error)
+            replies.append(reply)
+            ends.append(len(store.events))
+        return replies, ends
+
+    def _rejection(self, error: RaftcoordError, envelope: Envelope, changes: int) -> RaftcoordError:
+        """Return the reply to a rejected command, given the change count before the command."""
+        if self._store.change_count() > changes:
+            raise LateRefusalError(error.slug) from error
+        return self._access.redact(error, envelope.identity).with_traceback(None)
+
     def _run_guarded(
-        self,
-        index: int,
-        action: Callable[[Envelope], Steps[_Outcome] | _Outcome],
-        envelope: Envelope,
-    ) -> Steps[_Outcome]:
+        self, index: int, action: Callable[[Envelope], _Outcome], envelope: Envelope
+    ) -> _Outcome:
         """Run the action, and roll it back if it hits a bug."""
         savepoint = self._store.savepoint()
         try:
-            reply: _Outcome = yield from as_steps(action(envelope))
-            self._store.add_to_digest()
-        except MemoryError:
-            raise
+            return action(envelope)
         except Exception as error:  # noqa: BLE001 - a bug must not stop the log
-            self._roll_back(savepoint, index, str(envelope.command.__struct_config__.tag), error)
-            return refuse(InternalError, index=index)
-        return reply
+            return self._fail(savepoint, index, envelope, error)
 
-    def _execute(self, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
-        reply = yield from self._dispatch(envelope)
-        if envelope.seq:
-            self._dedup.remember(envelope, reply)
-        return reply
-
-    def _execute_part(self, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
-        reply = yield from self._dispatch(envelope)
-        if isinstance(reply, CHANGING):
-            self._dedup.remember(envelope, reply)
-        return reply
-
-    def _dispatch(self, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
-        command, store = envelope.command, self._store
-        changes, events = store.change_count(), len(store.events)
-        try:
-            self._access.check(command, envelope.identity, envelope.credential)
-            handler = self._handlers[type(command)]
-            if envelope.key is None:
-                reply: Reply = yield from as_steps(handler(command, envelope))
-            else:
-                reply = yield from self._keys.once(envelope, handler)
-            self._elections.follow(events)
-        except RaftcoordError as error:
-            if store.change_count() > changes:
-                raise LateRefusalError(error.slug) from error
-            return self._access.redact(error, envelope.identity).with_traceback(None)
-        return reply
+    def _fail(
+        self, savepoint: Savepoint, index: int, envelope: Envelope, error: Exception
+    ) -> InternalError:
+        """Roll back a command that has hit a bug, and return its reply."""
+        self._roll_back(savepoint, index, str(envelope.command.__struct_config__.tag), error)
+        return refuse(InternalError, index=index)
 
     def _roll_back(self, savepoint: Savepoint, index: int, what: str, error: Exception) -> None:
-        """Roll back to the savepoint and raise an alarm."""
+        """Roll back to the savepoint and raise an alarm. A MemoryError is raised again."""
+        if isinstance(error, MemoryError):
+            raise error
         trace = "".join(traceback.format_exception(error))
         self._store.rollback(savepoint)
         name = type(error).__name__

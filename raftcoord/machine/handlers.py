@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from raftcoord.commands import Command, Envelope, Reply
-from raftcoord.steps import Steps
+from raftcoord.steps import Steps, as_steps
 
 Handler = Callable[[Any, Envelope], Reply | Steps[Reply]]
 """Executes a command and returns its reply. It may raise a `RaftcoordError` before any change.
@@ -12,6 +12,7 @@ Handler = Callable[[Any, Envelope], Reply | Steps[Reply]]
 A handler that can take long returns its reply in steps.
 """
 
+_T = TypeVar("_T")
 Method = TypeVar("Method", bound=Callable[[Any, Any, Envelope], Reply | Steps[Reply]])
 
 _METHODS: dict[type[Command], tuple[str, str]] = {}
@@ -28,6 +29,11 @@ def handles(command: type[Command]) -> Callable[[Method], Method]:
         return method
 
     return register
+
+
+def then(steps: Steps[_T], rest: Callable[[_T], Reply | Steps[Reply]]) -> Steps[Reply]:
+    """Run the steps, and pass their result to the rest of a handler."""
+    return (yield from as_steps(rest((yield from steps))))
 
 
 def bind_handlers(*components: object) -> dict[type, Handler]:

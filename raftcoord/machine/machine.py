@@ -53,7 +53,6 @@ from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.backups import Backups
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
-from raftcoord.machine.fast_path import FastPath
 from raftcoord.machine.founding import Founding
 from raftcoord.machine.handlers import bind_handlers, handles
 from raftcoord.machine.levels import raise_level
@@ -221,7 +220,6 @@ class Machine:
             self.dedup,
             self.keys,
             self.elections,
-            FastPath(store, self._deadlines, self.access, self.dedup, self.sessions, self.locks),
             handlers,
             due,
         )

@@ -22,7 +22,6 @@ class _Moment(NamedTuple):
     clock: int
     time: int
     digest: int
-    changes: list[tuple[object, ...]]
 
 
 class _Pause(NamedTuple, Generic[_T]):
@@ -41,7 +40,7 @@ class Slices(Generic[_T]):
         self._store = store
         self._deadlines = deadlines
         self._pause: _Pause[_T] | None = None
-        self._before = _Moment(0, 0, 0, [])
+        self._before = _Moment(0, 0, 0)
         self._deadline_before: int | None = None
 
     def next_deadline(self) -> int | None:
@@ -64,7 +63,7 @@ class Slices(Generic[_T]):
         """
         store = self._store
         if self._pause is None:
-            self._before = _Moment(store.clock, store.time, store.digest, [])
+            self._before = _Moment(store.clock, store.time, store.digest)
             self._deadline_before = self.next_deadline()
             steps = begin()
         else:
@@ -84,8 +83,6 @@ class Slices(Generic[_T]):
     def _switch_to(self, moment: _Moment) -> _Moment:
         """Install a moment, and return the one that it replaces."""
         store = self._store
-        # Set the changes aside first: reading the digest would add those of half a command.
-        changes, store.changes = store.changes, []
-        former = _Moment(store.clock, store.time, store.digest, changes)
-        store.clock, store.time, store.digest, store.changes = moment
+        former = _Moment(store.clock, store.time, store.digest)
+        store.clock, store.time, store.digest = moment
         return former

@@ -6,9 +6,11 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from raftcoord.commands import (
     AcquireLock,
+    AnyCommand,
     Batch,
     BatchDone,
     CancelAcquire,
@@ -18,20 +20,56 @@ from raftcoord.commands import (
     Part,
     Queued,
     RaiseLevel,
+    RefreshLock,
     Released,
     ReleaseLock,
+    bounds,
     decode,
     encode,
     encode_batch,
     encode_part,
     keyed,
 )
+from raftcoord.commands.access import OPERATOR, BeginAccess, PutIdentity, PutRole, Rule
 from raftcoord.errors import InternalError, LockHeld, Stale, WaitCancelled
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.locks.grants import Grants
 from raftcoord.machine.requests.dedup import RequestDedup
 from tests.machine.helpers import check_indexes, packed
-from tests.machine.logs import LogMaker
+from tests.machine.logs import OWNERS, LogMaker
+
+TTLS = (None, 50, 300, 300, 5_000, 5_000, 5_000, 0, bounds.LOCK_TTL + 1)
+OPTIONS = (
+    {"mode": "shared"},
+    {"limit": 2},
+    {"permits": 1},
+    {"delay": 300},
+    {"hold_at_least": 300},
+    {"max_hold": 300},
+    {"reentrant": True},
+    {"wait": 1_000},
+    {"meta": {"k": 1}},
+)
+
+
+class LockLogMaker(LogMaker):
+    """Maker of batches that consist mostly of acquires, refreshes and releases."""
+
+    def _command(self) -> AnyCommand:
+        random, grants = self._random, self._machine.locks.grants.table
+        name, owner, ttl = f"p{random.randrange(24)}", random.choice(OWNERS), random.choice(TTLS)
+        session = random.choice((None, self._some_session()))
+        if random.randrange(4) == 0:
+            return super()._command()
+        if random.randrange(2) or not len(grants):
+            options = random.choice(OPTIONS) if random.randrange(4) == 0 else {}
+            return AcquireLock(name, owner, session, ttl, **options)
+        token = random.choice(list(grants.rows))
+        grant = grants[token]
+        held = grant.name, grant.holder.owner, token, grant.holder.session
+        command = random.choice((ReleaseLock(*held), RefreshLock(*held, ttl)))
+        wrong = random.choice(({"name": name}, {"owner": owner}, {"session": session}))
+        return replace(command, **wrong) if random.randrange(6) == 0 else command
 
 
 def rows(machine: Machine) -> dict[str, Any]:
@@ -41,10 +79,11 @@ def rows(machine: Machine) -> dict[str, Any]:
     return tables
 
 
-@pytest.mark.parametrize("seed", range(60))
-def test_batch_equals_its_commands_applied_separately(seed: int) -> None:
+@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("make", [LogMaker, LockLogMaker])
+def test_batch_equals_its_commands_applied_separately(make: type[LogMaker], seed: int) -> None:
     machine, other = Machine(), Machine()
-    maker = LogMaker(Random(seed), machine)
+    maker = make(Random(seed), machine)
     raised = maker.raised()
     machine.apply(*raised)
     other.apply(*raised)
@@ -173,12 +212,42 @@ def test_a_bug_undoes_its_own_command_alone(monkeypatch: pytest.MonkeyPatch) -> 
         return reply
 
     monkeypatch.setattr(Grants, "create", faulty)
-    commands = [AcquireLock(name, "x", ttl=5_000, delay=1) for name in "abc"]
+    commands = [AcquireLock(name, "x", ttl=5_000) for name in "abc"]
     first, broken, third = replies(caller.send(*commands, seq=1))
     assert (first.token, third.token) == (1, 2)
     assert isinstance(broken, InternalError)
     assert not caller.machine.locks.get("b").holders
     check_indexes(caller.machine)
+
+
+def test_unencodable_record_fails_only_its_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    caller = Caller()
+    sessions = caller.machine.sessions
+
+    def faulty(command: OpenSession, envelope: Envelope) -> Any:
+        return sessions.open(replace(command, meta={"too large": 1 << 64}), envelope)
+
+    monkeypatch.setitem(caller.machine._handlers, OpenSession, faulty)
+    a, b = (AcquireLock(name, "x", ttl=5_000) for name in "ab")
+    kinds = [type(reply) for reply in replies(caller.send(a, OpenSession(5_000), b, seq=1))]
+    assert kinds == [Granted, InternalError, Granted]
+    assert [alarm.error for alarm in caller.machine.alarms] == ["OverflowError"]
+    check_indexes(caller.machine)
+
+
+def test_permissions_are_checked_for_each_command() -> None:
+    machine = Caller().machine
+    commands = [
+        (BeginAccess("root", "c", b"d"), OPERATOR),
+        (PutRole("worker", (Rule("write", "locks", "x/"),)), "root"),
+        (PutIdentity("ann", ("worker",)), "root"),
+        *((AcquireLock(name, "w", ttl=500), "ann") for name in ("x/1", "x/2", "y/1", "x/3")),
+        (AcquireLock("x/4", "w", ttl=500), ""),
+    ]
+    parts = [Part(seq, *command) for seq, command in enumerate(commands, 1)]
+    applied = machine.apply(2, 1, 1_000, encode_batch("n1", 1, 99, 1, parts))
+    kinds = [type(reply).__name__ for reply in replies(applied)[3:]]
+    assert kinds == ["Granted", "Granted", "Forbidden", "Granted", "Unauthenticated"]
 
 
 def test_batch_rolls_back_if_its_replies_cannot_be_stored(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ MUTATIONS = (
         "Permissions are not rechecked when a command is applied.",
         (
             Edit(
-                "machine.execution:Executor._dispatch",
+                "machine.execution:Executor._run_commands",
                 "self._access.check(command, envelope.identity, envelope.credential)",
                 "pass",
             ),

@@ -21,8 +21,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.execution:Executor.execute_batch",
-                "parts = envelope.command.parts\n",
-                "parts = envelope.command.parts[:-1] or envelope.command.parts\n",
+                "(index, commands, low)",
+                "(index, commands[:-1] or commands, low)",
             ),
         ),
         focus=CALM,
@@ -53,8 +53,8 @@ MUTATIONS = (
         "Deadlines fire before the priority commands of a batch are executed.",
         (
             Edit(
-                "machine.execution:Executor.execute_batch",
-                "if store.clock < store.time and not parts[at].command.priority:",
+                "machine.execution:Executor._run_commands",
+                "if store.clock < store.time and not command.priority:",
                 "if store.clock < store.time:",
             ),
         ),
@@ -102,33 +102,6 @@ MUTATIONS = (
         (
             Edit(
                 "server.http.fast_path:FastPath._respond_to_group", "revision + number", "revision"
-            ),
-        ),
-        focus=CALM,
-    ),
-    Mutation(
-        "fast-path-grants-a-held-lock",
-        "batches",
-        "The state machine's fast path grants a lock that another client holds.",
-        (Edit("machine.fast_path:FastPath._acquire", "former is not MISSING and", "False and"),),
-        focus=CALM,
-    ),
-    Mutation(
-        "fast-path-drops-the-waiters",
-        "batches",
-        "The state machine's fast path releases a lock without serving its queue.",
-        (Edit("machine.fast_path:FastPath._release", "if lock.head:", "if False:"),),
-        focus=CALM,
-    ),
-    Mutation(
-        "fast-path-refresh-without-effect",
-        "batches",
-        "The state machine's fast path confirms a refresh without extending the lease.",
-        (
-            Edit(
-                "machine.fast_path:FastPath._refresh",
-                "grants.extend(command.token, grant, ttl)",
-                "grant",
             ),
         ),
         focus=CALM,

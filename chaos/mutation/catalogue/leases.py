@@ -1,6 +1,6 @@
 """Mutations of cluster time, sessions and leases."""
 
-from chaos.mutation.focus import KILLS, SNAPSHOTS
+from chaos.mutation.focus import CALM, KILLS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit, Value
 
@@ -121,6 +121,19 @@ MUTATIONS = (
         ),
         within=20,
         focus=SESSIONS,
+    ),
+    Mutation(
+        "refresh-without-effect",
+        "locks",
+        "A refresh is confirmed without extending the lease.",
+        (
+            Edit(
+                "machine.locks.locks:Locks.refresh",
+                "self.grants.extend(command.token, grant, ttl)",
+                "grant",
+            ),
+        ),
+        focus=CALM,
     ),
     Mutation(
         "lease-from-the-wrong-moment",

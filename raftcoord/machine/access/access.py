@@ -116,11 +116,11 @@ class Access:
         if identity == OPERATOR:
             return True
         record = self.identities.get(identity)
-        return record is not None and any(
-            self._index_of(name, role).covers(need)
-            for name in record.roles
-            if (role := self.roles.get(name)) is not None
-        )
+        for name in () if record is None else record.roles:
+            role = self.roles.get(name)
+            if role is not None and self._index_of(name, role).covers(need):
+                return True
+        return False
 
     def _index_of(self, name: str, role: Role) -> RuleIndex:
         found = self._indexes.get(name)
@@ -155,7 +155,7 @@ class Access:
             Unauthenticated: the identity is missing or the credential is unknown.
             Forbidden: the identity lacks a permission.
         """
-        if not self.begun or command.internal:
+        if not self.credentials.rows or command.internal:
             return
         if isinstance(command, KeepAlive) and not identity:
             return  # merged keepalives: the receiving nodes have checked each caller

@@ -17,9 +17,9 @@ from msgspec import Struct
 
 from raftcoord.commands import Envelope, Meta, Proclaimed, ProclaimValue, ReleaseLock, bounds
 from raftcoord.commands.locks import ELECTION_PREFIX
-from raftcoord.machine.events import Elected, LockReleased, Vacant, ValueProclaimed
+from raftcoord.machine.events import Elected, Vacant, ValueProclaimed
 from raftcoord.machine.handlers import handles
-from raftcoord.machine.locks.grants import HolderView
+from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.store.deadlines import Deadlines
@@ -27,6 +27,7 @@ from raftcoord.machine.store.tables import Record, Store, Table
 
 FORGOTTEN = "forgotten"
 """Counter that holds the number of the last evicted vacancy."""
+_LOCK_CHANGES = ("lock.granted", "lock.released")
 
 
 class Term(Record, frozen=True):
@@ -156,13 +157,10 @@ class Elections:
 
     def follow(self, before: int) -> None:
         """Update the elections affected by the entry's lock events, from index `before` on."""
-        events = self._store.events
-        if len(events) == before:
-            return
         why: dict[str, str] = {}
-        for kind, key, data in events[before:]:
-            if key[:1] == ELECTION_PREFIX and kind in ("lock.granted", "lock.released"):
-                why[key] = data.reason if isinstance(data, LockReleased) else ""
+        for event in self._store.events[before:]:
+            if event.key[:1] == ELECTION_PREFIX and event.kind in _LOCK_CHANGES:
+                why[event.key] = event.data.reason if event.kind == "lock.released" else ""
         for lock, reason in why.items():
             self._sync(lock[1:], reason)
 
@@ -181,17 +179,17 @@ class Elections:
     # Helpers.
 
     def _sync(self, name: str, reason: str) -> None:
-        holders = self._locks.get(ELECTION_PREFIX + name).holders
+        leader = self._locks.first_grant(ELECTION_PREFIX + name)
         record = self.table.get(name)
-        if not holders:
+        if leader is None:
             if record is not None and record.term.ended is None:
                 self._vacate(name, record, reason)
-        elif record is None or record.term.token != holders[0].token:
-            self._elect(name, record, holders[0])
+        elif record is None or record.term.token != leader[0]:
+            self._elect(name, record, *leader)
 
-    def _elect(self, name: str, record: Election | None, holder: HolderView) -> None:
-        store, candidacy = self._store, holder.meta or {}
-        meta, token = candidacy.get("meta"), holder.token
+    def _elect(self, name: str, record: Election | None, token: int, grant: Grant) -> None:
+        store, candidacy = self._store, grant.meta or {}
+        meta, holder = candidacy.get("meta"), grant.holder
         term = Term(token, holder.session, holder.owner, meta, store.time, None)
         value = None if record is None else record.value
         if "value" in candidacy:

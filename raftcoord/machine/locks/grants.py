@@ -162,10 +162,13 @@ class Grants:
 
     def expires_in(self, grant: Grant) -> int:
         """Return the milliseconds left on a live grant, barring refreshes and keepalives."""
-        ends = [] if grant.expires is None else [grant.expires]
+        end, now = grant.expires, self._store.time
         if grant.holder.session is not None:
-            ends.append(self._sessions.get(grant.holder.session).expires)
-        return max(min(ends) - self._store.time, 0)
+            session_end = self._sessions.get(grant.holder.session).expires
+            if end is None or session_end < end:
+                end = session_end
+        assert end is not None
+        return end - now if end > now else 0
 
     def view(self, token: int, grant: Grant, limit: int) -> HolderView:
         """Return the holder as shown to callers, for a lock with `limit` permits.

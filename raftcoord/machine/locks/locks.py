@@ -119,6 +119,15 @@ class Locks:
         lock = self.table.get(name)
         return None if lock is None else self.grants.of(name, lock, holder)
 
+    def first_grant(self, name: str) -> tuple[int, Grant] | None:
+        """Return the token and live grant of the lock's first holder, or None."""
+        lock = self.table.get(name)
+        for token in () if lock is None else self.grants.tokens_of(name, lock):
+            grant = self.grants.live(token)
+            if grant is not None:
+                return token, grant
+        return None
+
     def page(self, prefix: str = "", after: str | None = None, limit: int = 100) -> list[LockView]:
         """Return a page of held or awaited locks with this prefix, sorted by name."""
         return list(islice(self.scan(prefix, after), limit))
@@ -167,7 +176,9 @@ class Locks:
     # Commands.
 
     @handles(AcquireLock)
-    def acquire(self, command: AcquireLock, envelope: Envelope) -> Steps[Granted | Queued]:
+    def acquire(
+        self, command: AcquireLock, envelope: Envelope
+    ) -> Granted | Queued | Steps[Granted | Queued]:
         """Acquire the lock or queue for it."""
         name, session = command.name, command.session
         holder = self.holder_of(session, envelope.identity, command.owner)
@@ -189,20 +200,34 @@ class Locks:
             except LockHeld:
                 if command.wait <= 0:
                     raise
-                self.check_queue(name)
-                if session is not None:
-                    self._sessions.check_capacity(session)
-                yield from self.deadlocks.check(holder, (name,), options.permits)
-                self.scheduler.collect(name, holder)
-                if not self.scheduler.can_grant(name, holder, options):
-                    return self._enqueue(
-                        command, holder, options, self._waiting_request(command, envelope)
-                    )
+                return self._wait(command, envelope, holder, options, limit)
         if session is not None:
             self._sessions.check_capacity(session)
         return self.scheduler.grant_now(
             name, holder, command.ttl, command.meta, options, limit, request_of(envelope)
         )
+
+    def _wait(
+        self,
+        command: AcquireLock,
+        envelope: Envelope,
+        holder: Holder,
+        options: LockOptions,
+        limit: int,
+    ) -> Steps[Granted | Queued]:
+        """Queue for a busy lock, or acquire it if collecting an expired grant or wait frees it."""
+        name, pending = command.name, self._waiting_request(command, envelope)
+        self.check_queue(name)
+        if command.session is not None:
+            self._sessions.check_capacity(command.session)
+        yield from self.deadlocks.check(holder, (name,), options.permits)
+        self.scheduler.collect(name, holder)
+        if self.scheduler.can_grant(name, holder, options):
+            return self.scheduler.grant_now(
+                name, holder, command.ttl, command.meta, options, limit, pending.request
+            )
+        waiter = Waiter(name, holder, command.ttl, command.meta, options, (pending,))
+        return Queued(name, self.scheduler.enqueue(waiter), pending.ends - self._store.time)
 
     def acquire_simple(
         self, name: str, expire: int, value: str, identity: str, request: RequestId
@@ -319,7 +344,6 @@ class Locks:
             yield
         for session, its_tokens in revoked.items():
             self._sessions.revoke(session, name, its_tokens, envelope.identity)
-            self._store.add_to_digest()  # in this step: each record can list 1,024 grants
             yield
         for token in tokens[:MAX_FORCED]:
             self.scheduler.free(token, "forced")
@@ -407,13 +431,6 @@ class Locks:
         lock = self.table.get(name)
         if lock is not None and lock.waiting >= bounds.QUEUE:
             raise errors.queue_full(name)
-
-    def _enqueue(
-        self, command: AcquireLock, holder: Holder, options: LockOptions, pending: WaitingRequest
-    ) -> Queued:
-        waiter = Waiter(command.name, holder, command.ttl, command.meta, options, (pending,))
-        waiting = self.scheduler.enqueue(waiter)
-        return Queued(command.name, waiting, pending.ends - self._store.time)
 
     def _join(
         self,

@@ -93,7 +93,7 @@ class LockScheduler:
         together: bool = False,
     ) -> Granted:
         """Grant the lock to a caller that did not wait. The lock must be available."""
-        lock = self.table.get(name)
+        lock = self.table.rows.get(name)
         if lock is not None and lock.token:  # an expired grant that is not collected yet
             self.free(lock.token, self.grants.end_reason(lock.token))
             lock = self.table.get(name)

@@ -16,6 +16,7 @@ Request ids (`dedup`) are separate: they cover only a gateway's own retries.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -35,9 +36,9 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine.events import RequestId
-from raftcoord.machine.handlers import Handler
+from raftcoord.machine.handlers import Handler, then
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.store.tables import Record, Savepoint, Store, Table
 from raftcoord.steps import Steps, as_steps
 
 Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
@@ -89,7 +90,7 @@ class IdempotencyKeys:
         record = None if number is None else self.table.rows[number]
         return record if record is not None and record.ends > self._store.clock else None
 
-    def once(self, envelope: Envelope, execute: Handler) -> Steps[Reply]:
+    def once(self, envelope: Envelope, execute: Handler) -> Reply | Steps[Reply]:
         """Execute the command, or replay the reply stored under its key.
 
         Raises KeyReused, LimitReached, errors of the replay (GrantOver), and errors of `execute`.
@@ -98,18 +99,22 @@ class IdempotencyKeys:
         assert key is not None
         record = self.find(envelope.identity, key.name)
         if record is None:
-            return (yield from self._first(key, envelope, execute))
+            self._check_capacity(envelope.identity)
+            savepoint = self._store.savepoint()
+            reply = execute(envelope.command, envelope)
+            if isinstance(reply, Reply):
+                return self._add(key, envelope, savepoint, reply)
+            return then(reply, partial(self._add, key, envelope, savepoint))
         if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
         number = self._numbers[envelope.identity, key.name]
         if record.answer:
             return self._replay(number, record, envelope)
-        return (yield from self._join(number, record, envelope, execute))
+        return self._join(number, record, envelope, execute)
 
-    def _first(self, key: Key, envelope: Envelope, execute: Handler) -> Steps[Reply]:
-        self._check_capacity(envelope.identity)
-        store, savepoint = self._store, self._store.savepoint()
-        reply = yield from as_steps(execute(envelope.command, envelope))
+    def _add(self, key: Key, envelope: Envelope, savepoint: Savepoint, reply: Reply) -> Reply:
+        """Store the first reply under its key. If it is too large, roll back to the savepoint."""
+        store = self._store
         answer, ends = b"", store.time + bounds.KEY_MEMORY
         if isinstance(reply, Queued):
             ends = store.time + reply.ends_in

@@ -252,7 +252,6 @@ class Handoff:
                 self._store.put(self.parts, (name, bucket), parts)
             else:
                 self._store.delete(self.parts, (name, bucket))
-            self._store.add_to_digest()  # in this step, not all buckets at the end of the command
             yield
         self._store.set(self.filled, name, editor.filled)
         for born in sorted(losers):

@@ -27,7 +27,7 @@ class Deadlines:
         self.armed: dict[Key, Entry] = {}
         self.heap: list[Entry] = []
         self._former: list[Entry] = []
-        self.pushed = 0
+        self._pushed = 0
         self._incomplete = False
 
     def arm(self, key: Key, deadline: int) -> None:
@@ -36,7 +36,7 @@ class Deadlines:
         entry = (deadline, store.next("sequence"), key)
         store.set(self.armed, key, entry)
         heappush(self.heap, entry)
-        self.pushed += 1
+        self._pushed += 1
 
     def disarm(self, key: Key) -> None:
         """Cancel the deadline of a key."""
@@ -45,6 +45,11 @@ class Deadlines:
     def is_armed(self, entry: Entry) -> bool:
         """Return whether this heap entry is still current."""
         return self.armed.get(entry[2]) is entry
+
+    def may_be_due(self) -> bool:
+        """Return whether a deadline may have passed. Unlike `first`, this counts stale entries."""
+        heap, former, clock = self.heap, self._former, self._store.clock
+        return bool((heap and heap[0][0] <= clock) or (former and former[0][0] <= clock))
 
     def first(self) -> Entry | None:
         """Return the earliest entry.
@@ -73,7 +78,7 @@ class Deadlines:
 
     def compact(self) -> None:
         """Do one step of heap compaction. Call this after each committed entry."""
-        pushed, self.pushed = self.pushed, 0
+        pushed, self._pushed = self._pushed, 0
         if self._incomplete:
             self.rebuild()
         elif self._former:

@@ -5,8 +5,7 @@ deleted row holds None until the entry is committed, so a rollback also restores
 rows, and with it the bytes of a snapshot.
 
 The digest is a running CRC-32 over the table name, key and record of every change; a deletion has
-no record. Machines that applied the same log have the same digest. The changes of one command or
-expiry are encoded in a single call at its end.
+no record. Machines that applied the same log have the same digest.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -15,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from zlib import crc32
 
 import msgspec
+from msgspec import Raw
 
 from raftcoord.machine.events import Event
 from raftcoord.machine.store.sorted_keys import SortedKeys
@@ -36,6 +36,7 @@ ARRAY = b"\xdc"
 
 MISSING: Any = object()
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
+_new_tuple = tuple.__new__  # skips the constructor of a NamedTuple, which is a Python function
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -87,7 +88,7 @@ class Table(Generic[K, R]):
         while batch := list(islice(rows, size)):
             yield batch
 
-    def read(self, data: msgspec.Raw) -> list[tuple[K, Any]]:
+    def read(self, data: Raw) -> list[tuple[K, Any]]:
         """Decode one batch of snapshot rows."""
         rows: list[tuple[K, Any]] = self._decode(data)
         return rows
@@ -138,7 +139,7 @@ class PackedTable(Table[K, R]):
 
     def __init__(self, name: str, key: Any, record: Any) -> None:
         super().__init__(name, key, record)
-        self._decode = msgspec.msgpack.Decoder(list[tuple[key, msgspec.Raw]]).decode
+        self._decode = msgspec.msgpack.Decoder(list[tuple[key, Raw]]).decode
         self._unpack: Callable[[bytes], R] = msgspec.msgpack.Decoder(record).decode
         self._unpack_all: Callable[[bytes], list[R]] = msgspec.msgpack.Decoder(list[record]).decode
 
@@ -167,17 +168,17 @@ class PackedTable(Table[K, R]):
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
         rows: Any = self.rows
-        pairs = zip(rows, map(msgspec.Raw, rows.values()), strict=True)
+        pairs = zip(rows, map(Raw, rows.values()), strict=True)
         while batch := list(islice(pairs, size)):
             yield batch
 
-    def read(self, data: msgspec.Raw) -> list[tuple[K, Any]]:
+    def read(self, data: Raw) -> list[tuple[K, Any]]:
         """Split a batch of snapshot rows. Each record is validated when it is first decoded."""
         return [(key, bytes(row)) for key, row in self._decode(data)]
 
 
 Savepoint = tuple[int, int, int, int]
-"""Length of the undo log, event count, digest and clock. A plain tuple: each entry makes three."""
+"""Length of the undo log, event count, digest and clock. A plain tuple: each command makes one."""
 
 
 class Store:
@@ -186,6 +187,7 @@ class Store:
     Attributes:
         clock: cluster time in ms for expiry: a deadline at or before it has passed.
         time: time of the current entry, never below the clock. New leases count from it.
+        digest: the digest of all changes so far.
     """
 
     def __init__(self) -> None:
@@ -193,80 +195,59 @@ class Store:
         self.time = 0
         self.counters: dict[str, int] = {}
         self.events: list[Event] = []
-        self._digest = 0
-        self.changes: list[tuple[Any, ...]] = []
-        self.undo_log: list[tuple[dict[Any, Any], Any, Any]] = []
-        self.tombstones: list[tuple[dict[Any, Any], Any]] = []
-        self.reordered: list[tuple[Table[Any, Any], Any]] = []
+        self.digest = 0
+        self._undo_log: list[tuple[dict[Any, Any], Any, Any]] = []
+        self._tombstones: list[tuple[dict[Any, Any], Any]] = []
+        self._reordered: list[tuple[Table[Any, Any], Any]] = []
 
     @property
     def level(self) -> int:
         """The cluster's feature level, which determines the allowed commands and their effect."""
         return self.counters.get(LEVEL, 1)
 
-    @property
-    def digest(self) -> int:
-        """The digest of all changes so far."""
-        if self.changes:
-            self.add_to_digest()
-        return self._digest
-
-    @digest.setter
-    def digest(self, digest: int) -> None:
-        self.changes.clear()
-        self._digest = digest
-
-    def add_to_digest(self) -> None:
-        """Add the changes since the last call to the digest.
-
-        Raises OverflowError or TypeError if MessagePack cannot hold one of them.
-        """
-        changes = self.changes
-        if changes:
-            # An encoded list is a header followed by its encoded items.
-            head = 1 if len(changes) < 16 else 3 if len(changes) < 1 << 16 else 5
-            self._digest = crc32(memoryview(_encode(changes))[head:], self._digest)
-            changes.clear()
-
     def put(self, table: Table[K, R], key: K, record: R) -> None:
-        """Insert or replace a record."""
+        """Insert or replace a record.
+
+        Raises OverflowError or TypeError if MessagePack cannot hold it.
+        """
         rows: dict[K, Any] = table.rows
         old = rows.get(key, MISSING)
         row: Any = record
         if table.packed:
             row = _encode(record)
-            self.changes.append((table.name, key, msgspec.Raw(row)))
+            change = _encode((table.name, key, Raw(row)))
         else:
-            self.changes.append((table.name, key, record))
-        self.undo_log.append((rows, key, old))
+            change = _encode((table.name, key, record))
+        self.digest = crc32(change, self.digest)
+        self._undo_log.append((rows, key, old))
         rows[key] = row
         if table.order is not None and (old is MISSING or old is None):
-            self.reordered.append((table, key))
+            self._reordered.append((table, key))
 
     def delete(self, table: Table[K, Any], key: K) -> None:
         """Delete an existing row."""
         rows = table.rows
-        self.undo_log.append((rows, key, rows[key]))
-        self.tombstones.append((rows, key))
+        self._undo_log.append((rows, key, rows[key]))
+        self._tombstones.append((rows, key))
         rows[key] = None
-        self.changes.append((table.name, key))
+        self.digest = crc32(_encode((table.name, key)), self.digest)
         if table.order is not None:
-            self.reordered.append((table, key))
+            self._reordered.append((table, key))
 
     def set(self, rows: dict[K, Any], key: K, value: Any) -> None:
         """Set a key in an index: a dict that is derived from the tables and not in the digest.
 
         The value must not be None, which marks a deletion.
         """
-        self.undo_log.append((rows, key, rows.get(key, MISSING)))
+        self._undo_log.append((rows, key, rows.get(key, MISSING)))
         rows[key] = value
 
     def unset(self, rows: dict[K, Any], key: K) -> None:
         """Remove a key from an index, if it is present."""
         old = rows.get(key)
         if old is not None:
-            self.undo_log.append((rows, key, old))
-            self.tombstones.append((rows, key))
+            self._undo_log.append((rows, key, old))
+            self._tombstones.append((rows, key))
             rows[key] = None
 
     def set_ordered(self, index: Table[K, bool], key: K, present: bool) -> None:
@@ -275,25 +256,27 @@ class Store:
             self.set(index.rows, key, True)
         else:
             self.unset(index.rows, key)
-        self.reordered.append((index, key))
+        self._reordered.append((index, key))
 
     def next(self, counter: str) -> int:
         """Increment a counter and return it, starting at 1."""
-        value = self.counters.get(counter, 0) + 1
-        self.set(self.counters, counter, value)
+        counters = self.counters
+        old = counters.get(counter, MISSING)
+        self._undo_log.append((counters, counter, old))
+        value = counters[counter] = 1 if old is MISSING else old + 1
         return value
 
     def emit(self, kind: str, key: str, data: Any) -> None:
         """Add an event to the current entry."""
-        self.events.append(Event(kind, key, data))
+        self.events.append(_new_tuple(Event, (kind, key, data)))
 
     def savepoint(self) -> Savepoint:
         """Return a savepoint that is valid until the next commit."""
-        return len(self.undo_log), len(self.events), self.digest, self.clock
+        return len(self._undo_log), len(self.events), self.digest, self.clock
 
     def rollback(self, savepoint: Savepoint) -> None:
         """Restore the exact state at the savepoint."""
-        undo_log = self.undo_log
+        undo_log = self._undo_log
         changes, events, self.digest, self.clock = savepoint
         while len(undo_log) > changes:
             rows, key, old = undo_log.pop()
@@ -308,7 +291,7 @@ class Store:
 
         Both directions keep the order of the rows. Nothing else may be changed in between.
         """
-        undo_log, values = self.undo_log, []
+        undo_log, values = self._undo_log, []
         for rows, key, old in reversed(undo_log):
             values.append(rows[key])
             if old is MISSING:
@@ -324,20 +307,19 @@ class Store:
 
     def change_count(self) -> int:
         """Return the number of changes that the current entry has made."""
-        return len(self.undo_log)
+        return len(self._undo_log)
 
     def commit(self) -> tuple[Event, ...]:
         """Make the entry's changes final and return its events."""
-        self.add_to_digest()
-        self.undo_log.clear()
-        for rows, key in self.tombstones:
+        self._undo_log.clear()
+        for rows, key in self._tombstones:
             if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]
-        self.tombstones.clear()
-        for table, key in self.reordered:
+        self._tombstones.clear()
+        for table, key in self._reordered:
             if table.order is not None:
                 table.order.update(key, key in table.rows)
-        self.reordered.clear()
+        self._reordered.clear()
         events = tuple(self.events)
         self.events.clear()
         return events

@@ -24,13 +24,13 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import GuardFailed, Malformed
-from raftcoord.machine.handlers import Handler
+from raftcoord.machine.handlers import Handler, then
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Table
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.steps import Steps, as_steps
+from raftcoord.steps import Steps
 
 MAX_LISTED = 10
 """Holders of a lock listed in an error."""
@@ -49,16 +49,17 @@ class Guards:
     ) -> None:
         """Make the commands that evaluate guards first load the points of the rings, in steps."""
 
-        def prepared(handler: Handler, command: Any, envelope: Envelope) -> Steps[Reply]:
+        def prepared(handler: Handler, command: Any, envelope: Envelope) -> Reply | Steps[Reply]:
             if isinstance(command, BeginTransaction):
                 guards = command.guards
             else:
                 record = table.get(command.id)
                 guards = () if record is None or record.decision else record.guards
-            rings = _rings_with_keys(guards)
-            if 0 < len(rings) <= bounds.GUARDED_RINGS:
-                yield from self._rings.prepare_settled(rings)
-            return (yield from as_steps(handler(command, envelope)))
+            if guards and 0 < len(rings := _rings_with_keys(guards)) <= bounds.GUARDED_RINGS:
+                return then(
+                    self._rings.prepare_settled(rings), lambda _: handler(command, envelope)
+                )
+            return handler(command, envelope)
 
         for kind in (BeginTransaction, VoteTransaction, CommitTransaction):
             handlers[kind] = partial(prepared, handlers[kind])
@@ -70,6 +71,8 @@ class Guards:
             Malformed: there are too many guards, or one is incomplete.
             GuardFailed: a guard does not hold.
         """
+        if not guards:
+            return
         if len(guards) > bounds.GUARDS:
             raise refuse(Malformed, field="guards", limit=bounds.GUARDS, reason="guards")
         for guard in guards:
