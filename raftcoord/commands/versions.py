@@ -95,6 +95,8 @@ COMPARED: Final = 2
 """
 TRACKED: Final = 3
 """From this level on, transactions with `ask` or callbacks keep an unacknowledged abort."""
+KEY_BUCKETS: Final = 4
+"""From this level on, idempotency keys share their deadlines."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404

@@ -195,6 +195,7 @@ class Machine:
             "transaction": self.transactions.expire,
             "gateway": self.dedup.expire,
             "key": self.keys.expire,
+            "key-bucket": self.keys.expire_bucket,
         }
         self._handlers = handlers = bind_handlers(
             ClusterCommands(store),
@@ -386,7 +387,8 @@ class Machine:
             self.dedup.rebuild()
             self.sessions.rebuild()
             yield from self.locks.rebuild()
-            for component in (self.rings, self.transactions, self.keys):
+            yield from self.keys.rebuild()
+            for component in (self.rings, self.transactions):
                 component.rebuild()
                 yield
         except KeyError as error:

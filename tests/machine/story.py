@@ -177,7 +177,7 @@ class Story:
             "digest": machine.digest,
             "alarms": lambda: machine.alarms,
             "answers": lambda: sorted(machine.dedup.replies.rows),
-            "keys": lambda: [key_text(record) for record in machine.keys.table.rows.values()],
+            "keys": lambda: [key_text(record) for _, record in machine.keys.table.items()],
         }
         yield from self._read(reads[kind])
 

@@ -12,10 +12,14 @@ A replayed reply is identical except for its remaining time, and replaying a gra
 fails. All attempts that received a grant share it: cancellation frees it only when all of them are
 cancelled.
 
+Keys are numbered as they arrive. From feature level 4 on, each bucket of consecutive numbers has
+one deadline, at a whole second; below it, each key has its own. A key counts as unused as soon as
+it expires, but counts against the limits until it is collected.
+
 Request ids (`dedup`) are separate: they cover only a gateway's own retries.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -34,11 +38,12 @@ from raftcoord.commands import (
     encode_reply,
 )
 from raftcoord.commands.refusals import refuse
+from raftcoord.commands.versions import KEY_BUCKETS
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.handlers import Handler, then
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Record, Savepoint, Store, Table
+from raftcoord.machine.store.tables import PackedTable, Record, Savepoint, Store
 from raftcoord.steps import Steps, as_steps
 
 Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
@@ -46,7 +51,13 @@ Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 ended."""
 
 OVERHEAD = 1_024
-"""Bytes of memory per key, excluding its contents; measured at 700 to 920."""
+"""Bytes per key that count against `bounds.KEYS_BYTES`, in addition to its contents."""
+BUCKET = 64
+"""Keys that share a deadline, which bounds the work of one expiry."""
+ROUNDING = 1_000
+"""Milliseconds to which the deadline of a bucket is rounded up."""
+
+_ACQUIRES = (Granted, AllGranted, Queued)
 
 
 class KeyRecord(Record, frozen=True):
@@ -67,7 +78,7 @@ class KeyRecord(Record, frozen=True):
     attempts: tuple[RequestId, ...]
 
     def size(self) -> int:
-        """Return the approximate memory use in bytes."""
+        """Return the bytes that count against `bounds.KEYS_BYTES`."""
         return OVERHEAD + len(self.identity) + len(self.name) + len(self.answer)
 
 
@@ -78,16 +89,16 @@ class IdempotencyKeys:
         self._store = store
         self._deadlines = deadlines
         self._replays = replay
-        self.table: Table[int, KeyRecord] = Table("keys", int, KeyRecord)
-        self._numbers: dict[tuple[str, str], int] = {}
+        self.table: PackedTable[int, KeyRecord] = PackedTable("keys", int, KeyRecord)
+        self._numbers: dict[str, int] = {}
         self._attempts: dict[RequestId, int] = {}
         self._counts: dict[str, int] = {}
         self._bytes: dict[str, int] = {}
 
     def find(self, identity: str, name: str) -> KeyRecord | None:
         """Return the record of a key, or None if it is unused or expired."""
-        number = self._numbers.get((identity, name))
-        record = None if number is None else self.table.rows[number]
+        number = self._numbers.get(_qualified(identity, name))
+        record = None if number is None else self.table[number]
         return record if record is not None and record.ends > self._store.clock else None
 
     def once(self, envelope: Envelope, execute: Handler) -> Reply | Steps[Reply]:
@@ -107,7 +118,7 @@ class IdempotencyKeys:
             return then(reply, partial(self._add, key, envelope, savepoint))
         if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
-        number = self._numbers[envelope.identity, key.name]
+        number = self._numbers[_qualified(envelope.identity, key.name)]
         if record.answer:
             return self._replay(number, record, envelope)
         return self._join(number, record, envelope, execute)
@@ -129,19 +140,25 @@ class IdempotencyKeys:
                 reason="answer-size",
                 size=len(answer),
             )
-        former = self._numbers.get((envelope.identity, key.name))
+        identity, qualified = envelope.identity, _qualified(envelope.identity, key.name)
+        former = self._numbers.get(qualified)
         if former is not None:  # expired, but not collected yet
-            self._forget(former)
-        acquired = isinstance(reply, Granted | AllGranted | Queued)
-        attempts = (_request(envelope),) if acquired else ()
-        record = KeyRecord(envelope.identity, key.name, key.command, answer, ends, attempts)
+            self.expire(former)
+        attempts = (_request(envelope),) if type(reply) in _ACQUIRES else ()
         number = store.next("key")
-        store.set(self._numbers, (record.identity, record.name), number)
-        store.set(self._counts, record.identity, self._count(record.identity) + 1)
-        self._put(number, record, None)
+        store.set(self._numbers, qualified, number)
+        store.set(self._counts, identity, self._count(identity) + 1)
+        self._put(number, KeyRecord(identity, key.name, key.command, answer, ends, attempts), None)
         if answer:
-            self._deadlines.arm(("key", number), ends)
+            self._arm(number, ends)
         return reply
+
+    def _arm(self, number: int, ends: int) -> None:
+        """Schedule the collection of a key that has its reply."""
+        if self._store.level < KEY_BUCKETS:
+            self._deadlines.arm(("key", number), ends)
+        else:
+            self._deadlines.arm_by(("key-bucket", number // BUCKET), ends + -ends % ROUNDING)
 
     def _replay(self, number: int, record: KeyRecord, envelope: Envelope) -> Replayed:
         reply = decode_reply(record.answer)
@@ -173,30 +190,46 @@ class IdempotencyKeys:
             number = self._attempts.get(request)
             if number is None:
                 continue
-            record = self.table.rows[number]
+            record = self.table[number]
             if isinstance(reply, RaftcoordError):
                 rest = tuple([other for other in record.attempts if other != request])
                 if rest:
                     self._put(number, _with_attempts(record, rest), record)
                 else:
-                    self._forget(number)
+                    self._forget(number, record)
             elif not record.answer:
                 ends = self._store.time + bounds.KEY_MEMORY
                 answered = msgspec.structs.replace(record, answer=encode_reply(reply), ends=ends)
                 self._put(number, answered, record)
-                self._deadlines.arm(("key", number), ends)
+                self._arm(number, ends)
 
     def expire(self, number: int) -> None:
         """Delete a key after its ten minutes."""
-        self._forget(number)
+        self._forget(number, self.table[number])
 
-    def rebuild(self) -> None:
-        """Rebuild the indexes from the table."""
-        for number, record in self.table.rows.items():
-            self._numbers[record.identity, record.name] = number
-            self._counts[record.identity] = self._count(record.identity) + 1
-            self._bytes["all"] = self._size() + record.size()
-            self._attempts.update(dict.fromkeys(_cancellable(record.attempts), number))
+    def expire_bucket(self, bucket: int) -> None:
+        """Delete the expired keys of a bucket, and schedule the collection of the others."""
+        self._deadlines.disarm(("key-bucket", bucket))
+        for number in range(bucket * BUCKET, (bucket + 1) * BUCKET):
+            record = self.table.get(number)
+            if record is None or not record.answer:  # the end of its wait settles the key
+                continue
+            if record.ends <= self._store.clock:
+                self._forget(number, record)
+            else:
+                self._arm(number, record.ends)
+
+    def rebuild(self) -> Iterator[None]:
+        """Rebuild the indexes from the table, in steps."""
+        for numbers, records in self.table.scan():
+            for number, record in zip(numbers, records, strict=True):
+                self._numbers[_qualified(record.identity, record.name)] = number
+                self._counts[record.identity] = self._count(record.identity) + 1
+                self._bytes["all"] = self._size() + record.size()
+                self._attempts.update(
+                    (request, number) for request in record.attempts if request.seq
+                )
+            yield
 
     def _check_capacity(self, identity: str) -> None:
         if self._count(identity) >= bounds.KEYS:
@@ -213,21 +246,21 @@ class IdempotencyKeys:
     def _put(self, number: int, record: KeyRecord, former: KeyRecord | None) -> None:
         store, before = self._store, () if former is None else former.attempts
         store.put(self.table, number, record)
-        for request in _cancellable(before):
+        for request in before:
             if request not in record.attempts:
                 store.unset(self._attempts, request)
-        for request in _cancellable(record.attempts):
-            if request not in before:
+        for request in record.attempts:
+            if request.seq and request not in before:  # without a number it cannot be cancelled
                 store.set(self._attempts, request, number)
         grown = record.size() - (0 if former is None else former.size())
         if grown:
             store.set(self._bytes, "all", self._size() + grown)
 
-    def _forget(self, number: int) -> None:
-        store, record = self._store, self.table.rows[number]
+    def _forget(self, number: int, record: KeyRecord) -> None:
+        store = self._store
         store.delete(self.table, number)
-        store.unset(self._numbers, (record.identity, record.name))
-        for request in _cancellable(record.attempts):
+        store.unset(self._numbers, _qualified(record.identity, record.name))
+        for request in record.attempts:
             store.unset(self._attempts, request)
         others = self._count(record.identity) - 1
         if others:
@@ -249,9 +282,9 @@ def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[Request
     return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (UNTRACKED,)
 
 
-def _cancellable(attempts: tuple[RequestId, ...]) -> list[RequestId]:
-    """Return the attempts that can be cancelled."""
-    return [request for request in attempts if request.seq]
+def _qualified(identity: str, name: str) -> str:
+    """Return a unique name for an identity's key. A tuple would take two more objects per key."""
+    return f"{len(identity)} {identity}{name}"
 
 
 def _with_attempts(record: KeyRecord, attempts: tuple[RequestId, ...]) -> KeyRecord:

@@ -38,6 +38,12 @@ class Deadlines:
         heappush(self.heap, entry)
         self._pushed += 1
 
+    def arm_by(self, key: Key, deadline: int) -> None:
+        """Set the deadline of a key, unless it already has one that is no later."""
+        entry = self.armed.get(key)
+        if entry is None or entry[0] > deadline:
+            self.arm(key, deadline)
+
     def disarm(self, key: Key) -> None:
         """Cancel the deadline of a key."""
         self._store.unset(self.armed, key)

@@ -15,6 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from msgspec import structs
 
 from raftcoord.commands import (
+    KEY_BUCKETS,
     AcquireLock,
     AnyCommand,
     BeginTransaction,
@@ -22,8 +23,10 @@ from raftcoord.commands import (
     CloseSession,
     Envelope,
     Granted,
+    KeepAlive,
     OpenSession,
     Queued,
+    RaiseLevel,
     RefreshLock,
     ReleaseLock,
     Replayed,
@@ -34,9 +37,9 @@ from raftcoord.commands import (
     keyed,
 )
 from raftcoord.errors import GrantOver, KeyReused, LimitReached, RaftcoordError
-from raftcoord.machine import Applied, Machine
-from raftcoord.machine.requests.idempotency import UNTRACKED
-from tests.machine.helpers import check_indexes, packed
+from raftcoord.machine import Applied, Machine, execution
+from raftcoord.machine.requests.idempotency import BUCKET, ROUNDING, UNTRACKED
+from tests.machine.helpers import check_indexes, copy_of, packed
 
 MAX_KEYS = 4
 COMMANDS: tuple[AnyCommand, ...] = (
@@ -55,6 +58,7 @@ COMMANDS: tuple[AnyCommand, ...] = (
     BeginTransaction(("p",), 5_000),
     CloseSession(1),
 )
+RAISE_LEVEL = Envelope("", 0, 0, 0, "", RaiseLevel(KEY_BUCKETS))
 Sent = tuple[str, int, str, AnyCommand]
 """Gateway, number, identity and command."""
 
@@ -166,7 +170,10 @@ class KeysAgainstModel(RuleBasedStateMachine):
         return _Replay(joined)
 
     def first(self, envelope: Envelope, key: tuple[str, str], attempt: tuple[str, int]) -> Any:
-        if sum(identity == key[0] for identity, _ in self.keys) >= MAX_KEYS:
+        uncollected = [
+            kept.identity for _, kept in self.machine.keys.table.items() if kept.ends <= self.time
+        ]
+        if [*uncollected, *(identity for identity, _ in self.keys)].count(key[0]) >= MAX_KEYS:
             return _Refusal(LimitReached)
         reply = self.execute(envelope)
         if isinstance(reply, RaftcoordError):
@@ -229,6 +236,11 @@ class KeysAgainstModel(RuleBasedStateMachine):
         self.tick()
 
     @rule()
+    def raise_level(self) -> None:
+        for machine in (self.machine, self.reference):
+            self.apply(machine, RAISE_LEVEL)
+
+    @rule()
     def restore(self) -> None:
         copy = Machine()
         copy.restore(self.machine.pack())
@@ -247,8 +259,13 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     @invariant()
     def the_keys_are_those_of_the_model(self) -> None:
-        rows = self.machine.keys.table.rows.values()
-        found = {(kept.identity, kept.name): bool(kept.answer) for kept in rows}
+        keys = self.machine.keys
+        found = {
+            (kept.identity, kept.name): bool(kept.answer)
+            for _, kept in keys.table.items()
+            if self.machine.level < KEY_BUCKETS or kept.ends > self.time
+        }
+        assert all(kept.ends > self.time - ROUNDING for _, kept in keys.table.items())
         assert found == {key: model.reply is not None for key, model in self.keys.items()}
         check_indexes(self.machine)
 
@@ -299,10 +316,84 @@ def test_the_model_knows_a_grant_that_outlives_its_key() -> None:
     state.teardown()
 
 
-def send_keyed(machine: Machine, seq: int, command: AnyCommand, name: str) -> Any:
+def send_keyed(machine: Machine, seq: int, command: AnyCommand, name: str, time: int = 0) -> Any:
     """Send a command with a key from gateway n1, and return its reply."""
     envelope = Envelope("n1", 1, seq, 1, "", command, key=keyed(name, command))
-    return machine.apply(machine.applied + 1, 1, 0, encode(envelope)).reply
+    return machine.apply(machine.applied + 1, 1, time, encode(envelope)).reply
+
+
+def apply_at(machine: Machine, time: int, envelope: Envelope | None = None) -> list[str]:
+    """Apply an entry, and return the names of the keys in the table."""
+    machine.apply(machine.applied + 1, 1, time, b"" if envelope is None else encode(envelope))
+    check_indexes(machine)
+    assert not machine.alarms
+    return [record.name for _, record in machine.keys.table.items()]
+
+
+def with_buckets() -> Machine:
+    machine = Machine()
+    apply_at(machine, 0, RAISE_LEVEL)
+    return machine
+
+
+UNTIMED = KeepAlive((7,))
+"""A command that succeeds and arms no deadline."""
+LASTING = OpenSession(bounds.SESSION_TTL)
+
+
+def test_one_expiry_collects_one_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 1)
+    machine = with_buckets()
+    for seq in range(1, 3 * BUCKET):
+        send_keyed(machine, seq, UNTIMED, f"k{seq}", time=seq)
+    machine = copy_of(machine)
+    left = [len(apply_at(machine, bounds.KEY_MEMORY + ROUNDING)) for _ in range(3)]
+    assert left == [2 * BUCKET, BUCKET, 0]
+    assert machine.next_deadline() > bounds.GATEWAY_MEMORY
+
+
+def test_keys_of_one_bucket_expire_at_their_own_times() -> None:
+    machine = with_buckets()
+    send_keyed(machine, 1, LASTING, "early", time=1)
+    send_keyed(machine, 2, LASTING, "late", time=5_001)
+    assert apply_at(machine, bounds.KEY_MEMORY + 1_000) == ["late"]
+    assert isinstance(send_keyed(machine, 3, LASTING, "late", bounds.KEY_MEMORY + 5_000), Replayed)
+    assert apply_at(machine, bounds.KEY_MEMORY + 6_000) == []
+
+
+def test_expired_key_is_unused_before_its_bucket_is_collected() -> None:
+    machine = with_buckets()
+    assert send_keyed(machine, 1, LASTING, "k", time=1).id == 1
+    assert apply_at(machine, bounds.KEY_MEMORY + 1) == ["k"]
+    assert send_keyed(machine, 2, LASTING, "k", bounds.KEY_MEMORY + 1).id == 2
+    assert apply_at(machine, bounds.KEY_MEMORY + ROUNDING) == ["k"]
+
+
+def test_waiting_key_outlasts_its_bucket_and_expires_after_its_grant() -> None:
+    machine = with_buckets()
+    send_keyed(machine, 1, AcquireLock("a", "x", ttl=700_000), "holder")
+    send_keyed(machine, 2, AcquireLock("a", "y", ttl=1_000, wait=800_000), "waiter")
+    assert apply_at(machine, bounds.KEY_MEMORY) == ["waiter"]
+    apply_at(machine, 700_000)
+    assert apply_at(machine, 700_000 + bounds.KEY_MEMORY - 1) == ["waiter"]
+    assert apply_at(machine, 700_000 + bounds.KEY_MEMORY) == []
+
+
+def test_key_from_a_lower_level_is_replayed_and_expires() -> None:
+    machine = Machine()
+    send_keyed(machine, 1, LASTING, "old", time=1)
+    apply_at(machine, 2, RAISE_LEVEL)
+    send_keyed(machine, 2, LASTING, "new", time=3)
+    assert isinstance(send_keyed(machine, 3, LASTING, "old", bounds.KEY_MEMORY), Replayed)
+    assert apply_at(machine, bounds.KEY_MEMORY + 3) == ["new"]
+    assert apply_at(machine, bounds.KEY_MEMORY + ROUNDING) == []
+
+
+def test_identity_and_name_do_not_run_together() -> None:
+    machine = Machine()
+    for seq, (identity, name) in enumerate([("a", "bc"), ("ab", "c")], 1):
+        apply_at(machine, 0, Envelope("n1", 1, seq, 1, identity, LASTING, key=keyed(name, LASTING)))
+    assert len(machine.sessions.table) == 2
 
 
 def test_oversized_reply_rolls_back_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
