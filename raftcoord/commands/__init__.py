@@ -7,7 +7,7 @@ To add a command:
 
 1. Subclass `Command` in the module of its resource. The class declares the tag, fields, priority
    and permissions; it is exported and decoded automatically, as is a new `Reply`.
-2. Mark its handler in `raftcoord.machine` with `@handles`.
+2. Mark its handler with `@handles`; see `raftcoord.machine.resource`.
 3. List its tag under the newest level in `versions`, so that it is not sent to older nodes.
 """
 

@@ -53,6 +53,14 @@ class Command(
         """Return the permissions that the caller needs: by default, those of a full admin."""
         return (Need("admin", "*"),)
 
+    def used_sessions(self) -> Iterable[tuple[int, Verb]]:
+        """Return the sessions that the command acts on: by default, that of its field `session`.
+
+        Each comes with the permission on all sessions that a caller needs if it is not the owner.
+        """
+        session = getattr(self, "session", None)
+        return () if session is None else ((session, "admin"),)
+
     def requested(self) -> "Command":
         """Return the command without the fields that differ when a client retries its request."""
         return self

@@ -8,7 +8,7 @@ Source: Chubby (OSDI 2006) §2.8, sessions and keepalives.
 from collections.abc import Iterable
 from typing import ClassVar
 
-from raftcoord.commands.base import Command, Meta, Need, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
 
 class OpenSession(Command, frozen=True, tag="session.open"):
@@ -36,6 +36,9 @@ class KeepAlive(Command, frozen=True, tag="session.keepalive"):
     def needs(self) -> Iterable[Need]:
         return ()
 
+    def used_sessions(self) -> Iterable[tuple[int, Verb]]:
+        return [(number, "admin") for number in self.ids if isinstance(number, int)]
+
 
 class CloseSession(Command, frozen=True, tag="session.close"):
     """Command to end a session and release its resources.
@@ -48,6 +51,9 @@ class CloseSession(Command, frozen=True, tag="session.close"):
 
     def needs(self) -> Iterable[Need]:
         return ()
+
+    def used_sessions(self) -> Iterable[tuple[int, Verb]]:
+        return ((self.id, "admin"),)
 
 
 class SessionOpened(Reply, frozen=True, tag="session.opened"):

@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Final, Literal
 import msgspec
 from msgspec import field
 
-from raftcoord.commands.base import Command, Meta, Need, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
 Vote = Literal["commit", "abort"]
 Decide = Literal["on_request", "auto"]
@@ -105,12 +105,18 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
 
     def needs(self) -> Iterable[Need]:
         yield _WRITE
-        # The reply reveals whether each guard holds. `Access.check` covers guards on sessions.
+        # The reply reveals whether each guard holds. `used_sessions` covers guards on sessions.
         for guard in self.guards:
             if guard.lock is not None:
                 yield Need("read", "locks", guard.lock)
             if guard.ring is not None:
                 yield Need("read", "rings", guard.ring)
+
+    def used_sessions(self) -> Iterable[tuple[int, Verb]]:
+        yield from super().used_sessions()
+        for guard in self.guards:
+            if guard.session is not None:
+                yield guard.session, "read"
 
 
 class VoteTransaction(Command, frozen=True, tag="transaction.vote"):

@@ -2,7 +2,8 @@
 
 Writes go through `Machine.apply`; reads through its components, such as `Machine.locks`.
 
-- `machine`, `execution`, `slices`, `handlers`: applying entries and dispatching commands.
+- `machine`, `execution`, `slices`: applying entries and dispatching commands.
+- `resource`: how a resource declares its tables, timers, commands and events.
 - `store`: tables, savepoints, deadlines, snapshots and the change feed.
 - `requests`, `replays`: request deduplication and idempotency keys.
 - `sessions`, `locks`, `rings`, `transactions`, `simple`, `access`: the resources.
@@ -11,6 +12,7 @@ Writes go through `Machine.apply`; reads through its components, such as `Machin
 """
 
 from raftcoord.machine.events import (
+    COLLECTIONS,
     AlarmRaised,
     Event,
     LockGranted,
@@ -27,6 +29,7 @@ from raftcoord.machine.store.feed import shown
 Request = RequestId  # alias
 
 __all__ = [
+    "COLLECTIONS",
     "Alarm",
     "AlarmRaised",
     "Applied",

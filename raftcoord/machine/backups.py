@@ -4,13 +4,13 @@ from typing import Final
 
 from raftcoord.commands import Envelope
 from raftcoord.commands.backups import BackupRecorded, RecordBackup
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store
 
 _COUNTER: Final = "backup"
 
 
-class Backups:
+class Backups(Resource):
     """Record of the last backup."""
 
     def __init__(self, store: Store) -> None:

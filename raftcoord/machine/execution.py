@@ -18,10 +18,10 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, RaftcoordError
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.events import AlarmRaised
-from raftcoord.machine.handlers import Handler
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
+from raftcoord.machine.resource import Handler
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import AHEAD, Savepoint, Store
@@ -43,7 +43,6 @@ class Executor:
 
     Args:
         handlers: command type → handler.
-        due: kind of deadline → function to call when it expires.
     """
 
     def __init__(
@@ -56,7 +55,6 @@ class Executor:
         keys: IdempotencyKeys,
         elections: Elections,
         handlers: dict[type, Handler],
-        due: dict[str, Callable[[Any], Steps[None] | None]],
     ) -> None:
         self._store = store
         self._deadlines = deadlines
@@ -66,7 +64,6 @@ class Executor:
         self._keys = keys
         self._elections = elections
         self._handlers = handlers
-        self._due = due
 
     def execute(
         self, index: int, envelope: Envelope | None, revision: int
@@ -95,7 +92,7 @@ class Executor:
             (kind, which), events = entry[2], len(store.events)
             savepoint = store.savepoint()
             try:
-                yield from as_steps(self._due[kind](which))
+                yield from as_steps(self._deadlines.timers[kind].expire(which))
                 self._elections.follow(events)
                 if self._deadlines.is_armed(entry):
                     raise RuntimeError("the handler left its deadline armed")
@@ -182,6 +179,7 @@ class Executor:
                         self._elections.follow(events)
                     except RaftcoordError as error:
                         reply = self._rejection(error, envelope, changes)
+                    # A batch stores its replies together, so only those that change need a row.
                     if envelope.seq if low is None else type(reply) in CHANGING:
                         dedup.remember(envelope, reply)
                 except Exception as error:  # noqa: BLE001 - a bug must not stop the log

@@ -4,6 +4,9 @@ The original cluster may have continued after the backup, or may still be runnin
 clients compare (tokens, versions, ids, revisions) therefore start `LEAP` higher, far above any that
 clients have seen.
 
+Each table and timer declares whether it `survives_restore`, and `Resource.fork` adapts the records
+that survive.
+
 - Dropped: sessions, locks, waits, ring members with a session, and the stored replies to requests
   of the original nodes.
 - Kept: rings and their other members, decided transactions that are not applied everywhere,
@@ -21,9 +24,9 @@ from typing import Final, NamedTuple
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.feed import Feed
+from raftcoord.machine.store.tables import Survival
 
 LEAP: Final = 1 << 32
-_COUNTERS: Final = ("session", "token", "transaction", "ring")
 
 
 class InitialState(NamedTuple):
@@ -66,35 +69,31 @@ class Successor(Machine):
         """
         store = self._store
         certain = certain or self
-        transactions = certain.transactions
-        transactions.mark_lost(ancestor, store.counters.get("transaction", 0) + LEAP)
+        # In reverse, so that a resource still finds the state of those that it depends on.
+        for resource, its_certain in zip(
+            self._resources[::-1], certain._resources[::-1], strict=True
+        ):
+            resource.fork(ancestor, LEAP, its_certain)
+        for resource in self._resources:
+            for counter in resource.public_counters:
+                store.counters[counter] = store.counters.get(counter, 0) + LEAP
         certain._store.commit()
-        self.rings.fork_cluster(LEAP)
-        self.elections.end_all("restored")
-        for counter in _COUNTERS:
-            store.counters[counter] = store.counters.get(counter, 0) + LEAP
         store.commit()
         feed = Feed()
         self.applied += LEAP
         feed.forgotten = self.revision
-        kept = (
-            self.elections.table,
-            self.elections.vacancies,
-            self.once.table,
-            self.rings.table,
-            self.rings.members,
-            self.rings.handoff.parts,
-            *transactions.tables,
-            certain.simple.latest,
-            certain.simple.values,
-            self.access.roles,
-            self.access.identities,
-            self.access.credentials,
-        )
+        sources: dict[Survival, Successor] = {"committed": certain, True: self}
+        kept = [
+            sources[table.survives_restore]._store.tables[table.name]
+            for table in self._tables()
+            if table.survives_restore
+        ]
         armed = {
             key: due
-            for kind, state in (("transaction", certain), ("election", self), ("slot", self))
-            for key, due in state._deadlines.armed.items()
+            for survival, source in sources.items()
+            for kind, timer in self._deadlines.timers.items()
+            if timer.survives_restore == survival
+            for key, due in source._deadlines.armed.items()
             if key[0] == kind
         }
         return snapshot.pack(

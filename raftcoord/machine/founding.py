@@ -10,8 +10,8 @@ The command changes only counters, so commit 44adf4c can continue from a snapsho
 from typing import Final
 
 from raftcoord.commands import BATCHED, ClusterFounded, Envelope, FoundCluster
-from raftcoord.machine.handlers import handles
 from raftcoord.machine.levels import raise_level
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.feed import Feed
 from raftcoord.machine.store.tables import AHEAD, Store
 
@@ -27,7 +27,7 @@ _SKIPPED_AFTER: Final = "skipped-after:"
 """Prefix of counters that hold the length of a range of transaction ids, one per founding."""
 
 
-class Founding:
+class Founding(Resource):
     """Handler of a cluster's first command, and record of the numbers that it skipped."""
 
     def __init__(self, store: Store, feed: Feed) -> None:

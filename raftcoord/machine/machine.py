@@ -22,20 +22,16 @@ Do not keep references to the machine's components: `become` replaces them.
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import DecodeError, Struct
 
 from raftcoord.commands import (
     AdvanceClock,
-    AllGranted,
     Batch,
     BatchDone,
     ClockAdvanced,
     Envelope,
-    Granted,
-    KeptAlive,
-    Refreshed,
     Reply,
     decode,
 )
@@ -54,7 +50,6 @@ from raftcoord.machine.backups import Backups
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
 from raftcoord.machine.founding import Founding
-from raftcoord.machine.handlers import bind_handlers, handles
 from raftcoord.machine.levels import raise_level
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
@@ -63,6 +58,7 @@ from raftcoord.machine.locks.once import Once
 from raftcoord.machine.replays import Replays
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
+from raftcoord.machine.resource import Handler, Resource, handles
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.simple import Simple
@@ -71,7 +67,7 @@ from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.feed import Feed
-from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, clear_in_steps
+from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table
 from raftcoord.machine.transactions.dtm import DtmTransactions
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
@@ -79,6 +75,8 @@ from raftcoord.steps import Steps
 
 PRIORITY_GRACE = 1_000
 """Milliseconds by which the clock lags behind the time of a priority command."""
+
+_R = TypeVar("_R", bound=Resource)
 
 
 class Applied(Struct, frozen=True):
@@ -120,7 +118,7 @@ class Applied(Struct, frozen=True):
             yield Applied(own, events, envelope.single(part), revision)
 
 
-class ClusterCommands:
+class ClusterCommands(Resource):
     """Handlers for the cluster's clock and feature level."""
 
     def __init__(self, store: Store) -> None:
@@ -149,81 +147,52 @@ class Machine:
         self.levels = levels
         self.applied = 0
         self._store = store = Store()
-        self._deadlines = Deadlines(self._store)
-        self._slices: Slices[Applied] = Slices(store, self._deadlines)
-        self._alarms = Alarms(self._store)
-        self.backups = Backups(store)
+        self._deadlines = deadlines = Deadlines(store)
+        self._slices: Slices[Applied] = Slices(store, deadlines)
+        self._alarms = Alarms(store)
+        self._resources: list[Resource] = []
+        self._handlers: dict[type, Handler] = {}
         self.feed = Feed()
-        self.founding = Founding(store, self.feed)
-        self.dedup = RequestDedup(self._store, self._deadlines)
-        self.sessions = Sessions(self._store, self._deadlines)
-        self.access = Access(self.sessions)
-        self.locks = Locks(self._store, self._deadlines, self.sessions, self.dedup)
-        revocation = Revocation(
-            store, self._deadlines, self.access, self.sessions, self.locks.scheduler
-        )
-        self.locks.queues.refusal = revocation.refusal
-        changes = AccessChanges(store, self.access, revocation.start_scan)
-        self.elections = Elections(self._store, self._deadlines, self.locks)
-        self.once = Once(self._store, self._deadlines)
-        self.multi_locks = MultiLocks(self._store, self.sessions, self.locks)
-        self.rings = Rings(self._store, self.sessions)
-        guards = Guards(self.locks, self.rings, self.sessions)
-        self.transactions = Transactions(self._store, self._deadlines, self.sessions, guards)
-        self.dtm = DtmTransactions(store, self.transactions)
-        self.simple = Simple(self._store, self.locks, self.transactions)
-        replays = Replays(self.locks, self.sessions)
-        self.keys = IdempotencyKeys(
-            store,
-            self._deadlines,
-            {
-                Granted: replays.granted,
-                AllGranted: replays.all_granted,
-                Refreshed: replays.refreshed,
-                KeptAlive: replays.kept_alive,
-            },
-        )
+        # This is the order of the tables in a snapshot: do not reorder released resources.
+        self.add(ClusterCommands(store))
+        self.backups = self.add(Backups(store))
+        self.founding = self.add(Founding(store, self.feed))
+        self.dedup = self.add(RequestDedup(store, deadlines))
+        self.keys = self.add(IdempotencyKeys(store, deadlines))
+        self.sessions = sessions = self.add(Sessions(store, deadlines))
+        self.locks = locks = self.add(Locks(store, deadlines, sessions, self.dedup))
+        self.multi_locks = self.add(MultiLocks(store, sessions, locks))
+        self.elections = self.add(Elections(store, deadlines, locks))
+        self.once = self.add(Once(store, deadlines))
+        self.rings = self.add(Rings(store, sessions))
+        guards = Guards(locks, self.rings, sessions)
+        self.transactions = self.add(Transactions(store, deadlines, sessions, guards))
+        self.dtm = self.add(DtmTransactions(store, self.transactions))
+        self.simple = self.add(Simple(store, locks, self.transactions))
+        self.access = Access(store, sessions)
+        revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
+        self.add(AccessChanges(store, self.access, revocation.start_scan))
+        self.add(Replays(self.keys, locks, sessions))
+
         self.dedup.on_settle = self.keys.settle
-        due: dict[str, Callable[[Any], Steps[None] | None]] = {
-            "session": self.sessions.expire,
-            "grant": self.locks.expire_grant,
-            "wait": self.locks.expire_wait,
-            "election": self.elections.forget,
-            "slot": self.once.expire,
-            "lock": self.locks.resume,
-            "rights": revocation.scan,
-            "transaction": self.transactions.expire,
-            "gateway": self.dedup.expire,
-            "key": self.keys.expire,
-            "key-bucket": self.keys.expire_bucket,
-        }
-        self._handlers = handlers = bind_handlers(
-            ClusterCommands(store),
-            self.founding,
-            self.sessions,
-            self.locks,
-            self.multi_locks,
-            self.elections,
-            self.once,
-            self.rings,
-            self.transactions,
-            self.dtm,
-            self.simple,
-            self.backups,
-            changes,
-        )
-        guards.prepare_handlers(handlers, self.transactions.table)
         self._executor = Executor(
             store,
-            self._deadlines,
+            deadlines,
             self._alarms,
             self.access,
             self.dedup,
             self.keys,
             self.elections,
-            handlers,
-            due,
+            self._handlers,
         )
+
+    def add(self, resource: _R) -> _R:
+        """Make a resource part of the machine, and return it. Call this only in a constructor."""
+        handlers = resource.handlers()
+        assert self._handlers.keys().isdisjoint(handlers), "a command has two handlers"
+        self._handlers.update(handlers)
+        self._resources.append(resource)
+        return resource
 
     @property
     def revision(self) -> int:
@@ -348,7 +317,7 @@ class Machine:
         Yields None every millisecond or two so that the event loop can run, and finally the new
         machine. Raises the same errors as `restore`.
         """
-        fresh = Machine(self.levels)
+        fresh = type(self)(self.levels)
         contents = snapshot.Contents(fresh._tables(), self._check_head)
         yield from contents.read(chunks)
         yield from fresh._load(contents)
@@ -363,10 +332,7 @@ class Machine:
 
     def _free_in_steps(self) -> Iterator[None]:
         yield from self._deadlines.free_in_steps()
-        for table in self._tables():
-            yield from table.free_in_steps()
-        for index in (self.sessions.holdings, self.locks.grants.held, self.locks.queues.waits):
-            yield from clear_in_steps(index)
+        yield from self._store.free_in_steps()
 
     def _check_head(self, head: snapshot.Head) -> None:
         level = head.counters.get(LEVEL, 1)
@@ -384,12 +350,8 @@ class Machine:
         yield from self._deadlines.load_in_steps(contents.armed)
         yield from self.feed.load_in_steps(head.forgotten, contents.events)
         try:
-            self.dedup.rebuild()
-            self.sessions.rebuild()
-            yield from self.locks.rebuild()
-            yield from self.keys.rebuild()
-            for component in (self.rings, self.transactions):
-                component.rebuild()
+            for resource in self._resources:
+                yield from resource.rebuild() or ()
                 yield
         except KeyError as error:
             raise DataDamaged(f"the snapshot is inconsistent: no {error}", offset=0) from error
@@ -397,29 +359,4 @@ class Machine:
             raise DataDamaged(f"the snapshot is damaged: {error}", offset=0) from error
 
     def _tables(self) -> tuple[Table[Any, Any], ...]:
-        return (
-            self._alarms.table,
-            self.dedup.gateways,
-            self.dedup.replies,
-            self.keys.table,
-            self.sessions.table,
-            self.sessions.revoked,
-            self.locks.table,
-            self.locks.grants.table,
-            self.locks.queues.waiters,
-            self.locks.queues.bundles,
-            self.elections.table,
-            self.elections.vacancies,
-            self.once.table,
-            self.rings.table,
-            self.rings.members,
-            self.rings.changes,
-            self.rings.handoff.parts,
-            self.rings.handoff.incarnations,
-            *self.transactions.tables,
-            self.simple.latest,
-            self.simple.values,
-            self.access.roles,
-            self.access.identities,
-            self.access.credentials,
-        )
+        return tuple(self._store.tables.values())

@@ -12,19 +12,24 @@ from raftcoord.errors import GrantOver
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.locks import Locks, request_of
-from raftcoord.machine.requests.idempotency import joined
+from raftcoord.machine.requests.idempotency import IdempotencyKeys, joined
+from raftcoord.machine.resource import Resource
 from raftcoord.machine.sessions import Sessions
 
 Attempts = tuple[RequestId, ...]
 """Earlier requests with the same key."""
 
 
-class Replays:
+class Replays(Resource):
     """Replay functions for the replies that contain a remaining time."""
 
-    def __init__(self, locks: Locks, sessions: Sessions) -> None:
+    def __init__(self, keys: IdempotencyKeys, locks: Locks, sessions: Sessions) -> None:
         self._locks = locks
         self._sessions = sessions
+        keys.on_replay(Granted, self.granted)
+        keys.on_replay(AllGranted, self.all_granted)
+        keys.on_replay(Refreshed, self.refreshed)
+        keys.on_replay(KeptAlive, self.kept_alive)
 
     def granted(self, reply: Granted, envelope: Envelope, attempts: Attempts) -> Granted:
         """Replay a grant. Freeing it by cancellation then requires cancelling this request too."""

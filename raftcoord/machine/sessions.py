@@ -32,14 +32,22 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
-from raftcoord.machine.events import SessionEvent
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.events import Collection, SessionEvent
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 from raftcoord.steps import Steps, as_steps
 
 Holding = int | tuple[Any, ...]
-END_ORDER = ("wait", "transaction", "grant", "member", "former")
+END_FIRST = ("wait", "transaction")
+"""Kinds of holdings that end before the others, which end in the order of their registration."""
+
+SESSIONS = Collection("sessions", has_names=False)
+
+
+@SESSIONS.shows(SessionEvent, "session.opened", "session.ended")
+def _shown(data: SessionEvent) -> dict[str, Any]:
+    return {"reason": data.reason}
 
 
 class Session(Record, frozen=True):
@@ -66,16 +74,23 @@ class Revoked(Record, frozen=True):
     by: str
 
 
-class Sessions:
+class Sessions(Resource):
     """The table of sessions."""
+
+    public_counters = ("session",)
 
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        self.table: Table[int, Session] = Table("sessions", int, Session, ordered=True)
-        self.revoked: Table[int, tuple[Revoked, ...]] = Table("revoked", int, tuple[Revoked, ...])
-        self.holdings: dict[int, dict[Holding, bool]] = {}
+        self.table: Table[int, Session] = Table(
+            store, "sessions", int, Session, survives_restore=False, ordered=True
+        )
+        self.revoked: Table[int, tuple[Revoked, ...]] = Table(
+            store, "revoked", int, tuple[Revoked, ...], survives_restore=False
+        )
+        self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
         self._ends: dict[str, Callable[..., Steps[None] | None]] = {}
+        deadlines.on("session", self.expire, survives_restore=False)
 
     def on_end(self, kind: str, end: Callable[..., Steps[None] | None]) -> None:
         """Register the function that ends a resource of this kind when its session ends."""
@@ -226,14 +241,14 @@ class Sessions:
         store.unset(self.holdings, number)
         store.emit("session.ended", str(number), SessionEvent(reason))
         ending = _by_kind(held)
-        for kind in END_ORDER:
+        for kind in dict.fromkeys((*END_FIRST, *self._ends)):
             for which in sorted(ending.get(kind, ())):
                 yield from as_steps(self._ends[kind](*which))
                 yield
 
     def rebuild(self) -> None:
-        """Reset `holdings`. The other components then add their resources."""
-        self.holdings = {number: {} for number in self.table.rows}
+        """List the sessions in `holdings`. The resources that were added later fill it."""
+        self.holdings.update((number, {}) for number in self.table.rows)
 
 
 def _by_kind(held: dict[Holding, bool]) -> dict[str, list[tuple[Any, ...]]]:

@@ -25,8 +25,8 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, TransactionDecided
 from raftcoord.machine.events import RequestId
-from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks.locks import Locks
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.records import Named, Transaction
 from raftcoord.machine.transactions.transactions import Transactions
@@ -34,15 +34,19 @@ from raftcoord.machine.transactions.transactions import Transactions
 ROLLBACK_VALUE = "0"
 
 
-class Simple:
+class Simple(Resource):
     """Handlers that map the simple protocol to locks and transactions."""
 
     def __init__(self, store: Store, locks: Locks, transactions: Transactions) -> None:
         self._store = store
         self._locks = locks
         self._transactions = transactions
-        self.latest: Table[str, int] = Table("simple", str, int)
-        self.values: Table[tuple[str, str], int] = Table("values", tuple[str, str], int)
+        self.latest: Table[str, int] = Table(
+            store, "simple", str, int, survives_restore="committed"
+        )
+        self.values: Table[tuple[str, str], int] = Table(
+            store, "values", tuple[str, str], int, survives_restore="committed"
+        )
         transactions.on_forget = self.forget
 
     # Reads.

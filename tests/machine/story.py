@@ -238,8 +238,9 @@ class Story:
 
     def _fault(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
-        if words[0] == "due":
-            handlers: dict[Any, Any] = machine._executor._due
+        is_timer = words[0] == "due"
+        if is_timer:
+            handlers: dict[Any, Any] = machine._deadlines.timers
             key: Any = words[1]
         else:
             handlers = machine._handlers
@@ -248,10 +249,10 @@ class Story:
 
         def fail(*arguments: Any) -> None:
             handlers[key] = handler
-            finish(as_steps(handler(*arguments)))
+            finish(as_steps((handler.expire if is_timer else handler)(*arguments)))
             raise ZeroDivisionError("a fault was injected")
 
-        handlers[key] = fail
+        handlers[key] = handler._replace(expire=fail) if is_timer else fail
         # A restored machine would lose the injected fault.
         self._restoring = False
         yield from ()

@@ -157,18 +157,20 @@ def test_a_failed_expiry_leaves_nothing_but_its_alarm(random: Random) -> None:
 
 
 def _fail_one_expiry(machine: Machine, runs: bool) -> None:
-    handlers = dict(machine._executor._due)
+    timers = machine._deadlines.timers
+    originals = dict(timers)
 
     def faulty(handler: Any) -> Any:
         def run(which: Any) -> None:
-            machine._executor._due.update(handlers)
+            timers.update(originals)
             if runs:
                 finish(as_steps(handler(which)))
             raise FaultError
 
         return run
 
-    machine._executor._due.update({kind: faulty(handler) for kind, handler in handlers.items()})
+    for kind, timer in originals.items():
+        timers[kind] = timer._replace(expire=faulty(timer.expire))
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -20,7 +20,13 @@ MUTATIONS = (
         "answers-lost-in-a-snapshot",
         "answers",
         "Snapshots omit the replies stored for retries.",
-        (Edit("machine.machine:Machine._tables", "        self.dedup.replies,\n", ""),),
+        (
+            Edit(
+                "machine.machine:Machine._tables",
+                "self._store.tables.values()",
+                'table for table in self._store.tables.values() if table.name != "answers"',
+            ),
+        ),
         focus=SNAPSHOTS,
     ),
     Mutation(

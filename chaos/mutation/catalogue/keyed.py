@@ -11,7 +11,13 @@ MUTATIONS = (
         "keys-lost-in-a-snapshot",
         "keys",
         "Snapshots omit idempotency keys.",
-        (Edit("machine.machine:Machine._tables", "        self.keys.table,\n", ""),),
+        (
+            Edit(
+                "machine.machine:Machine._tables",
+                "self._store.tables.values()",
+                'table for table in self._store.tables.values() if table.name != "keys"',
+            ),
+        ),
         focus={**SNAPSHOTS, **KEYED},
     ),
     Mutation(

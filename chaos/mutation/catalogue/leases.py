@@ -2,7 +2,7 @@
 
 from chaos.mutation.focus import CALM, KILLS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
-from chaos.mutation.patching import Edit, Value
+from chaos.mutation.patching import Edit
 
 SESSIONS = {"workloads": ("sessions",)}
 LOCKS = {"workloads": ("locks",)}
@@ -103,7 +103,7 @@ MUTATIONS = (
         "members-outlive-their-session",
         "rings",
         "Ring members remain after their session ends.",
-        (Value("machine.sessions:END_ORDER", ("wait", "transaction", "grant")),),
+        (Edit("machine.sessions:Sessions._end", "*self._ends)", '"grant")'),),
         within=10,
         focus=SESSIONS,
     ),
@@ -112,7 +112,11 @@ MUTATIONS = (
         "transactions",
         "Transactions stay open after their session ends.",
         (
-            Value("machine.sessions:END_ORDER", ("wait", "grant", "member")),
+            Edit(
+                "machine.sessions:Sessions._end",
+                "(*END_FIRST, *self._ends)",
+                '("wait", "grant", "member")',
+            ),
             Edit(
                 "machine.transactions.transactions:Transactions._over",
                 "record.session is not None and self._sessions.live(record.session) is None",

@@ -1,7 +1,7 @@
 """Mutations of locks, rings, transactions and the simple protocol."""
 
 from chaos.mutation.mutation import Mutation
-from chaos.mutation.patching import Edit, Value
+from chaos.mutation.patching import Edit
 
 LOCKS = {"workloads": ("locks",)}
 SESSIONS = {"workloads": ("sessions",)}
@@ -130,7 +130,11 @@ MUTATIONS = (
         "locks",
         "A waiter stays queued after its session ends and is granted the lock.",
         (
-            Value("machine.sessions:END_ORDER", ("transaction", "grant", "member")),
+            Edit(
+                "machine.sessions:Sessions._end",
+                "(*END_FIRST, *self._ends)",
+                '("transaction", "grant", "member")',
+            ),
             Edit(
                 "machine.locks.queue:Queues.is_live",
                 "session is not None and self._sessions.live(session) is None",

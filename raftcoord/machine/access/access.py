@@ -13,14 +13,14 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct
 
-from raftcoord.commands import BeginTransaction, Command, Need, Verb, bounds, lock_need
+from raftcoord.commands import Command, Need, Verb, bounds, lock_need
 from raftcoord.commands.access import OPERATOR, VERBS, Rule
 from raftcoord.commands.refusals import refuse
-from raftcoord.commands.sessions import CloseSession, KeepAlive
+from raftcoord.commands.sessions import KeepAlive
 from raftcoord.errors import Deadlock, Forbidden, RaftcoordError, Unauthenticated
 from raftcoord.machine.locks.deadlocks import deadlock_error
 from raftcoord.machine.sessions import Sessions
-from raftcoord.machine.store.tables import Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 ALL_RIGHTS = Rule("admin", "*")
 
@@ -97,12 +97,18 @@ def index_rules(role: Role) -> RuleIndex:
 class Access:
     """The tables of roles, identities and credentials."""
 
-    def __init__(self, sessions: Sessions) -> None:
+    def __init__(self, store: Store, sessions: Sessions) -> None:
         self._sessions = sessions
         self._indexes: dict[str, RuleIndex] = {}
-        self.roles: Table[str, Role] = Table("roles", str, Role, ordered=True)
-        self.identities: Table[str, Identity] = Table("identities", str, Identity, ordered=True)
-        self.credentials: Table[str, Credential] = Table("credentials", str, Credential)
+        self.roles: Table[str, Role] = Table(
+            store, "roles", str, Role, survives_restore=True, ordered=True
+        )
+        self.identities: Table[str, Identity] = Table(
+            store, "identities", str, Identity, survives_restore=True, ordered=True
+        )
+        self.credentials: Table[str, Credential] = Table(
+            store, "credentials", str, Credential, survives_restore=True
+        )
 
     # Reads.
 
@@ -115,9 +121,9 @@ class Access:
         """Return whether the identity has the permission."""
         if identity == OPERATOR:
             return True
-        record = self.identities.get(identity)
+        record = self.identities.rows.get(identity)
         for name in () if record is None else record.roles:
-            role = self.roles.get(name)
+            role = self.roles.rows.get(name)
             if role is not None and self._index_of(name, role).covers(need):
                 return True
         return False
@@ -165,12 +171,8 @@ class Access:
             raise refuse(Unauthenticated, reason="unknown")
         for need in command.needs():
             self.require(identity, need)
-        for session in _sessions_of(command):
-            self._check_session(session, identity, "admin")
-        if isinstance(command, BeginTransaction):
-            for guard in command.guards:  # the reply reveals whether a guard holds
-                if guard.session is not None:
-                    self._check_session(guard.session, identity, "read")
+        for session, verb in command.used_sessions():
+            self._check_session(session, identity, verb)
 
     def _check_session(self, number: int, identity: str, verb: Verb) -> None:
         """Raise Forbidden for another identity's session, unless a rule covers all sessions.
@@ -213,16 +215,6 @@ class Access:
         for name, record in self.credentials.rows.items():
             if record.identity == identity:
                 yield name
-
-
-def _sessions_of(command: Command) -> tuple[Any, ...]:
-    """Return the sessions that a command acts on or uses."""
-    if isinstance(command, KeepAlive):
-        return command.ids
-    if isinstance(command, CloseSession):
-        return (command.id,)
-    session = getattr(command, "session", None)
-    return () if session is None else (session,)
 
 
 def _page(table: Table[str, Any], prefix: str, after: str | None, limit: int) -> list[Any]:

@@ -35,14 +35,14 @@ from raftcoord.errors import (
     UnknownRole,
 )
 from raftcoord.machine.access.access import ALL_RIGHTS, Access, Credential, Identity, Role
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store, Table
 
 ADMIN = "admin"
 """Role of the first identity."""
 
 
-class AccessChanges:
+class AccessChanges(Resource):
     """Handlers of the access commands.
 
     Args:

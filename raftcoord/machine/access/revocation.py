@@ -45,6 +45,8 @@ class Revocation:
         self._sessions = sessions
         self._locks = locks
         self._queues = locks.queues
+        locks.queues.refusal = self.refusal
+        deadlines.on("rights", self.scan, survives_restore=False)
 
     def refusal(self, waiter: Waiter) -> RaftcoordError | None:
         """Return why a waiter may not get its lock, or None if it may."""

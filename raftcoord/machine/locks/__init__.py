@@ -4,4 +4,5 @@
 - `scheduler`, `grants`, `queue`: holders, waiters, and the order of grants.
 - `deadlocks`: cycle detection.
 - `elections`, `once`: leader elections and run-once slots.
+- `events`: their events for watchers.
 """

@@ -11,17 +11,17 @@
 """
 
 from itertools import islice
-from typing import Any
+from typing import Any, Self
 
 from msgspec import Struct
 
 from raftcoord.commands import Envelope, Meta, Proclaimed, ProclaimValue, ReleaseLock, bounds
 from raftcoord.commands.locks import ELECTION_PREFIX
-from raftcoord.machine.events import Elected, Vacant, ValueProclaimed
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.locks.events import Elected, Vacant, ValueProclaimed
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.queue import Holder
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -91,15 +91,20 @@ class ElectionView(Struct, frozen=True, gc=False):
     waiters: tuple[Holder, ...]
 
 
-class Elections:
+class Elections(Resource):
     """Table of elections that have a leader, or recently had one."""
 
     def __init__(self, store: Store, deadlines: Deadlines, locks: Locks) -> None:
         self._store = store
         self._deadlines = deadlines
         self._locks = locks
-        self.table: Table[str, Election] = Table("elections", str, Election, ordered=True)
-        self.vacancies: Table[int, str] = Table("vacancies", int, str, ordered=True)
+        self.table: Table[str, Election] = Table(
+            store, "elections", str, Election, survives_restore=True, ordered=True
+        )
+        self.vacancies: Table[int, str] = Table(
+            store, "vacancies", int, str, survives_restore=True, ordered=True
+        )
+        deadlines.on("election", self.forget, survives_restore=True)
 
     # Reads.
 
@@ -170,11 +175,11 @@ class Elections:
         self._store.delete(self.table, name)
         self._end_vacancy(name, record)
 
-    def end_all(self, reason: str) -> None:
+    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
         """End all current terms, keeping the values."""
         for name, record in list(self.table.rows.items()):
             if record.term.ended is None:
-                self._vacate(name, record, reason)
+                self._vacate(name, record, "restored")
 
     # Helpers.
 

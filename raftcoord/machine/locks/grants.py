@@ -19,7 +19,8 @@ from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
 
 from raftcoord.commands import Granted, Meta
-from raftcoord.machine.events import SIMPLE_OWNER, LockGranted, LockReleased, RequestId
+from raftcoord.machine.events import LockGranted, LockReleased, RequestId
+from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.options import WHOLE, LockOptions, mode
 from raftcoord.machine.locks.queue import Holder, Lock
 from raftcoord.machine.sessions import Sessions
@@ -89,10 +90,12 @@ class Grants:
         self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
-        self.table: PackedTable[int, Grant] = PackedTable("grants", int, Grant)
+        self.table: PackedTable[int, Grant] = PackedTable(
+            store, "grants", int, Grant, survives_restore=False
+        )
         self._several: dict[str, tuple[dict[int, bool], dict[int, bool]]] = {}
         self._tokens: dict[tuple[str, Holder], int] = {}
-        self.held: dict[Holder, int] = {}
+        self.held: dict[Holder, int] = store.large_index()
 
     def with_packed_meta(self, token: int) -> Grant:
         """Return an existing grant with its `meta` as `msgspec.Raw`."""
@@ -291,7 +294,6 @@ class Grants:
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes and the sessions' holdings from the table, in steps."""
-        self._several, self._tokens, self.held = {}, {}, {}
         held, holdings = self.held, self._sessions.holdings
         for tokens, grants in self.table.scan():
             yield

@@ -30,7 +30,6 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
 from raftcoord.machine.events import RequestId
-from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.deadlocks import Deadlocks
 from raftcoord.machine.locks.grants import Grant, HolderView
@@ -38,6 +37,7 @@ from raftcoord.machine.locks.options import PLAIN, WHOLE, LockOptions, parse_opt
 from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Waiter, WaitingRequest
 from raftcoord.machine.locks.scheduler import MAX_LISTED, LockScheduler
 from raftcoord.machine.requests.dedup import RequestDedup
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
@@ -74,8 +74,10 @@ class LockView(Struct, frozen=True, gc=False):
     waiters: tuple[Holder, ...] = ()
 
 
-class Locks:
+class Locks(Resource):
     """The locks of a cluster."""
+
+    public_counters = ("token",)
 
     def __init__(
         self, store: Store, deadlines: Deadlines, sessions: Sessions, dedup: RequestDedup
@@ -88,10 +90,16 @@ class Locks:
         self.table = self.scheduler.table
         self.grants = self.scheduler.grants
         self.queues = self.scheduler.queues
-        self.resume = self.scheduler.resume
-        self.rebuild = self.scheduler.rebuild
+        deadlines.on("grant", self.expire_grant, survives_restore=False)
+        deadlines.on("wait", self.expire_wait, survives_restore=False)
+        deadlines.on("lock", self.scheduler.resume, survives_restore=False)
         sessions.on_end("grant", self.session_ended)
         sessions.on_end("wait", self.waiter_session_ended)
+
+    def rebuild(self) -> Iterator[None]:
+        """Rebuild the indexes from the tables, in steps."""
+        yield from self.grants.rebuild()
+        yield from self.queues.rebuild()
 
     # Reads.
 

@@ -16,17 +16,17 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, RaftcoordError
-from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
 from raftcoord.machine.locks.options import LockOptions, parse_options
 from raftcoord.machine.locks.queue import Holder, Waiter, WaitingRequest
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
 from raftcoord.steps import Steps
 
 
-class MultiLocks:
+class MultiLocks(Resource):
     """Handlers of the multi-lock commands."""
 
     def __init__(self, store: Store, sessions: Sessions, locks: Locks) -> None:

@@ -12,8 +12,8 @@ from msgspec import Struct
 from raftcoord.commands import ClaimSlot, Envelope, Meta, SlotClaimed, bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed, SlotTaken
-from raftcoord.machine.events import Claimed
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.locks.events import Claimed
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -41,13 +41,16 @@ class SlotView(Struct, frozen=True, gc=False):
     expires_in: int
 
 
-class Once:
+class Once(Resource):
     """The table of slots."""
 
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        self.table: Table[str, Slot] = Table("slots", str, Slot, ordered=True)
+        self.table: Table[str, Slot] = Table(
+            store, "slots", str, Slot, survives_restore=True, ordered=True
+        )
+        deadlines.on("slot", self.expire, survives_restore=True)
 
     # Reads.
 

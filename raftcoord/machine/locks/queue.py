@@ -104,10 +104,14 @@ class Queues:
         self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
-        self.waiters: Table[int, Waiter] = Table("waiters", int, Waiter)
-        self.bundles: Table[int, tuple[str, ...]] = Table("bundles", int, tuple[str, ...])
+        self.waiters: Table[int, Waiter] = Table(
+            store, "waiters", int, Waiter, survives_restore=False
+        )
+        self.bundles: Table[int, tuple[str, ...]] = Table(
+            store, "bundles", int, tuple[str, ...], survives_restore=False
+        )
         self._places: dict[tuple[str, Holder], int] = {}
-        self.waits: dict[Holder, dict[int, bool]] = {}
+        self.waits: dict[Holder, dict[int, bool]] = store.large_index()
         self.refusal: Callable[[Waiter], RaftcoordError | None] = lambda waiter: None
 
     def place(self, name: str, holder: Holder) -> tuple[int, Waiter] | None:
@@ -194,7 +198,6 @@ class Queues:
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes and the sessions' holdings from the table, in steps."""
-        self._places, self.waits = {}, {}
         for at, (sequence, waiter) in enumerate(self.waiters.items()):
             if not at % STEP:
                 yield

@@ -15,7 +15,6 @@
   other queues, since the two would otherwise deadlock.
 """
 
-from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -71,7 +70,7 @@ class LockScheduler:
         self._deadlines = deadlines
         self._sessions = sessions
         self._dedup = dedup
-        self.table = LockTable("locks", str, Lock, ordered=True)
+        self.table = LockTable(store, "locks", str, Lock, survives_restore=False, ordered=True)
         self.grants = Grants(store, deadlines, sessions)
         self.queues = Queues(store, deadlines, sessions)
 
@@ -412,11 +411,6 @@ class LockScheduler:
         """Return the error that explains why the lock is unavailable."""
         holders, opens_in = self.holders(name, lock, MAX_LISTED)
         return errors.held(name, holders, others, queued=queued, opens_in=opens_in)
-
-    def rebuild(self) -> Iterator[None]:
-        """Rebuild the indexes from the tables, in steps."""
-        yield from self.grants.rebuild()
-        yield from self.queues.rebuild()
 
 
 def _with_grant(lock: Lock, token: int, options: LockOptions) -> Lock:

@@ -30,6 +30,7 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Overloaded, RaftcoordError, Stale
 from raftcoord.machine.events import RequestId
+from raftcoord.machine.resource import Resource
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -48,16 +49,21 @@ class Gateway(Record, frozen=True):
     seen: int
 
 
-class RequestDedup:
+class RequestDedup(Resource):
     """Tables of gateways and their stored replies."""
 
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        self.gateways: Table[str, Gateway] = Table("gateways", str, Gateway)
-        self.replies: Table[tuple[str, int], bytes] = Table("answers", tuple[str, int], bytes)
+        self.gateways: Table[str, Gateway] = Table(
+            store, "gateways", str, Gateway, survives_restore=False
+        )
+        self.replies: Table[tuple[str, int], bytes] = Table(
+            store, "answers", tuple[str, int], bytes, survives_restore=False
+        )
         self._sizes: dict[str, int] = {}
         self.on_settle: Callable[[tuple[RequestId, ...], Reply | RaftcoordError], None] = _ignore
+        deadlines.on("gateway", self.expire, survives_restore=False)
 
     def begin(self, envelope: Envelope) -> Reply | RaftcoordError | None:
         """Return the stored reply or a rejection, or None if the request should be executed.
@@ -160,7 +166,6 @@ class RequestDedup:
 
     def rebuild(self) -> None:
         """Rebuild the index from the tables."""
-        self._sizes = {}
         for (name, _), encoded in self.replies.rows.items():
             self._sizes[name] = self._sizes.get(name, 0) + len(encoded)
 

@@ -21,6 +21,7 @@ Request ids (`dedup`) are separate: they cover only a gateway's own retries.
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from math import ceil
 from typing import Any
 
 import msgspec
@@ -41,7 +42,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import KEY_BUCKETS
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine.events import RequestId
-from raftcoord.machine.handlers import Handler, then
+from raftcoord.machine.resource import Handler, Resource, then
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Savepoint, Store
 from raftcoord.steps import Steps, as_steps
@@ -82,18 +83,26 @@ class KeyRecord(Record, frozen=True):
         return OVERHEAD + len(self.identity) + len(self.name) + len(self.answer)
 
 
-class IdempotencyKeys:
+class IdempotencyKeys(Resource):
     """The table of keys, and the indexes (identity, key) → number and attempt → number."""
 
-    def __init__(self, store: Store, deadlines: Deadlines, replay: dict[type, Replay]) -> None:
+    def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        self._replays = replay
-        self.table: PackedTable[int, KeyRecord] = PackedTable("keys", int, KeyRecord)
-        self._numbers: dict[str, int] = {}
-        self._attempts: dict[RequestId, int] = {}
+        self._replays: dict[type, Replay] = {}
+        self.table: PackedTable[int, KeyRecord] = PackedTable(
+            store, "keys", int, KeyRecord, survives_restore=False
+        )
+        self._numbers: dict[str, int] = store.large_index()
+        self._attempts: dict[RequestId, int] = store.large_index()
         self._counts: dict[str, int] = {}
         self._bytes: dict[str, int] = {}
+        deadlines.on("key", self.expire, survives_restore=False)
+        deadlines.on("key-bucket", self.expire_bucket, survives_restore=False)
+
+    def on_replay(self, reply: type[Reply], replay: Replay) -> None:
+        """Register the function that updates replies of this type when they are replayed."""
+        self._replays[reply] = replay
 
     def find(self, identity: str, name: str) -> KeyRecord | None:
         """Return the record of a key, or None if it is unused or expired."""
@@ -158,7 +167,8 @@ class IdempotencyKeys:
         if self._store.level < KEY_BUCKETS:
             self._deadlines.arm(("key", number), ends)
         else:
-            self._deadlines.arm_by(("key-bucket", number // BUCKET), ends + -ends % ROUNDING)
+            rounded = ceil(ends / ROUNDING) * ROUNDING
+            self._deadlines.arm_by(("key-bucket", number // BUCKET), rounded)
 
     def _replay(self, number: int, record: KeyRecord, envelope: Envelope) -> Replayed:
         reply = decode_reply(record.answer)

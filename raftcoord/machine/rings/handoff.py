@@ -103,9 +103,11 @@ class Handoff:
     def __init__(self, store: Store, sessions: Sessions) -> None:
         self._store = store
         self._sessions = sessions
-        self.parts: Table[tuple[str, int], Partitions] = Table("parts", tuple[str, int], Partitions)
+        self.parts: Table[tuple[str, int], Partitions] = Table(
+            store, "parts", tuple[str, int], Partitions, survives_restore=True
+        )
         self.incarnations: Table[tuple[str, int], Incarnation] = Table(
-            "incarnations", tuple[str, int], Incarnation
+            store, "incarnations", tuple[str, int], Incarnation, survives_restore=False
         )
         self.filled: dict[str, int] = {}
         self.known: dict[str, dict[str, dict[int, int | None]]] = {}

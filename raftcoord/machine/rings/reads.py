@@ -59,9 +59,15 @@ class RingReads:
     def __init__(self, store: Store, sessions: Sessions) -> None:
         self._store = store
         self._sessions = sessions
-        self.table: Table[str, Ring] = Table("rings", str, Ring, ordered=True)
-        self.members: Table[tuple[str, str], Member] = Table("members", tuple[str, str], Member)
-        self.changes: Table[tuple[str, int], Change] = Table("changes", tuple[str, int], Change)
+        self.table: Table[str, Ring] = Table(
+            store, "rings", str, Ring, survives_restore=True, ordered=True
+        )
+        self.members: Table[tuple[str, str], Member] = Table(
+            store, "members", tuple[str, str], Member, survives_restore=True
+        )
+        self.changes: Table[tuple[str, int], Change] = Table(
+            store, "changes", tuple[str, int], Change, survives_restore=False
+        )
         self._members_by_ring: dict[str, dict[str, Member | None]] = {}
         self._points = PointCache()
         self._last_plan: tuple[tuple[str, int, int], Shared[Ranges]] | None = None

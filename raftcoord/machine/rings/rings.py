@@ -7,6 +7,8 @@
   so the contents of a version never change.
 """
 
+from typing import Any, Self
+
 from msgspec.msgpack import Encoder
 
 from raftcoord.commands import (
@@ -36,7 +38,8 @@ from raftcoord.hashring import (
     DEFAULT_VIRTUAL_NODES,
     point_count,
 )
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.events import Collection
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.rings.handoff import MemberChange
 from raftcoord.machine.rings.history import unknown_version
 from raftcoord.machine.rings.reads import RingReads
@@ -52,9 +55,18 @@ from raftcoord.steps import Steps
 
 _encode = Encoder().encode
 
+RINGS = Collection("rings", has_names=True)
 
-class Rings(RingReads):
+
+@RINGS.shows(int, "ring.changed", "ring.settled", "ring.deleted")
+def _shown(version: int) -> dict[str, Any]:
+    return {"version": version}
+
+
+class Rings(RingReads, Resource):
     """Handlers of the ring commands."""
+
+    public_counters = ("ring",)
 
     def __init__(self, store: Store, sessions: Sessions) -> None:
         super().__init__(store, sessions)
@@ -216,7 +228,7 @@ class Rings(RingReads):
         if self.handoff.former_ended(name, born):
             self._store.emit("ring.settled", name, self.table.rows[name].version)
 
-    def fork_cluster(self, leap: int) -> None:
+    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
         """Drop the members that have a session, and raise each version by `leap`.
 
         A fork ends all sessions, and clients may have seen versions that the backup lacks.

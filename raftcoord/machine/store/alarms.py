@@ -24,7 +24,7 @@ class Alarms:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.table: Table[int, Alarm] = Table("alarms", int, Alarm)
+        self.table: Table[int, Alarm] = Table(store, "alarms", int, Alarm, survives_restore=False)
 
     def raise_alarm(self, alarm: Alarm) -> None:
         """Record an alarm, dropping the oldest if the table is full."""

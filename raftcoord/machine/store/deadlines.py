@@ -7,10 +7,12 @@ live entries is therefore migrated to a new one, a few entries per log entry. Re
 would block a node with a million records for half a second.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
+from typing import Any, NamedTuple
 
-from raftcoord.machine.store.tables import STEP, Store, clear_in_steps
+from raftcoord.machine.store.tables import STEP, Store, Survival, clear_in_steps
+from raftcoord.steps import Steps
 
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]
@@ -19,16 +21,35 @@ SLACK = 1_024
 MOVED_PER_PUSH = 8
 
 
+class Timer(NamedTuple):
+    """Declaration of one kind of deadline; see `Deadlines.on`."""
+
+    expire: Callable[[Any], Steps[None] | None]
+    survives_restore: Survival
+
+
 class Deadlines:
     """The deadlines of all tables."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self.timers: dict[str, Timer] = {}
         self.armed: dict[Key, Entry] = {}
         self.heap: list[Entry] = []
         self._former: list[Entry] = []
         self._pushed = 0
         self._incomplete = False
+
+    def on(
+        self, kind: str, expire: Callable[[Any], Steps[None] | None], *, survives_restore: Survival
+    ) -> None:
+        """Declare the deadlines with the keys (kind, id).
+
+        Args:
+            expire: called with the id when its deadline has passed. It must disarm or move it.
+        """
+        assert kind not in self.timers, f"there already is a timer {kind}"
+        self.timers[kind] = Timer(expire, survives_restore)
 
     def arm(self, key: Key, deadline: int) -> None:
         """Set or move the deadline of a key, cluster time in ms."""

@@ -26,10 +26,6 @@ Happened = tuple[int, tuple[Event, ...]]
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[str, str, msgspec.Raw]).decode
-_data = {  # decoders for the kinds that watchers see
-    kind: msgspec.msgpack.Decoder(shown.type) for kind, shown in SHOWN.items() if shown is not None
-}
-_collections = {kind: shown.collection for kind, shown in SHOWN.items() if shown is not None}
 
 
 class Feed:
@@ -57,7 +53,7 @@ class Feed:
             ends: for a batch, the cumulative event count after each command.
         """
         # The condition is that of `path`, without a call for each event.
-        shown = [_encode(event) for event in events if event[0] in _data and event[1] >= " "]
+        shown = [_encode(event) for event in events if SHOWN.get(event[0]) and event[1] >= " "]
         if len(ends) < 2:
             self._revisions += [revision] * len(shown)
         elif len(shown) == len(events) and ends == tuple(range(1, len(events) + 1)):
@@ -145,6 +141,8 @@ def path(event: Event) -> str | None:
 
 def _read(data: bytes, prefix: str) -> Event | None:
     kind, key, raw = _decode(data)
-    if prefix and not f"{_collections[kind]}/{key}".startswith(prefix):
+    row = SHOWN[kind]
+    assert row is not None
+    if prefix and not f"{row.collection}/{key}".startswith(prefix):
         return None  # the common case for a narrow watch: skip decoding the data
-    return Event(kind, key, _data[kind].decode(raw))
+    return Event(kind, key, row.decode(raw))

@@ -10,7 +10,7 @@ no record. Machines that applied the same log have the same digest.
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -34,6 +34,12 @@ STEP = 256
 ARRAY = b"\xdc"
 """First byte of a MessagePack array with a 2-byte length."""
 
+Survival = bool | Literal["committed"]
+"""Whether a cluster that is restored from a backup keeps a table or timer; see `fork`.
+
+"committed" keeps it as it was before the log's possibly uncommitted tail.
+"""
+
 MISSING: Any = object()
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 _new_tuple = tuple.__new__  # skips the constructor of a NamedTuple, which is a Python function
@@ -51,26 +57,18 @@ def clear_in_steps(rows: dict[Any, Any]) -> Iterator[None]:
         yield
 
 
-class Table(Generic[K, R]):
-    """Table of records.
+class Rows(Generic[K, R]):
+    """Rows by key. Unless they are a `Table`, they are an index, and not in snapshots.
 
     Args:
-        name: name in snapshots and digests.
-        key: type of the keys, for decoding a snapshot.
-        record: type of the records.
         ordered: also keep the keys sorted, for paginated listings.
     """
 
-    __slots__ = ("_decode", "name", "order", "rows")
-    packed = False
+    __slots__ = ("order", "rows")
 
-    def __init__(self, name: str, key: Any, record: Any, *, ordered: bool = False) -> None:
-        self.name = name
+    def __init__(self, *, ordered: bool) -> None:
         self.rows: dict[K, R] = {}
         self.order: SortedKeys[K] | None = SortedKeys() if ordered else None
-        self._decode: Callable[[Any], Any] = msgspec.msgpack.Decoder(
-            list[tuple[key, record]]
-        ).decode
 
     def get(self, key: K) -> R | None:
         return self.rows.get(key)
@@ -81,17 +79,6 @@ class Table(Generic[K, R]):
     def items(self) -> Iterable[tuple[K, R]]:
         """Return all keys and records, in insertion order."""
         return self.rows.items()
-
-    def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
-        """Yield all rows in batches, for a snapshot."""
-        rows = iter(self.rows.items())
-        while batch := list(islice(rows, size)):
-            yield batch
-
-    def read(self, data: Raw) -> list[tuple[K, Any]]:
-        """Decode one batch of snapshot rows."""
-        rows: list[tuple[K, Any]] = self._decode(data)
-        return rows
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -128,6 +115,49 @@ class Table(Generic[K, R]):
             yield from self.order.free_in_steps()
 
 
+class Table(Rows[K, R]):
+    """Table of records. Snapshots have the tables of a store in the order of their creation.
+
+    Args:
+        name: name in snapshots and digests.
+        key: type of the keys, for decoding a snapshot.
+        record: type of the records.
+    """
+
+    __slots__ = ("_decode", "name", "survives_restore")
+    packed = False
+
+    def __init__(
+        self,
+        store: "Store",
+        name: str,
+        key: Any,
+        record: Any,
+        *,
+        survives_restore: Survival,
+        ordered: bool = False,
+    ) -> None:
+        assert name not in store.tables, f"there already is a table {name}"
+        super().__init__(ordered=ordered)
+        self.name = name
+        self.survives_restore = survives_restore
+        self._decode: Callable[[Any], Any] = msgspec.msgpack.Decoder(
+            list[tuple[key, record]]
+        ).decode
+        store.tables[name] = self
+
+    def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
+        """Yield all rows in batches, for a snapshot."""
+        rows = iter(self.rows.items())
+        while batch := list(islice(rows, size)):
+            yield batch
+
+    def read(self, data: Raw) -> list[tuple[K, Any]]:
+        """Decode one batch of snapshot rows."""
+        rows: list[tuple[K, Any]] = self._decode(data)
+        return rows
+
+
 class PackedTable(Table[K, R]):
     """Table that stores its records as MessagePack, for many records that are rarely read.
 
@@ -137,9 +167,10 @@ class PackedTable(Table[K, R]):
     __slots__ = ("_unpack", "_unpack_all")
     packed = True
 
-    def __init__(self, name: str, key: Any, record: Any) -> None:
-        super().__init__(name, key, record)
-        self._decode = msgspec.msgpack.Decoder(list[tuple[key, Raw]]).decode
+    def __init__(
+        self, store: "Store", name: str, key: Any, record: Any, *, survives_restore: Survival
+    ) -> None:
+        super().__init__(store, name, key, Raw, survives_restore=survives_restore)
         self._unpack: Callable[[bytes], R] = msgspec.msgpack.Decoder(record).decode
         self._unpack_all: Callable[[bytes], list[R]] = msgspec.msgpack.Decoder(list[record]).decode
 
@@ -182,7 +213,7 @@ Savepoint = tuple[int, int, int, int]
 
 
 class Store:
-    """Clock, counters, and the undo log of the current entry.
+    """Tables, clock, counters, and the undo log of the current entry.
 
     Attributes:
         clock: cluster time in ms for expiry: a deadline at or before it has passed.
@@ -193,17 +224,31 @@ class Store:
     def __init__(self) -> None:
         self.clock = 0
         self.time = 0
+        self.tables: dict[str, Table[Any, Any]] = {}
+        self._large_indexes: list[dict[Any, Any]] = []
         self.counters: dict[str, int] = {}
         self.events: list[Event] = []
         self.digest = 0
         self._undo_log: list[tuple[dict[Any, Any], Any, Any]] = []
         self._tombstones: list[tuple[dict[Any, Any], Any]] = []
-        self._reordered: list[tuple[Table[Any, Any], Any]] = []
+        self._reordered: list[tuple[Rows[Any, Any], Any]] = []
 
     @property
     def level(self) -> int:
         """The cluster's feature level, which determines the allowed commands and their effect."""
         return self.counters.get(LEVEL, 1)
+
+    def large_index(self) -> dict[Any, Any]:
+        """Return a new index that can grow too large to be freed at once."""
+        self._large_indexes.append({})
+        return self._large_indexes[-1]
+
+    def free_in_steps(self) -> Iterator[None]:
+        """Free the memory in steps. The store must not be used afterwards."""
+        for table in self.tables.values():
+            yield from table.free_in_steps()
+        for index in self._large_indexes:
+            yield from clear_in_steps(index)
 
     def put(self, table: Table[K, R], key: K, record: R) -> None:
         """Insert or replace a record.
@@ -250,7 +295,7 @@ class Store:
             self._tombstones.append((rows, key))
             rows[key] = None
 
-    def set_ordered(self, index: Table[K, bool], key: K, present: bool) -> None:
+    def set_ordered(self, index: Rows[K, bool], key: K, present: bool) -> None:
         """Add a key to an ordered index, or remove it."""
         if present:
             self.set(index.rows, key, True)

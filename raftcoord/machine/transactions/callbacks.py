@@ -33,7 +33,9 @@ class Callbacks:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.table: Table[tuple[int, str], Callback] = Table("callbacks", tuple[int, str], Callback)
+        self.table: Table[tuple[int, str], Callback] = Table(
+            store, "callbacks", tuple[int, str], Callback, survives_restore="committed"
+        )
 
     def pending(self, number: int, names: list[str]) -> dict[str, Callback]:
         """Return the callbacks of those participants that have one, in the given order."""

@@ -20,7 +20,7 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownTransaction
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors
 from raftcoord.machine.transactions.dtm_plan import INITIATOR, DtmPlan
@@ -50,7 +50,7 @@ class DtmTransaction(NamedTuple):
         return TransactionAnswer(self.number, record.state, record.decision, record.reason)
 
 
-class DtmTransactions:
+class DtmTransactions(Resource):
     """Handlers of the dtm commands."""
 
     def __init__(self, store: Store, transactions: Transactions) -> None:

@@ -24,8 +24,8 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import GuardFailed, Malformed
-from raftcoord.machine.handlers import Handler, then
 from raftcoord.machine.locks.locks import Locks
+from raftcoord.machine.resource import Handler, then
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Table
@@ -44,9 +44,9 @@ class Guards:
         self._rings = rings
         self._sessions = sessions
 
-    def prepare_handlers(
+    def with_preparation(
         self, handlers: dict[type, Handler], table: Table[int, Transaction]
-    ) -> None:
+    ) -> dict[type, Handler]:
         """Make the commands that evaluate guards first load the points of the rings, in steps."""
 
         def prepared(handler: Handler, command: Any, envelope: Envelope) -> Reply | Steps[Reply]:
@@ -61,8 +61,8 @@ class Guards:
                 )
             return handler(command, envelope)
 
-        for kind in (BeginTransaction, VoteTransaction, CommitTransaction):
-            handlers[kind] = partial(prepared, handlers[kind])
+        guarded = (BeginTransaction, VoteTransaction, CommitTransaction)
+        return handlers | {kind: partial(prepared, handlers[kind]) for kind in guarded}
 
     def require(self, guards: tuple[Guard, ...]) -> None:
         """Validate the guards of a new transaction.

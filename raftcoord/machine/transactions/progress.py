@@ -22,12 +22,23 @@ CALLBACK_OVERHEAD: Final = 256
 
 
 class ProgressTable:
-    """Progress of the tracked transactions, the plans of dtm's, and their total size."""
+    """Progress of the tracked transactions, the plans of dtm's, and their total size.
+
+    Attributes:
+        interrupted: records of the tracked transactions that a restore lost, for the operator.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.table: Table[int, Progress] = Table("progress", int, Progress)
-        self.plans: Table[int, DtmPlan] = Table("dtm", int, DtmPlan)
+        self.table: Table[int, Progress] = Table(
+            store, "progress", int, Progress, survives_restore="committed"
+        )
+        self.plans: Table[int, DtmPlan] = Table(
+            store, "dtm", int, DtmPlan, survives_restore="committed"
+        )
+        self.interrupted: Table[int, Transaction] = Table(
+            store, "interrupted", int, Transaction, survives_restore="committed"
+        )
         self._total = {"bytes": 0}
 
     def new(self, command: BeginTransaction, record: Transaction) -> Progress:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Literal
 
 from raftcoord.commands import TransactionState
-from raftcoord.machine.store.tables import Store, Table
+from raftcoord.machine.store.tables import Rows, Store, Table
 from raftcoord.machine.transactions.records import Lost, Transaction
 
 Selection = Literal[TransactionState, "undoing", "lost"]
@@ -27,18 +27,20 @@ class TransactionTable:
     Attributes:
         keys: caller-defined key → transaction id.
         lost: first id → range of ids with unknown outcomes.
-        interrupted: records of the lost transactions that were tracked, for the operator.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.table: Table[int, Transaction] = Table("transactions", int, Transaction, ordered=True)
-        self.lists: dict[Selection | None, Table[int, bool]] = {
-            state: Table(state, int, bool, ordered=True) for state in LISTED
+        self.table: Table[int, Transaction] = Table(
+            store, "transactions", int, Transaction, survives_restore="committed", ordered=True
+        )
+        self.lists: dict[Selection | None, Rows[int, bool]] = {
+            state: Rows(ordered=True) for state in LISTED
         }
         self.keys: dict[str, int] = {}
-        self.lost: Table[int, Lost] = Table("lost", int, Lost, ordered=True)
-        self.interrupted: Table[int, Transaction] = Table("interrupted", int, Transaction)
+        self.lost: Table[int, Lost] = Table(
+            store, "lost", int, Lost, survives_restore="committed", ordered=True
+        )
         self._ranges: list[int] = []
 
     def lost_with(self, number: int) -> str | None:
@@ -96,8 +98,6 @@ class TransactionTable:
     def delete_lost(self, number: int, lost: Lost) -> None:
         """Delete a single lost transaction, and release its key."""
         self._store.delete(self.lost, number)
-        if self.interrupted.get(number) is not None:
-            self._store.delete(self.interrupted, number)
         if lost.key is not None:
             self._store.unset(self.keys, lost.key)
 

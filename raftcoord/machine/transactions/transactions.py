@@ -24,6 +24,7 @@ System (TODS 1986) §3.
 """
 
 from collections.abc import Callable
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -45,13 +46,13 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed
-from raftcoord.machine.events import TransactionEvent
-from raftcoord.machine.handlers import handles
+from raftcoord.machine.resource import Handler, Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors, steps
 from raftcoord.machine.transactions.callbacks import Callbacks
+from raftcoord.machine.transactions.events import event_of
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.progress import ProgressTable
 from raftcoord.machine.transactions.records import Lost, Named, Transaction, new_transaction
@@ -59,8 +60,10 @@ from raftcoord.machine.transactions.table import TransactionTable
 from raftcoord.machine.transactions.views import TransactionView, lost_view_of, view_of
 
 
-class Transactions:
+class Transactions(Resource):
     """Transaction commands and reads."""
+
+    public_counters = ("transaction",)
 
     def __init__(
         self, store: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
@@ -69,22 +72,19 @@ class Transactions:
         self._deadlines = deadlines
         self._sessions = sessions
         self._guards = guards
-        self.callbacks = Callbacks(store)
         self._all = TransactionTable(store)
         self.table, self.lost = self._all.table, self._all.lost
+        self.callbacks = Callbacks(store)
         self.progress = ProgressTable(store)
-        self.tables = (
-            self.table,
-            self.lost,
-            self.callbacks.table,
-            self.progress.table,
-            self.progress.plans,
-            self._all.interrupted,
-        )
         self.count, self.count_of = self._all.count, self._all.count_of
         self.listed, self.after, self.put = self._all.listed, self._all.after, self._all.put
         self.on_forget: Callable[[int, Named], None] = lambda number, named: None
         sessions.on_end("transaction", self.session_ended)
+        deadlines.on("transaction", self.expire, survives_restore="committed")
+
+    def handlers(self) -> dict[type, Handler]:
+        """Return command → handler, with the preparation of guards."""
+        return self._guards.with_preparation(super().handlers(), self.table)
 
     # Reads.
 
@@ -103,7 +103,7 @@ class Transactions:
 
     def get_lost(self, number: int) -> TransactionView:
         """Return what the backup knew about a transaction that was open at the time."""
-        record, progress = self._all.interrupted.get(number), self.progress.table.get(number)
+        record, progress = self.progress.interrupted.get(number), self.progress.table.get(number)
         return lost_view_of(number, self.lost[number].key, record, progress, self._store.time)
 
     def active(self, number: int) -> list[str]:
@@ -339,10 +339,16 @@ class Transactions:
 
     def _forget_lost(self, number: int, lost: Lost) -> TransactionAnswer:
         self._all.delete_lost(number, lost)
+        if self.progress.interrupted.get(number) is not None:
+            self._store.delete(self.progress.interrupted, number)
         self.progress.drop(number)
         if lost.named is not None:
             self.on_forget(number, lost.named)
         return TransactionAnswer(number, "finished", None, "outcome-lost")
+
+    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+        """Mark the open transactions, and the ids that the restore skips, as lost."""
+        certain.mark_lost(ancestor, self._store.counters.get("transaction", 0) + leap)
 
     def mark_lost(self, cluster: str, last: int) -> None:
         """Mark the open transactions, and all later ids up to `last`, as lost.
@@ -360,7 +366,7 @@ class Transactions:
             self.callbacks.drop(number, record.names())
             self._deadlines.disarm(("transaction", number))
             if self.progress.table.get(number) is not None:
-                self._store.put(self._all.interrupted, number, record)
+                self._store.put(self.progress.interrupted, number, record)
             lost = Lost(number, cluster, record.key, record.named)
             self._store.put(self.lost, number, lost)
         after = self._store.counters.get("transaction", 0) + 1
@@ -477,8 +483,7 @@ class Transactions:
             self._emit("transaction.progress", number, record)
 
     def _emit(self, kind: str, number: int, record: Transaction) -> None:
-        event = TransactionEvent(record.state, record.decision, record.reason)
-        self._store.emit(kind, str(number), event)
+        self._store.emit(kind, str(number), event_of(record))
 
     def rebuild(self) -> None:
         """Rebuild the indexes and the sessions' holdings."""

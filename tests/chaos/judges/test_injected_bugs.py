@@ -31,6 +31,7 @@ from raftcoord.consensus.rules.clock import ClusterClock
 from raftcoord.consensus.storage import journal
 from raftcoord.machine import sessions
 from raftcoord.machine.locks.grants import Grants
+from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.requests import dedup
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.transactions.records import Transaction
@@ -127,7 +128,7 @@ def repeat_a_token(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_locks_of_the_dead(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(sessions, "END_ORDER", ("wait", "transaction", "member"))
+    patch.setattr(Locks, "session_ended", lambda locks, token: None)
 
 
 def end_early(patch: pytest.MonkeyPatch) -> None:

@@ -70,9 +70,9 @@ def test_method_using_super_can_be_patched() -> None:
 
 
 def test_value_is_changed_and_put_back() -> None:
-    with patched([Value("machine.sessions:END_ORDER", ("wait",))]):
-        assert sessions.END_ORDER == ("wait",)
-    assert sessions.END_ORDER == ("wait", "transaction", "grant", "member", "former")
+    with patched([Value("machine.sessions:END_FIRST", ("wait",))]):
+        assert sessions.END_FIRST == ("wait",)
+    assert sessions.END_FIRST == ("wait", "transaction")
 
 
 @pytest.mark.parametrize(

@@ -191,10 +191,15 @@ def test_the_package_names_its_contents() -> None:
         assert hasattr(raftcoord, name)
 
 
+def subclasses(base: type) -> set[type]:
+    """Return the direct subclasses, except those that tests define."""
+    return {kind for kind in base.__subclasses__() if kind.__module__.startswith("raftcoord.")}
+
+
 def test_every_command_and_reply_is_decodable_and_exported() -> None:
-    assert {*get_args(AnyCommand), Batch} == set(Command.__subclasses__())
+    assert {*get_args(AnyCommand), Batch} == subclasses(Command)
     assert Batch not in get_args(AnyCommand)
-    assert set(get_args(AnyReply)) == set(Reply.__subclasses__())
+    assert set(get_args(AnyReply)) == subclasses(Reply)
     for kind in get_args(AnyCommand | AnyReply):
         assert getattr(commands, kind.__name__) is kind
         assert not kind.__subclasses__(), "only direct subclasses are decoded"

@@ -157,7 +157,13 @@ def test_random_transactions_drain(seed: int, monkeypatch: pytest.MonkeyPatch) -
     drain(replicas)
     replicas.check()
     transactions = replicas.machine.transactions
-    assert {table.name for table in transactions.tables if len(table)} <= {"transactions", "lost"}
+    progress = transactions.progress
+    assert not any(
+        map(
+            len,
+            (transactions.callbacks.table, progress.table, progress.plans, progress.interrupted),
+        )
+    )
     assert all(record.mark for record in transactions.table.rows.values()), "markers are permanent"
     assert (transactions.count_of("lost"), transactions.progress.bytes) == (0, 0)
 

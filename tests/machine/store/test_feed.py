@@ -36,7 +36,7 @@ def test_every_kind_of_event_has_a_row() -> None:
     kinds = set(re.findall(r"""emit\(\s*"([a-z.-]+)\"""", source))
     assert {"lock.granted", "session.ended", "transaction.begun", "alarm"} <= kinds
     missing = kinds - SHOWN.keys()
-    assert not missing, f"say in SHOWN (machine/events.py) how watchers see {sorted(missing)}"
+    assert not missing, f"declare on a Collection how watchers see {sorted(missing)}"
     assert not SHOWN.keys() - kinds, "these events are never emitted"
 
 

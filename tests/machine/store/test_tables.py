@@ -121,7 +121,7 @@ def test_equal_deadlines_come_in_the_order_of_arming() -> None:
 @given(st.integers(0, 2**32))
 def test_rollback_restores_rows_order_and_digest(seed: int) -> None:
     random, store = Random(seed), Store()
-    table: Table[int, Item] = Table("t", int, Item, ordered=True)
+    table: Table[int, Item] = Table(store, "t", int, Item, survives_restore=False, ordered=True)
     index: dict[int, int] = {}
 
     def change() -> None:
@@ -176,7 +176,7 @@ def test_the_digest_sees_every_change() -> None:
         [(2, 5), (1, 5)],
     ):
         store = Store()
-        table: Table[int, Item] = Table("t", int, Item)
+        table: Table[int, Item] = Table(store, "t", int, Item, survives_restore=False)
         for key, value in changes:
             if value is None:
                 store.delete(table, key)

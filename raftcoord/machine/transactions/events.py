@@ -1,0 +1,32 @@
+"""Events of transactions. The key of each is the id.
+
+"transaction.progress" means that a tracked transaction has advanced. The data of
+"transaction.retry" is the participant to which the leader must send the pending request now.
+"""
+
+from typing import Any
+
+from raftcoord.machine.events import Collection, TransactionEvent
+from raftcoord.machine.transactions.records import Transaction
+
+TRANSACTIONS = Collection("transactions", has_names=False)
+TRANSACTIONS.hides("transaction.retry")
+
+
+def event_of(record: Transaction) -> TransactionEvent:
+    """Return the data of an event that leaves the transaction in this state."""
+    return TransactionEvent(record.state, record.decision, record.reason)
+
+
+@TRANSACTIONS.shows(
+    TransactionEvent,
+    "transaction.begun",
+    "transaction.progress",
+    "transaction.decided",
+    "transaction.finished",
+    "transaction.forgotten",
+)
+def _shown(data: TransactionEvent) -> dict[str, Any]:
+    if data.reason is None:
+        return {"state": data.state, "decision": data.decision}
+    return {"state": data.state, "decision": data.decision, "reason": data.reason}
