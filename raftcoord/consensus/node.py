@@ -116,8 +116,6 @@ class Node:
         self._stalled_commits = StalledCommitLog(settings.core.slow)
         self.before_turn: Callable[[], None] = lambda: None
         """Called at the start of each turn. Its proposals are sent in the same turn."""
-        self._after_turn: list[Callable[[], None]] = []
-        self._in_turn = False
         self._leaderless = LeaderlessLog()
         self._addresses = AddressMonitor(settings.id, settings.members)
 
@@ -382,13 +380,6 @@ class Node:
             self._scheduled = True
             self._loop.call_soon(self._turn)
 
-    def after_turn(self, callback: Callable[[], None]) -> None:
-        """Run `callback` after this turn has sent its peer messages; outside a turn, soon."""
-        if self._in_turn:
-            self._after_turn.append(callback)
-        else:
-            self._loop.call_soon(callback)
-
     # The driver.
 
     def _on_input(self) -> None:
@@ -415,7 +406,6 @@ class Node:
         raft = self._raft
         if self._stopped or raft is None:
             return
-        self._in_turn = True
         try:
             self._scheduled = True  # proposals made now need no further turn
             self.before_turn()
@@ -426,13 +416,6 @@ class Node:
             self._arm(raft)
         except Exception:  # noqa: BLE001  # Raft's state may be half updated
             self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
-        self._in_turn = False
-        callbacks, self._after_turn = self._after_turn, []
-        for callback in callbacks:
-            try:
-                callback()
-            except Exception:  # noqa: BLE001  # a failing callback must not stop Raft
-                _log.exception("a callback after a turn failed")
 
     def _start_sync(self, journal: Journal) -> None:
         if self._syncing or not journal.dirty:

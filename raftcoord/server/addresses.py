@@ -1,5 +1,6 @@
 """Normalization of IP addresses and host names, so that they can be compared."""
 
+import asyncio
 import ipaddress
 from functools import lru_cache
 
@@ -27,3 +28,9 @@ def host_of(authority: str) -> str:
         return normalize(authority[1:].partition("]")[0])
     host, colon, rest = authority.partition(":")
     return normalize(authority if colon and ":" in rest else host)
+
+
+def peer_address(transport: asyncio.BaseTransport | None) -> str:
+    """Return the IP address of a connection's client; empty if unknown."""
+    peer = None if transport is None else transport.get_extra_info("peername")
+    return str(peer[0]) if isinstance(peer, tuple) else ""

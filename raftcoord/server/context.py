@@ -8,7 +8,7 @@ from functools import cached_property, partial
 from typing import Any, NamedTuple, TypeVar
 
 from raftcoord.commands import AnyCommand
-from raftcoord.commands.access import NOBODY, Caller
+from raftcoord.commands.access import NOBODY
 from raftcoord.consensus.bootstrap.backups import Download
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.errors import (
@@ -30,14 +30,14 @@ from raftcoord.server.api.response import Response
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import HealthConfig
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
-from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Surveyor
 from raftcoord.server.operations.expiry import Expiry
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
-from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
+from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.traces import Traces
 
 MAX_PAGE_SIZE = 1_000
@@ -136,22 +136,37 @@ async def submit(
     Raises:
         The errors of `authorize` and `Gateway.submit`.
     """
-    key = idempotency_key(request)
-    await authorize(context, request, command)
+    key = idempotency_key(request) if IDEMPOTENCY_KEY in request.headers else None
+    gateway = context.gateway
+    if gateway.machine.access.begun:
+        await authorize(context, request, command)
     try:
-        result = await _send(context, request, command, key, timeout)
+        result = await _send(gateway, request, command, key, timeout)
     except UpgradeUnfinished as error:
         if not await _level_rises(context, error.fields["level"]):
             raise
-        result = await _send(context, request, command, key, timeout)
-    if isinstance(result.reply, Unauthenticated) and request.caller == NOBODY:
+        result = await _send(gateway, request, command, key, timeout)
+    if type(result.reply) is Unauthenticated and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.
         context.auth.identify(context.machine.access, request)
         await authorize(context, request, command)
-        result = await _send(context, request, command, key, timeout)
+        result = await _send(gateway, request, command, key, timeout)
+    if request.sent is None:
+        reauthorize(context, request, command)
+        return result
     request.submitted = True
-    authorize_rejection(context, request, command, request.caller, result)
+    if isinstance(result.reply, RaftcoordError) and isinstance(command, Acquire):
+        _authorize_rejection(context, request, command, result.reply)
     return result
+
+
+def _send(
+    gateway: Gateway, request: Request, command: AnyCommand, key: str | None, timeout: float
+) -> asyncio.Future[CommandResult]:
+    future: asyncio.Future[CommandResult] = gateway.loop.create_future()
+    on_done = resolve_future(future)
+    request.sent = gateway.send(command, on_done, key, request.caller, timeout, request.mark)
+    return future
 
 
 async def _level_rises(context: AppContext, above: int) -> bool:
@@ -167,30 +182,8 @@ async def _level_rises(context: AppContext, above: int) -> bool:
     return True
 
 
-async def _send(
-    context: AppContext, request: Request, command: AnyCommand, key: str | None, timeout: float
-) -> CommandResult:
-    gateway, caller = context.gateway, request.caller
-    if isinstance(command, Acquire):
-        return await gateway.acquire(
-            command, key=key, caller=caller, mark=request.mark, on_start=request.set_wait
-        )
-    return await gateway.submit(
-        command,
-        key=key,
-        caller=caller,
-        timeout=timeout,
-        mark=request.mark,
-        on_start=request.set_submission,
-    )
-
-
-def authorize_rejection(
-    context: AppContext,
-    request: PendingRequest,
-    command: AnyCommand,
-    caller: Caller,
-    result: CommandResult,
+def _authorize_rejection(
+    context: AppContext, request: Request, command: AnyCommand, rejection: RaftcoordError
 ) -> None:
     """Check that the caller may still see the rejection of its acquire.
 
@@ -199,13 +192,12 @@ def authorize_rejection(
     Raises:
         Unauthenticated, Forbidden: the rejection must not be sent.
     """
-    if isinstance(result.reply, RaftcoordError) and isinstance(command, Acquire):
-        try:
-            context.machine.access.check(command, *caller)
-        except (Unauthenticated, Forbidden) as error:
-            if context.audit is not None and result.reply != error:
-                context.audit.withheld(request, command, caller, error)
-            raise
+    try:
+        context.machine.access.check(command, *request.caller)
+    except (Unauthenticated, Forbidden) as error:
+        if context.audit is not None and rejection != error:
+            context.audit.withheld(request, command, error)
+        raise
 
 
 async def authorize(context: AppContext, request: Request, command: AnyCommand) -> None:
@@ -242,7 +234,7 @@ def reauthorize(context: AppContext, request: Request, command: AnyCommand) -> N
 
 def idempotency_key(request: Request) -> str | None:
     """Return the request's idempotency key, or None. Raises Malformed."""
-    keys = request.http.headers.getall(IDEMPOTENCY_KEY, None)
+    keys = request.headers.getall(IDEMPOTENCY_KEY, None)
     if keys is None:
         return None
     if len(keys) > 1:
@@ -256,10 +248,12 @@ def to_response(
     result: CommandResult, render: Callable[[Any], Any], headers: bytes = b""
 ) -> Response:
     """Build the response to a command: `render` applied to its reply, or a problem."""
-    headers += replay_header(result)
-    if isinstance(result.reply, RaftcoordError):
-        return problem(result.reply, result.revision, headers=headers)
-    return Response(render(result.reply), result.revision, headers=headers)
+    reply, revision, replayed = result
+    if replayed:
+        headers += REPLAYED
+    if isinstance(reply, RaftcoordError):
+        return problem(reply, revision, headers=headers)
+    return Response(render(reply), revision, 200, headers)
 
 
 def replay_header(result: CommandResult) -> bytes:

@@ -62,10 +62,6 @@ class LocalNode:
         """Schedule a turn before the event loop sleeps again."""
         asyncio.get_running_loop().call_soon(self._begin_turn)
 
-    def after_turn(self, callback: Callable[[], None]) -> None:
-        """Schedule the callback on the event loop."""
-        asyncio.get_running_loop().call_soon(callback)
-
     @property
     def leads(self) -> bool:
         return self.has_leader

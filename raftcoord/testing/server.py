@@ -50,7 +50,7 @@ class InMemoryServer:
             hosts=["node-1.example"],
             simple_protocol=simple_protocol,
         )
-        self.http_server = HttpServer(app, limit=connections, fast_path=fast_path)
+        self.http_server = HttpServer(app, limit=connections, read_heads=fast_path)
         return self.http_server
 
     def enable_callbacks(self, secret: bytes) -> None:

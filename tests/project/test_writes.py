@@ -4,7 +4,7 @@ import re
 
 from tests.project.runner import ROOT
 
-DIRECT = re.compile(r"gateway\.(submit|send|acquire|send_acquire)\(")
+DIRECT = re.compile(r"gateway\.(submit|send)\(")
 
 
 def test_no_route_bypasses_submit() -> None:

@@ -26,6 +26,6 @@ def each_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.fixture(params=["fast", "ordinary", "fast at level 1"])
 def each_path(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run a test with the fast path, without it, and with it at level 1, which has no batches."""
+    """Run a test with either HTTP parser, and at level 1, which has no batches."""
     monkeypatch.setattr("tests.server.harness.FAST_PATH", request.param != "ordinary")
     begin_at(1 if request.param == "fast at level 1" else LEVELS.highest, monkeypatch)

@@ -135,7 +135,7 @@ def raise_level(server: Harness) -> None:
 
 
 FAST_PATH = True
-"""Whether the fast path is enabled by default."""
+"""Whether simple requests bypass aiohttp's parser by default."""
 
 
 def opened(

@@ -176,9 +176,9 @@ MUTATIONS = (
         "Batched keepalives get each other's replies.",
         (
             Edit(
-                "server.gateway.gateway:Gateway._send_keepalives",
-                "zip(outcome.reply.ids, outcome.reply.expires_in, strict=True)",
-                "zip(outcome.reply.ids, outcome.reply.expires_in[::-1], strict=True)",
+                "server.gateway.keepalives:Keepalives.send",
+                "zip(reply.ids, reply.expires_in, strict=True)",
+                "zip(reply.ids, reply.expires_in[::-1], strict=True)",
             ),
         ),
         within=20,

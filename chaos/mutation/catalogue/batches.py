@@ -1,4 +1,4 @@
-"""Mutations of batches and fast paths."""
+"""Mutations of batches."""
 
 from chaos.mutation.focus import CALM, CUTS
 from chaos.mutation.mutation import Mutation
@@ -34,8 +34,8 @@ MUTATIONS = (
         (
             Edit(
                 "server.gateway.in_flight:SentEntry._settle",
-                "for submission in submissions:",
-                "for submission in reversed(submissions):",
+                "zip(submissions, ",
+                "zip(submissions[::-1], ",
             ),
         ),
         focus=CALM,
@@ -44,7 +44,13 @@ MUTATIONS = (
         "batch-with-one-revision",
         "batches",
         "All commands of a batch report the revision of the first.",
-        (Edit("server.gateway.in_flight:Submission.settle_in_batch", "first + offset", "first"),),
+        (
+            Edit(
+                "server.gateway.in_flight:SentEntry._settle",
+                "count(reply.first)",
+                "repeat(reply.first)",
+            ),
+        ),
         focus=CALM,
     ),
     Mutation(
@@ -81,29 +87,5 @@ MUTATIONS = (
         ),
         within=30,
         focus=WAITS,
-    ),
-    Mutation(
-        "fast-path-responses-swapped",
-        "batches",
-        "Plain HTTP requests of one batch get their responses in reverse order.",
-        (
-            Edit(
-                "server.http.fast_path:FastPath._respond_to_group",
-                "zip(group, ",
-                "zip(group[::-1], ",
-            ),
-        ),
-        focus=CALM,
-    ),
-    Mutation(
-        "fast-path-responses-with-one-revision",
-        "batches",
-        "Plain HTTP requests of one batch all get the revision of the first.",
-        (
-            Edit(
-                "server.http.fast_path:FastPath._respond_to_group", "revision + number", "revision"
-            ),
-        ),
-        focus=CALM,
     ),
 )

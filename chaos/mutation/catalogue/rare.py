@@ -129,7 +129,7 @@ MUTATIONS = (
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.finish",
-                "self.release_abandoned(wait, outcome)",
+                "self._release_abandoned(wait, outcome)",
                 "pass",
             ),
         ),

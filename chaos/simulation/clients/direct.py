@@ -11,7 +11,6 @@ import asyncio
 from typing import Any, cast
 
 import msgspec
-from aiohttp.web import BaseRequest
 from multidict import CIMultiDict
 
 from raftcoord.errors import RaftcoordError
@@ -54,36 +53,6 @@ def split_response(buffer: bytes) -> tuple[int, int, bytes] | None:
     """Return (status, revision, body), or None if the response is incomplete."""
     data = unframe(buffer)
     return None if data is None else _decode_answer(data)
-
-
-class _Request:
-    """The part of aiohttp's request that handlers use: body and headers."""
-
-    __slots__ = ("_body", "headers", "method")
-
-    def __init__(self, incoming: _RequestFrame) -> None:
-        self.method = incoming.method
-        self.headers = CIMultiDict[str]()
-        if incoming.body:
-            self.headers["Content-Type"] = "application/json"
-        if incoming.key is not None:
-            self.headers["Idempotency-Key"] = incoming.key
-        self._body = incoming.body
-
-    @property
-    def content(self) -> _Request:
-        """The body stream, which is always complete."""
-        return self
-
-    @property
-    def content_length(self) -> int:
-        return len(self._body)
-
-    def is_eof(self) -> bool:
-        return True
-
-    def read_nowait(self) -> bytes:
-        return self._body
 
 
 class DirectServer(asyncio.Protocol):
@@ -151,10 +120,14 @@ async def _listen(response: Response) -> Response:
 
 async def _handle(app: HttpApp, incoming: _RequestFrame) -> Response:
     """Route and handle a request as `HttpApp` does."""
+    headers = CIMultiDict[str]()
+    if incoming.key is not None:
+        headers["Idempotency-Key"] = incoming.key
+    request = Request(incoming.method, incoming.target, headers, data=incoming.body)
     try:
-        path, _, query = incoming.target.partition("?")
-        handler, names = app._router.resolve(incoming.method, path)
-        request = cast(BaseRequest, _Request(incoming))
-        return await handler(app.context, Request(request, names, query))
+        return await app.resolve(request).handler(app.context, request)
+    except asyncio.CancelledError:
+        app.context.gateway.abandon(request.sent)
+        raise
     except Exception as error:  # noqa: BLE001 - becomes an error response, as in HttpApp
-        return app.error_response(error, incoming.method, incoming.target)
+        return app.error_response(error, request)

@@ -13,9 +13,8 @@ from raftcoord.commands import LEVELS, AnyCommand, Change, Levels, OpenSession
 from raftcoord.errors import UpgradeUnfinished
 
 if TYPE_CHECKING:
-    from raftcoord.server.gateway.gateway import Gateway
-    from raftcoord.server.gateway.in_flight import Submission
-
+    from raftcoord.server.gateway.gateway import Gateway, Sent
+    
 OLD = Levels(LEVELS.steps[0])
 NEW = Levels(*LEVELS.steps[:-1], {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
 
@@ -31,7 +30,7 @@ def reject_new_commands(gateway: Gateway) -> None:
     """
     send = gateway.send
 
-    def send_known(command: AnyCommand, *arguments: Any, **named: Any) -> Submission:
+    def send_known(command: AnyCommand, *arguments: Any, **named: Any) -> Sent | None:
         if NEW.since(command, NEW.version(command, OLD.highest)) > OLD.highest:
             raise UpgradeUnfinished("this build does not know the field", level=OLD.highest)
         return send(command, *arguments, **named)

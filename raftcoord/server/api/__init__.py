@@ -1,7 +1,7 @@
 """The parts that handlers are built from, independent of how a request arrived.
 
 - `router` maps a path to its handler.
-- `request`, `fields`, `media` and `conditions` parse and validate the input.
+- `request`, `bodies`, `fields`, `media` and `conditions` parse and validate the input.
 - `auth` and `client_certificates` authenticate and authorize the caller.
 - `response`, `problems` and `streaming` produce the output.
 """

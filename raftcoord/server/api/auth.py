@@ -9,12 +9,12 @@ revocations.
 import hmac
 import secrets
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
-from raftcoord.commands import Command, Need
-from raftcoord.commands.access import NOBODY, OPERATOR, Caller, Kind
+from raftcoord.commands import Need
+from raftcoord.commands.access import OPERATOR, Caller, Kind
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.machine.access.access import Access
 from raftcoord.server.api.client_certificates import identity_in, peer_certificate
@@ -133,42 +133,13 @@ class Auth:
 
     def identify(self, access: Access, request: Request) -> None:
         """Set `request.caller` from the credential or certificate. Raises Unauthenticated."""
-        headers = request.http.headers
+        headers = request.headers
         if HEADER not in headers:
             request.caller = self._without_credential(access, request)
             return
         if len(headers.getall(HEADER)) > 1:
             raise Unauthenticated(f"{HEADER} is given twice", reason="malformed")
         request.caller = self._from_credential(access, headers[HEADER])
-
-    def try_authorize(
-        self, access: Access, authorization: str | None, certificate: Any, command: Command
-    ) -> Caller | None:
-        """Authenticate the caller and authorize a command using only the local state.
-
-        Args:
-            authorization: the Authorization header, or None.
-            certificate: the client certificate, or None.
-
-        Returns:
-            The caller; None if `admit` and `context.authorize` have to decide or report the error.
-        """
-        identifies = authorization is not None or certificate is not None
-        if not access.begun:
-            # A client that presents a credential may know that access control is enabled before
-            # this node does, for example right after the node started.
-            return None if identifies else NOBODY
-        try:
-            if authorization is not None:
-                caller = self._from_credential(access, authorization)
-            elif (certified := self._from_certificate(access, certificate)) is not None:
-                caller = certified
-            else:
-                return None
-            access.check(command, *caller)
-        except (Unauthenticated, Forbidden):
-            return None
-        return caller
 
     def _from_credential(self, access: Access, authorization: str) -> Caller:
         scheme, _, text = authorization.partition(" ")
@@ -194,7 +165,7 @@ class Auth:
         return Caller(name)
 
     def _without_credential(self, access: Access, request: Request) -> Caller:
-        certificate = peer_certificate(request.http.transport)
+        certificate = peer_certificate(request.transport)
         caller = self._from_certificate(access, certificate)
         if caller is not None:
             return caller
@@ -212,9 +183,7 @@ def _required_permission(route: Route, request: Request) -> Need | None:
 
     Returns None if any identity may send the request, or if its command determines the permission.
     """
-    kind = route.path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
-    if route.path.startswith(DTM_PREFIX):
-        kind = "transactions"
+    kind = _kind(route.path)
     if kind in ("cluster", "metrics"):
         return Need("read" if route.method == "GET" else "admin", "cluster")
     if kind in ("stream", "lock", "transaction") or route.path == "/v1/access":
@@ -228,6 +197,14 @@ def _required_permission(route: Route, request: Request) -> Need | None:
     if kind not in _NAMED:
         return Need("read", kind)
     return Need("read", kind, request.names[0] if request.names else _prefix(route, request))
+
+
+@cache
+def _kind(path: str) -> str:
+    """Return the collection that the path of a route belongs to."""
+    if path.startswith(DTM_PREFIX):
+        return "transactions"
+    return path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
 
 
 def _prefix(route: Route, request: Request) -> str:

@@ -3,10 +3,8 @@
 import re
 from typing import Final, NamedTuple
 
-from aiohttp.web import BaseRequest
-
 from raftcoord.errors import Malformed
-from raftcoord.server.api.media import wants_msgpack
+from raftcoord.server.api.media import Headers, wants_msgpack
 
 HEADERS: Final = ("If-Match", "If-None-Match")
 ANY: Final = "*"
@@ -18,12 +16,12 @@ _TAG: Final = re.compile(r'[\s,]*((?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*")[\s,]
 _MSGPACK_SUFFIX: Final = "+msgpack"
 
 
-def entity_tag(request: BaseRequest, version: int) -> str:
+def entity_tag(headers: Headers, version: int) -> str:
     """Return the entity tag of a GET response in the format that the client prefers.
 
     A strong tag identifies exact bytes, so JSON and MessagePack differ: `"7"` and `"7+msgpack"`.
     """
-    return f'"{version}{_MSGPACK_SUFFIX * wants_msgpack(request)}"'
+    return f'"{version}{_MSGPACK_SUFFIX * wants_msgpack(headers)}"'
 
 
 def version_of(tag: str) -> int | None:
@@ -32,13 +30,13 @@ def version_of(tag: str) -> int | None:
     return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else None
 
 
-def tags_in(request: BaseRequest, header: str) -> list[str] | None:
+def tags_in(headers: Headers, header: str) -> list[str] | None:
     """Return the entity tags in If-Match or If-None-Match.
 
     Returns:
         `["*"]` for any; None if the request has no such header, or one that is not a list of tags.
     """
-    text = ",".join(request.headers.getall(header, ())).strip()
+    text = ",".join(headers.getall(header, ())).strip()
     if text == ANY:
         return [ANY]
     tags: list[str] = []
@@ -52,19 +50,19 @@ def tags_in(request: BaseRequest, header: str) -> list[str] | None:
     return tags or None
 
 
-def is_cached(request: BaseRequest, tag: str) -> bool:
+def is_cached(headers: Headers, tag: str) -> bool:
     """Return whether If-None-Match contains the tag of the GET response.
 
     The comparison is weak: it ignores `W/`, which proxies add when they compress.
     """
-    tags = tags_in(request, "If-None-Match") or ()
+    tags = tags_in(headers, "If-None-Match") or ()
     return ANY in tags or tag in (one.removeprefix("W/") for one in tags)
 
 
-def is_excluded(request: BaseRequest, tag: str) -> bool:
+def is_excluded(headers: Headers, tag: str) -> bool:
     """Return whether If-Match is present and lists only other tags or weak ones."""
-    tags = tags_in(request, "If-Match")
-    return "If-Match" in request.headers and not {ANY, tag} & set(tags or ())
+    tags = tags_in(headers, "If-Match")
+    return "If-Match" in headers and not {ANY, tag} & set(tags or ())
 
 
 class Condition(NamedTuple):
@@ -82,9 +80,9 @@ class Condition(NamedTuple):
     excluded: frozenset[int] = frozenset()
 
     @classmethod
-    def of(cls, request: BaseRequest) -> "Condition":
+    def of(cls, headers: Headers) -> "Condition":
         """Return the condition of a request. Raises Malformed if a header has no entity tags."""
-        match, none_match = (_tags(request, header) for header in HEADERS)
+        match, none_match = (_tags(headers, header) for header in HEADERS)
         if match is None and none_match is None:
             return _ALWAYS
         if match == none_match == [ANY]:
@@ -105,14 +103,14 @@ def _versions(tags: list[str]) -> frozenset[int]:
     return frozenset(version for tag in tags if (version := version_of(tag)) is not None)
 
 
-def _tags(request: BaseRequest, header: str) -> list[str] | None:
+def _tags(headers: Headers, header: str) -> list[str] | None:
     """Return the tags of a header; None if the request does not have it."""
-    text = request.headers.get(header)
+    text = headers.get(header)
     if text is None:
         return None
     if text.isascii() and text.isdigit() and len(text) < 19:  # a version without its quotes
         return [f'"{text}"']
-    tags = tags_in(request, header)
+    tags = tags_in(headers, header)
     if tags is None or len(tags) > MAX_TAGS:
         raise Malformed(
             f"{header} is {text[:40]!r}; allowed: *, or up to {MAX_TAGS} entity tags",
@@ -122,7 +120,7 @@ def _tags(request: BaseRequest, header: str) -> list[str] | None:
     return tags
 
 
-def reject_conditions(request: BaseRequest) -> None:
+def reject_conditions(headers: Headers) -> None:
     """Reject a condition that the route does not check.
 
     Ignoring it would overwrite data that the client protects with it.
@@ -131,7 +129,7 @@ def reject_conditions(request: BaseRequest) -> None:
         Malformed: the request has such a header.
     """
     for header in HEADERS:
-        if header in request.headers:
+        if header in headers:
             raise Malformed(
                 f"{header} is not supported by this route", field=header, allowed="no such header"
             )

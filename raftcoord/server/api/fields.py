@@ -2,7 +2,9 @@
 
 import math
 import re
-from typing import Annotated, Any
+from collections.abc import Callable
+from functools import lru_cache
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 from msgspec import Meta
 
@@ -10,6 +12,7 @@ from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
 
 NAME_ALLOWED = "1-256 bytes of UTF-8 without control characters, not . or .."
+TEXT_ALLOWED = "1-256 bytes of UTF-8 without control characters"
 MAX_ID = (1 << 63) - 1
 Id = Annotated[int, Meta(ge=0, le=MAX_ID)]
 """An id or token in a request body, limited to the range that the log can store."""
@@ -22,6 +25,51 @@ _JSON_TYPES = {dict, list, str, int, float, bool, type(None)}
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
 """Tolerance in milliseconds for the floating-point error of decimal seconds."""
+
+Check = Callable[[str, Any], Any]
+"""Function of a field's name and value that returns the value to use. Raises Malformed."""
+
+if TYPE_CHECKING:
+    Milliseconds = int
+else:
+    Milliseconds = float  # the client sends seconds, which the check of `seconds` converts
+
+
+class Allowed(NamedTuple):
+    """The allowed values of a field of a body, for use in `Annotated`; see `bodies`.
+
+    Attributes:
+        text: their description in errors and in /openapi.json.
+        check: called for each value but null; None if the type or the route does the check.
+    """
+
+    text: str
+    check: Check | None = None
+
+
+def seconds(low: int, high: int) -> Allowed:
+    """Declare a field of the type `Milliseconds`. The bounds are as in `milliseconds`."""
+
+    @lru_cache(maxsize=256)  # clients use few different durations
+    def check(field: str, value: float) -> int:
+        return milliseconds(field, value, low, high)
+
+    return Allowed(_allowed_seconds(low, high), check)
+
+
+def between(low: float, high: float, kind: str = "a number") -> Allowed:
+    """Declare a number with bounds."""
+
+    def check(field: str, value: float) -> float:
+        number(field, value, low, high)
+        return value
+
+    return Allowed(f"{kind}, {low:g} to {high:g}", check)
+
+
+def count(high: int) -> Allowed:
+    """Declare a whole number from 1 to `high`."""
+    return between(1, high, "a whole number")
 
 
 def name(field: str, value: str) -> str:
@@ -38,8 +86,7 @@ def text(field: str, value: str) -> str:
     """Validate a short text, such as a name prefix or the value of a simple lock."""
     # The rules for names apply, except that "." and ".." are allowed outside a path.
     if value not in (".", "..") and (problem := bounds.name_problem(value)) is not None:
-        allowed = "1-256 bytes of UTF-8 without control characters"
-        raise Malformed(f"{field} {problem}", field=field, allowed=allowed)
+        raise Malformed(f"{field} {problem}", field=field, allowed=TEXT_ALLOWED)
     return value
 
 
@@ -59,12 +106,13 @@ def milliseconds(field: str, seconds: float, low: int, high: int) -> int:
     return math.ceil(seconds * 1000 - _ROUNDING)
 
 
-def _format_minimum(low: int) -> str:
-    return "0, or 0.001" if low == 0 else f"{low / 1000:g}"
+def _allowed_seconds(low: int, high: int) -> str:
+    minimum = "0, or 0.001" if low == 0 else f"{low / 1000:g}"
+    return f"seconds, {minimum} to {high // 1000}"
 
 
 def _bad_duration(field: str, seconds: float, low: int, high: int) -> Malformed:
-    allowed = f"seconds, {_format_minimum(low)} to {high // 1000}"
+    allowed = _allowed_seconds(low, high)
     limit = high / 1000 if seconds > 0 and seconds * 1000 > high else max(low, 1) / 1000
     return Malformed(
         f"{field} is {_format_number(seconds)}; allowed: {allowed}",
@@ -77,7 +125,7 @@ def _bad_duration(field: str, seconds: float, low: int, high: int) -> Malformed:
 def duration(field: str, text: str, low: int, high: int) -> int:
     """Parse a decimal number of seconds, then validate and convert it like `milliseconds`."""
     if not _DECIMAL.fullmatch(text):
-        allowed = f"seconds, {_format_minimum(low)} to {high // 1000}"
+        allowed = _allowed_seconds(low, high)
         raise Malformed(
             f"{field} is {text[:MAX_QUOTED]!r}; allowed: {allowed}", field=field, allowed=allowed
         )
@@ -101,9 +149,9 @@ def number(field: str, value: float, low: float, high: float) -> None:
         )
 
 
-def meta(value: dict[str, Any] | None) -> dict[str, Any] | None:
+def meta(field: str, value: dict[str, Any]) -> Any:
     """Validate client metadata: a JSON object of bounded size and depth."""
-    return None if value is None else _bounded("meta", value, "object")
+    return _bounded(field, value, "object")
 
 
 def any_value(field: str, value: Any) -> Any:
@@ -155,3 +203,10 @@ def _is_json(value: Any) -> bool:
                 items += container
     floats = [item for item in items if type(item) is float]
     return set(map(type, items)) <= _JSON_TYPES and all(map(math.isfinite, floats))
+
+
+Name = Annotated[str, Allowed(NAME_ALLOWED, name)]
+Session = Annotated[Id | None, Allowed("the id of a session")]
+Metadata = Annotated[
+    dict[str, Any] | None, Allowed(f"a JSON object of at most {bounds.META_BYTES} bytes", meta)
+]

@@ -3,7 +3,10 @@
 from functools import lru_cache
 from typing import Final
 
-from aiohttp.web import BaseRequest
+from multidict import CIMultiDict, CIMultiDictProxy
+
+Headers = CIMultiDict[str] | CIMultiDictProxy[str]
+"""The headers of a request. Requests share them, so they must not be changed."""
 
 JSON: Final = "application/json"
 MSGPACK: Final = "application/msgpack"
@@ -22,14 +25,13 @@ def is_msgpack(header: str | None) -> bool:
     return media_type(header) in _MSGPACK
 
 
-def wants_msgpack(request: BaseRequest) -> bool:
+def wants_msgpack(headers: Headers) -> bool:
     """Return whether the response should be MessagePack (see `prefers_msgpack`)."""
-    headers = request.headers
     accept = headers.get("Accept")
     if accept == JSON:
         return False
     if accept is not None:  # several lines are one list (RFC 9110 §5.3)
-        accept = _accept(request)
+        accept = _accept(headers)
     return prefers_msgpack(accept, headers.get("Content-Type"))
 
 
@@ -53,15 +55,15 @@ def prefers_msgpack(accept: str | None, content: str | None) -> bool:
     return msgpack > 0 and (bool(named) or is_msgpack(content))
 
 
-def accepts_html(request: BaseRequest) -> bool:
+def accepts_html(headers: Headers) -> bool:
     """Return whether the client is a browser: it lists HTML and ranks it no lower than JSON."""
-    weights = _weights(_accept(request))
+    weights = _weights(_accept(headers))
     html = weights.get("text/html", 0.0)
     return html > 0 and html >= _weight(weights, JSON)
 
 
-def _accept(request: BaseRequest) -> str:
-    return ",".join(request.headers.getall("Accept", ()))[:MAX_ACCEPT]
+def _accept(headers: Headers) -> str:
+    return ",".join(headers.getall("Accept", ()))[:MAX_ACCEPT]
 
 
 def _weights(accept: str) -> dict[str, float]:

@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from raftcoord.errors import Malformed, MethodNotAllowed, NotFound
-from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.bodies import Body
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 
 Handler = Callable[[Any, Request], Awaitable[Response]]

@@ -1,7 +1,8 @@
 """The layer between request handlers and consensus.
 
-- `gateway`: `Gateway`, the entry point; it also batches keepalives.
+- `gateway`: `Gateway`, the entry point. Every command goes through its `send`.
 - `pending_commands`, `in_flight`, `outcomes`: commands from request id to outcome, with retries.
+- `keepalives`: merges the keepalives of many sessions.
 - `group_commit`: when to propose the next batch.
 - `waiters`: requests that wait for a lock or a transaction's decision.
 - `early_rejection`: rejects acquires on held locks without a log entry.

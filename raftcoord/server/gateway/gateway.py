@@ -6,21 +6,16 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol, TypeVar
 
-from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive
+from raftcoord.commands import AnyCommand, KeepAlive
 from raftcoord.commands.access import NOBODY, Caller
-from raftcoord.errors import NotReady, RaftcoordError
+from raftcoord.errors import NotReady
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
 from raftcoord.server.gateway.handoff_ages import HandoffAges
-from raftcoord.server.gateway.in_flight import (
-    OnGroupDone,
-    PlainCommand,
-    PlainGroup,
-    Proposer,
-    Submission,
-)
-from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, resolve_future
+from raftcoord.server.gateway.in_flight import Proposer, Submission
+from raftcoord.server.gateway.keepalives import Keepalives
+from raftcoord.server.gateway.outcomes import CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, DecisionWaiters, LockWaiters
@@ -29,12 +24,9 @@ from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
 _log = logging.getLogger("raftcoord.gateway")
 
 SUBMIT_TIMEOUT = 5.0
+"""Default seconds that a command waits for a leader and its outcome."""
 MAX_IN_FLIGHT = 4_096
 MAX_WAITING = 16_384
-KEEPALIVE_DELAY = 0.05
-"""Maximum seconds for which keepalives are collected."""
-MAX_KEEPALIVES = 1_024
-"""Maximum number of keepalives in one command."""
 AGES_SCANNED = 100
 """Transactions examined per state, oldest first; a stuck one is among them."""
 AGES_SLACK = 1_000
@@ -42,9 +34,8 @@ AGES_SLACK = 1_000
 
 _T = TypeVar("_T")
 
-
-OnKeptAlive = Callable[[int | None, int, RaftcoordError | None], None]
-"""Callback with (remaining milliseconds or None if the session is gone, revision, error)."""
+Sent = Submission | AcquireWait
+"""A command in progress."""
 
 
 class Consensus(Proposer, Reader, Protocol):
@@ -64,6 +55,9 @@ class Gateway:
         max_waiting: limit applied separately to waiting acquires, reads and decision waiters.
         max_watches: limit on open watches.
         target_latency: see `ConcurrencyLimiter`.
+
+    Attributes:
+        is_open: whether the gateway accepts requests.
     """
 
     def __init__(
@@ -81,10 +75,7 @@ class Gateway:
         self._max_waiting = max_waiting
         self._max_watches = max_watches
         self._target_latency = target_latency
-        self._keepalives: list[tuple[int, OnKeptAlive]] = []
-        self._keepalive_timer: asyncio.TimerHandle | None = None
-        self._closed = False
-        self._opened = False
+        self.is_open = self._opened = False
 
     def open(self, node: Consensus, name: str, boot: int) -> None:
         """Start accepting requests.
@@ -93,7 +84,7 @@ class Gateway:
             name: first part of the request ids; identifies this node's data folder.
             boot: second part; counts the starts with that folder.
         """
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self._node = node
         limit, target_latency = self._max_in_flight, self._target_latency
         self.submissions = PendingCommands(node, name, boot, limit, self.machine, target_latency)
@@ -106,11 +97,12 @@ class Gateway:
             self.clock_lag,
         )
         self.watches = Watches(self.machine, self._max_watches)
-        self.ages = TransactionAges(self.machine, self._loop.time, self.clock_lag)
-        self.handoff_ages = HandoffAges(self.machine, self._loop.time)
-        self.submissions.before_batch = self._join_batch
+        self.ages = TransactionAges(self.machine, self.loop.time, self.clock_lag)
+        self.handoff_ages = HandoffAges(self.machine, self.loop.time)
+        self._keepalives = Keepalives(self.submissions, SUBMIT_TIMEOUT)
+        self.submissions.before_batch = self._keepalives.join_batch
         node.before_turn = self._begin_turn
-        self._opened = True
+        self.is_open = self._opened = True
 
     def _begin_turn(self) -> None:
         """Pass the requests since the last turn to consensus. Errors must not stop the node."""
@@ -120,16 +112,49 @@ class Gateway:
         except Exception:  # noqa: BLE001
             _log.exception("requests of a turn were not sent; they will time out")
 
-    def after_turn(self, callback: Callable[[], None]) -> None:
-        """Run `callback` after consensus has sent this turn's messages."""
-        self._node.after_turn(callback)
-
     def client_request_id(self, seq: int) -> str:
         """Return the client's id for a recent command or a waiting acquire, or "" if it has
         none."""
         return self.submissions.client_request_id(seq) or self.acquires.client_request_id(seq)
 
     # Commands.
+
+    def send(
+        self,
+        command: AnyCommand,
+        on_done: OnDone,
+        key: str | None = None,
+        caller: Caller = NOBODY,
+        timeout: float = SUBMIT_TIMEOUT,
+        mark: str = "",
+    ) -> Sent | None:
+        """Send a command to the log, in one entry with the others of this turn.
+
+        Args:
+            on_done: called once with the outcome, possibly before this method returns. For an
+                acquire, that is after its wait in the lock's queue.
+            key: idempotency key.
+            caller: identity and credential under which the command runs.
+            timeout: seconds to wait for the outcome, not counting the lock's queue.
+            mark: the client's request id and trace context; see `request_ids`.
+
+        Returns:
+            The command in progress; pass it to `abandon` if the client disconnects. None for a
+            keepalive that is merged with others, and thus not authorized by the state machine.
+
+        Raises:
+            NotReady, Overloaded, Malformed: nothing was sent, and `on_done` is not called.
+        """
+        if not self.is_open:
+            raise self._not_open()
+        if isinstance(command, Acquire):
+            return self.acquires.begin(command, on_done, timeout, key, caller, mark)
+        if type(command) is KeepAlive and len(command.ids) == 1 and key is None:
+            self._keepalives.add(int(command.ids[0]), on_done)
+            return None
+        submission = self.submissions.prepare(command, on_done, timeout, key, caller, mark)
+        self.submissions.send(submission)
+        return submission
 
     async def submit(
         self,
@@ -138,185 +163,25 @@ class Gateway:
         key: str | None = None,
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
-        mark: str = "",
-        on_start: Callable[[Submission], None] | None = None,
     ) -> CommandResult:
-        """Execute a command and return the state machine's reply, which may be an error.
-
-        Args:
-            key: idempotency key.
-            caller: identity and credential under which the command runs.
-            timeout: seconds to wait for the outcome.
-            mark: the client's request id and trace context; see `request_ids`.
-            on_start: called with the submission, so that the request log can report on it.
+        """Call `send`, and return the state machine's reply, which may be an error.
 
         Raises:
             NoLeader, Overloaded, StorageFull: the command was not executed.
             OutcomeUnknown: the command may have been executed.
         """
-        future: asyncio.Future[CommandResult] = self._loop.create_future()
-        on_done = resolve_future(future)
-        submission = self.send(command, on_done, key=key, caller=caller, timeout=timeout, mark=mark)
-        if on_start is not None:
-            on_start(submission)
-        return await future
-
-    def send(
-        self,
-        command: AnyCommand,
-        on_done: OnDone,
-        *,
-        key: str | None = None,
-        caller: Caller = NOBODY,
-        timeout: float = SUBMIT_TIMEOUT,
-        mark: str = "",
-    ) -> Submission:
-        """Execute a command like `submit`, but with a callback.
-
-        Args:
-            on_done: called once with the outcome, possibly before this method returns.
-
-        Raises:
-            NotReady, Overloaded, Malformed: nothing was sent, and `on_done` is not called.
-        """
-        self._check_open()
-        submission = self.submissions.prepare(command, on_done, timeout, key, caller, mark)
-        submission.propose()
-        return submission
-
-    def send_plain(self, plain: PlainCommand, on_group_done: OnGroupDone) -> PlainGroup | None:
-        """Send a plain acquire or release together with the others of this turn.
-
-        Args:
-            on_group_done: as in `PendingCommands.join`. It must pass acquires of disconnected
-                clients to `acquires.release_abandoned`.
-
-        Returns:
-            The command's group, or None if it has to go through `send` or `send_acquire`.
-
-        Raises:
-            Overloaded: too many commands are pending.
-        """
-        command = plain.command
-        if self._closed or not self._opened or not self.submissions.can_join(command):
-            return None
-        if type(command) is AcquireLock and (
-            command.wait or command.name in self.machine.locks.table.rows or self.acquires.is_full()
-        ):
-            return None
-        return self.submissions.join(plain, on_group_done, SUBMIT_TIMEOUT)
-
-    async def acquire(
-        self,
-        command: Acquire,
-        *,
-        key: str | None = None,
-        caller: Caller = NOBODY,
-        timeout: float = SUBMIT_TIMEOUT,
-        mark: str = "",
-        on_start: Callable[[AcquireWait], None] | None = None,
-    ) -> CommandResult:
-        """Execute an acquire, wait in the lock's queue if requested, and return the result.
-
-        Cancelling the task abandons the acquire. Other arguments and errors are as in `submit`.
-
-        Args:
-            on_start: called with the wait. Pass it to `acquires.abandon` if the client disconnects
-                after this method has returned.
-        """
-        future: asyncio.Future[CommandResult] = self._loop.create_future()
-        on_done = resolve_future(future)
-        wait = self.send_acquire(
-            command, on_done, key=key, caller=caller, timeout=timeout, mark=mark
-        )
-        if on_start is not None:
-            on_start(wait)
+        future: asyncio.Future[CommandResult] = self.loop.create_future()
+        sent = self.send(command, resolve_future(future), key, caller, timeout)
         try:
             return await future
         except asyncio.CancelledError:
-            self.acquires.abandon(wait)
+            self.abandon(sent)
             raise
 
-    def send_acquire(
-        self,
-        command: Acquire,
-        on_done: OnDone,
-        *,
-        key: str | None = None,
-        caller: Caller = NOBODY,
-        timeout: float = SUBMIT_TIMEOUT,
-        mark: str = "",
-    ) -> AcquireWait:
-        """Execute an acquire like `acquire`, but with a callback as in `send`.
-
-        Pass the returned wait to `acquires.abandon` if the client disconnects.
-        """
-        self._check_open()
-        return self.acquires.begin(command, on_done, timeout, key, caller, mark)
-
-    async def keep_alive(self, session: int) -> tuple[int | None, int]:
-        """Renew a session. Raises the same errors as `submit`.
-
-        Returns:
-            The session's remaining milliseconds (None if it is gone), and the revision.
-        """
-        future: asyncio.Future[tuple[int | None, int]] = self._loop.create_future()
-
-        def on_done(left: int | None, revision: int, error: RaftcoordError | None) -> None:
-            if future.done():
-                return
-            if error is None:
-                future.set_result((left, revision))
-            else:
-                future.set_exception(error)
-
-        self.send_keep_alive(session, on_done)
-        return await future
-
-    def send_keep_alive(self, session: int, on_done: OnKeptAlive) -> None:
-        """Renew a session like `keep_alive`, but with a callback.
-
-        Raises:
-            NotReady: nothing was sent, and `on_done` is not called.
-        """
-        self._check_open()
-        self._keepalives.append((session, on_done))
-        if len(self._keepalives) >= MAX_KEEPALIVES:
-            self._send_keepalives()
-        elif self._keepalive_timer is None:
-            self._keepalive_timer = self._loop.call_later(KEEPALIVE_DELAY, self._send_keepalives)
-
-    def _join_batch(self) -> None:
-        """Add the collected keepalives to the batch that is about to be sent."""
-        if self._keepalives:
-            self._send_keepalives(alone=False)
-
-    def _send_keepalives(self, *, alone: bool = True) -> None:
-        if self._keepalive_timer is not None:
-            self._keepalive_timer.cancel()
-            self._keepalive_timer = None
-        keepalives, self._keepalives = self._keepalives, []
-        if not keepalives:
-            return
-
-        def on_done(outcome: CommandOutcome) -> None:
-            if isinstance(outcome, CommandResult) and isinstance(outcome.reply, KeptAlive):
-                left = dict(zip(outcome.reply.ids, outcome.reply.expires_in, strict=True))
-                for session, on_kept_alive in keepalives:
-                    on_kept_alive(left[session], outcome.revision, None)
-                return
-            error = outcome.reply if isinstance(outcome, CommandResult) else outcome
-            assert isinstance(error, RaftcoordError)
-            for _, on_kept_alive in keepalives:
-                on_kept_alive(None, 0, error)
-
-        command = KeepAlive(tuple([session for session, _ in keepalives]))
-        try:
-            submission = self.submissions.prepare(command, on_done, SUBMIT_TIMEOUT, alone=alone)
-        except RaftcoordError as error:
-            on_done(error)
-        else:
-            submission.propose()
+    def abandon(self, sent: Sent | None) -> None:
+        """Undo an acquire whose client will not see the response. Other commands stay in effect."""
+        if isinstance(sent, AcquireWait):
+            self.acquires.abandon(sent)
 
     # Reads.
 
@@ -333,7 +198,8 @@ class Gateway:
         Raises:
             RevisionNotReached, NoLeader, Overloaded: the query was not evaluated.
         """
-        self._check_open()
+        if not self.is_open:
+            raise self._not_open()
         if min_revision:
             await self.reads.wait_for_revision(min_revision, SUBMIT_TIMEOUT)
         if stale:
@@ -365,7 +231,7 @@ class Gateway:
             return
         self.reads.reached(revision)
         self.watches.applied(revision, applied)
-        waiting = len(self.acquires) > 0  # does not count plain acquires
+        waiting = len(self.acquires) > 0
         for number, event in enumerate(applied.events):
             kind = event.kind
             if kind == "lock.released":
@@ -406,20 +272,14 @@ class Gateway:
 
     # Shutdown.
 
-    @property
-    def is_open(self) -> bool:
-        """Whether the gateway accepts requests."""
-        return self._opened and not self._closed
-
-    def _check_open(self) -> None:
-        if not self.is_open:
-            reason = "stopping" if self._closed else "starting"
-            raise NotReady(f"this node is {reason}; try another node", reason=reason)
+    def _not_open(self) -> NotReady:
+        reason = "stopping" if self._opened else "starting"
+        return NotReady(f"this node is {reason}; try another node", reason=reason)
 
     def close(self) -> None:
         """Reject new requests and end all waits. Commands already sent continue."""
-        self._closed = True
-        self._send_keepalives()
+        self.is_open = False
+        self._keepalives.send()
         self.acquires.close()
         self.decisions.wake_all()
         self.watches.close()

@@ -1,16 +1,17 @@
 """Pending commands and the log entries that carry them."""
 
-from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Iterable
+from itertools import count, repeat
+from typing import Protocol
 
-from raftcoord.commands import AnyCommand, BatchDone, EncodedPart, Part, Reply
-from raftcoord.commands.access import Caller
+from msgspec import Struct
+
+from raftcoord.commands import BatchDone, EncodedPart, Reply
 from raftcoord.consensus.raft.pending import Done, Outcome
 from raftcoord.errors import NoLeader, Overloaded, RaftcoordError
 from raftcoord.server.gateway.concurrency_limit import ConcurrencyLimiter
 from raftcoord.server.gateway.outcomes import (
     CommandOutcome,
-    GroupResult,
     OnDone,
     outcome_unknown,
     to_outcome,
@@ -31,9 +32,6 @@ class Proposer(Protocol):
     def wake(self) -> None:
         """Schedule a turn before the event loop goes back to sleep."""
 
-    def after_turn(self, callback: Callable[[], None]) -> None:
-        """Run `callback` after this turn's messages have been sent."""
-
     def propose(
         self,
         payload: bytes,
@@ -51,12 +49,9 @@ class Owner(Protocol):
 
     proposer: Proposer
     limiter: ConcurrencyLimiter
-    prefix: str
     now: Callable[[], float]
 
-    def send(self, submission: "Submission") -> None: ...
     def end(self, submission: "Submission", outcome: CommandOutcome) -> None: ...
-    def drop(self, submission: "Submission") -> None: ...
     def park(self, entry: "SentEntry") -> None: ...
     def reset_backoff(self) -> None: ...
     def entry_of(self, batch: "list[Submission]") -> "SentEntry": ...
@@ -67,91 +62,41 @@ def ignore(outcome: CommandOutcome) -> None:
     """Discard the outcome of a dropped command."""
 
 
-class Submission:
+class Submission(Struct, eq=False):
     """One pending command.
 
     Attributes:
         seq: sequence number of the request.
         encoded: the command, encoded as part of a batch or (bytes) as an entry of its own.
         on_done: called once with the outcome, unless `PendingCommands.drop` is called first.
+        gather: whether the leader may merge the command with those of other nodes.
         deadline: event-loop time at which the command times out.
         key: idempotency key of the request.
         mark: the client's request id and trace context, or ""; see `request_ids`.
-        size: number of commands; always 1 except in a `PlainGroup`.
-        weight: places that each of its commands takes in a batch.
+        weight: places that the command takes in a batch.
         entry: the log entry that carries the command; None until it is sent.
     """
 
-    __slots__ = (
-        "_owner",
-        "deadline",
-        "encoded",
-        "entry",
-        "finished",
-        "gather",
-        "key",
-        "mark",
-        "on_done",
-        "priority",
-        "seq",
-        "size",
-        "weight",
-    )
-
-    def __init__(
-        self,
-        owner: Owner,
-        seq: int,
-        encoded: EncodedPart | bytes | None,
-        on_done: OnDone,
-        priority: bool,
-        gather: bool,
-        deadline: float,
-        key: str | None,
-        mark: str,
-    ) -> None:
-        self._owner = owner
-        self.key = key
-        self.mark = mark
-        self.seq = seq
-        self.encoded = encoded
-        self.on_done = on_done
-        self.priority = priority
-        self.gather = gather
-        self.deadline = deadline
-        self.size = self.weight = 1
-        self.entry: SentEntry | None = None
-        self.finished = False
-
-    def propose(self) -> None:
-        """Send the command to the log, alone or in this turn's batch."""
-        self._owner.send(self)
-
-    @property
-    def id(self) -> str:
-        """Request id as it appears in logs."""
-        return self.name(self.seq)
-
-    def name(self, seq: int) -> str:
-        """Return the request id for a sequence number."""
-        return f"{self._owner.prefix}{seq}"
+    _owner: Owner
+    seq: int
+    encoded: EncodedPart | bytes
+    on_done: OnDone
+    priority: bool
+    gather: bool
+    deadline: float
+    key: str | None
+    mark: str
+    weight: int
+    entry: "SentEntry | None" = None
+    finished: bool = False
 
     def idle(self) -> float:
         """Return the seconds spent between attempts, waiting for a leader or for capacity."""
         return 0.0 if self.entry is None else self.entry.idle()
 
-    def settle(self, reply: Reply | RaftcoordError, revision: int, *, unsure: bool) -> None:
-        """Complete the command with the state machine's reply.
-
-        Args:
-            unsure: whether an earlier attempt may have been executed.
-        """
-        if not self.finished:
-            self._owner.end(self, to_outcome(reply, revision, unsure=unsure, key=self.key))
-
-    def settle_in_batch(self, replies: BatchDone, offset: int, *, unsure: bool) -> None:
-        """Complete the command with the reply at `offset` in a batch."""
-        self.settle(replies.replies[offset], replies.first + offset, unsure=unsure)
+    def waited(self) -> float:
+        """Return the seconds spent in a lock's queue, like `AcquireWait.waited`."""
+        return 0.0
 
     def time_out(self) -> None:
         """Fail the command because its deadline has passed."""
@@ -166,81 +111,6 @@ class Submission:
     def may_have_executed(self) -> bool:
         """Return whether an attempt may have been executed or may still be."""
         return self.entry is not None and (self.entry.in_flight or self.entry.unsure)
-
-
-class PlainCommand(Protocol):
-    """Command without an idempotency key or a client-supplied request id.
-
-    Attributes:
-        command: uses only fields of the command's version 1.
-        seq: sequence number of the request, set by `PendingCommands.join`.
-        caller: identity and credential under which the command runs.
-    """
-
-    seq: int
-
-    @property
-    def command(self) -> AnyCommand: ...
-    @property
-    def caller(self) -> Caller: ...
-
-
-class PlainGroup(Submission):
-    """Consecutive plain commands of one turn that share a callback.
-
-    Attributes:
-        commands: in sequence order; `seq` is the number of the first.
-        on_group_done: called once with the commands and either their replies or one common outcome.
-    """
-
-    __slots__ = ("commands", "on_group_done")
-
-    def __init__(
-        self, owner: Owner, seq: int, on_group_done: "OnGroupDone", priority: bool, deadline: float
-    ) -> None:
-        super().__init__(owner, seq, None, self._complete_all, priority, False, deadline, None, "")
-        self.size = 0
-        self.commands: list[PlainCommand] = []
-        self.on_group_done = on_group_done
-
-    def parts(self) -> list[Part]:
-        """Return the commands as parts of a batch."""
-        return [
-            Part(one.seq, one.command, one.caller.identity, 1, None, one.caller.credential)
-            for one in self.commands
-        ]
-
-    def settle_in_batch(self, replies: BatchDone, offset: int, *, unsure: bool) -> None:
-        """Complete the commands with the replies from `offset` onwards."""
-        if not self.finished:
-            own = replies.replies
-            if offset or len(own) != self.size:
-                own = own[offset : offset + self.size]
-            self._owner.drop(self)
-            self._complete_all(GroupResult(own, replies.first + offset, unsure))
-
-    def _complete_all(self, outcome: CommandOutcome | GroupResult) -> None:
-        commands, self.commands = self.commands, []  # break the reference cycle
-        self.on_group_done(commands, outcome)
-
-
-OnGroupDone = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
-
-
-class GroupMember(NamedTuple):
-    """One command of a group, as seen by the request log."""
-
-    group: PlainGroup
-    seq: int
-
-    @property
-    def id(self) -> str:
-        """Request id as it appears in logs."""
-        return self.group.name(self.seq)
-
-    def idle(self) -> float:
-        """Return the seconds spent between attempts."""
-        return self.group.idle()
 
 
 class SentEntry:
@@ -273,17 +143,8 @@ class SentEntry:
             self._outcome,
             priority=last.priority,
             gather=last.gather and isinstance(last.encoded, bytes),
-            mark=self._mark(),
+            mark=joined_marks([submission.mark for submission in self.submissions]),
         )
-
-    def _mark(self) -> str:
-        marks: list[str] = []
-        for submission in self.submissions:
-            if submission.mark:
-                marks.append(submission.mark)
-            else:
-                marks += [""] * submission.size
-        return joined_marks(marks)
 
     def is_finished(self) -> bool:
         """Return whether all commands of the entry are finished."""
@@ -328,17 +189,16 @@ class SentEntry:
             self._owner.park(self)
 
     def _settle(self, reply: Reply | RaftcoordError, revision: int) -> None:
-        submissions = self._detach()
-        offset, failure = 0, None
-        for submission in submissions:
+        """Complete the commands with the state machine's reply to the entry."""
+        submissions, end, failure = self._detach(), self._owner.end, None
+        results: Iterable[tuple[Reply | RaftcoordError, int]] = repeat((reply, revision))
+        if isinstance(reply, BatchDone):
+            results = zip(reply.replies, count(reply.first))
+        for submission, (own, own_revision) in zip(submissions, results, strict=False):
             try:
-                if isinstance(reply, BatchDone):
-                    submission.settle_in_batch(reply, offset, unsure=self.unsure)
-                else:
-                    submission.settle(reply, revision, unsure=self.unsure)
+                end(submission, to_outcome(own, own_revision, self.unsure, submission.key))
             except Exception as error:  # noqa: BLE001  # the others still need their outcomes
                 failure = error
-            offset += submission.size
         if failure is not None:
             raise failure
 

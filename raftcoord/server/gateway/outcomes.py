@@ -1,7 +1,7 @@
 """Outcomes of commands, as delivered to request handlers."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import NamedTuple
 
 from raftcoord.commands import Replayed, Reply, decode_reply
@@ -28,25 +28,8 @@ CommandOutcome = CommandResult | RaftcoordError
 OnDone = Callable[[CommandOutcome], None]
 
 
-class GroupResult(NamedTuple):
-    """The state machine's replies to consecutive commands of a batch.
-
-    Args:
-        first: revision of the first command; the others follow consecutively.
-        unsure: whether an earlier attempt may have been executed.
-    """
-
-    replies: Sequence[Reply | RaftcoordError]
-    first: int
-    unsure: bool
-
-    def one(self, number: int) -> CommandOutcome:
-        """Return the outcome of a single command."""
-        return to_outcome(self.replies[number], self.first + number, unsure=self.unsure)
-
-
 def to_outcome(
-    reply: Reply | RaftcoordError, revision: int, *, unsure: bool, key: str | None = None
+    reply: Reply | RaftcoordError, revision: int, unsure: bool, key: str | None
 ) -> CommandOutcome:
     """Convert a reply of the state machine to an outcome.
 

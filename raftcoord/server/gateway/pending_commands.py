@@ -20,12 +20,12 @@ import asyncio
 import math
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from typing import cast
 
 from raftcoord.commands import (
     AcquireLocks,
     AnyCommand,
     CloseSession,
-    Command,
     DeleteRing,
     EncodedPart,
     Envelope,
@@ -47,9 +47,6 @@ from raftcoord.machine.machine import Machine
 from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY, ConcurrencyLimiter
 from raftcoord.server.gateway.group_commit import GroupCommit
 from raftcoord.server.gateway.in_flight import (
-    OnGroupDone,
-    PlainCommand,
-    PlainGroup,
     Proposer,
     SentEntry,
     Submission,
@@ -163,16 +160,13 @@ class PendingCommands:
         self.limiter = ConcurrencyLimiter(2 * limit, target_latency)
         self._loop = asyncio.get_running_loop()
         self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending seq
-        self._begun = self._done = 0
-        self._groups: list[PlainGroup | None] = [None, None]
-        self._joinable: set[type] = set()  # cache of `can_join` for this turn
+        self._done = 0
         self._gathered: tuple[list[Submission], list[Submission]] = ([], [])
         self._group_commit = GroupCommit(self._loop, proposer.wake)
         self._last_batch = 0  # seq of the last batch
         self._load = [0, 0]
-        self._marks: dict[int, str] = {}  # includes dropped commands
+        self._marks: OrderedDict[int, str] = OrderedDict()  # includes dropped commands
         self._next = 1
-        self._low = 1
         self._parked: list[SentEntry] = []
         self._retry: asyncio.TimerHandle | None = None
         self._pause = MIN_BACKOFF
@@ -183,7 +177,7 @@ class PendingCommands:
         self.before_batch: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
-        return self._begun - self._done
+        return len(self._open)
 
     def prepare(
         self,
@@ -196,7 +190,7 @@ class PendingCommands:
         *,
         alone: bool = False,
     ) -> Submission:
-        """Assign a request id and encode the command. Call `propose` on the result to send it.
+        """Assign a request id and encode the command. Pass the result to `send`.
 
         Args:
             timeout: seconds to wait for the outcome.
@@ -209,112 +203,50 @@ class PendingCommands:
             Overloaded: too many commands are pending.
             Malformed: the command cannot be encoded.
         """
-        low, priority, now = self._lowest(), command.priority, self._loop.time()
-        self._check_capacity(priority, self._next - low)
-        seq = self._next
+        seq, low, priority, now = self._next, self._lowest(), command.priority, self.now()
+        self._check_capacity(priority, seq - low)
         levels, level = self._machine.levels, self._machine.level
         version = levels.version(command, level)
         named = None if key is None else keyed(key, command)
+        identity, credential = caller
         encoded: EncodedPart | bytes
         if level < levels.highest and levels.since(command, version) > level:
             alone = True  # the leader would reject the whole batch
         if level >= BATCHED and not alone:
-            part = Part(seq, command, caller.identity, version, named, caller.credential)
-            encoded = encode_part(part, levels)
+            encoded = encode_part(Part(seq, command, identity, version, named, credential), levels)
         else:
             envelope = Envelope(
-                self.gateway,
-                self.boot,
-                seq,
-                low,
-                caller.identity,
-                command,
-                version,
-                named,
-                caller.credential,
+                self.gateway, self.boot, seq, low, identity, command, version, named, credential
             )
             encoded = encode(envelope, levels)
         self._next = seq + 1
-        deadline = now + timeout
         gather = command.gather and key is None  # a merged entry would lose the idempotency key
-        submission = Submission(self, seq, encoded, on_done, priority, gather, deadline, key, mark)
-        submission.weight = WEIGHTS.get(type(command), 1)
-        self._open[seq] = submission
-        self._begun += 1
+        weight = WEIGHTS.get(type(command), 1)
+        submission = self._open[seq] = Submission(
+            self, seq, encoded, on_done, priority, gather, now + timeout, key, mark, weight
+        )
         if mark:
-            self._note_mark(seq, mark)
+            self._marks[seq] = mark
+            if len(self._marks) > WINDOW:
+                self._marks.popitem(last=False)
         if now >= self.limiter.sample_at and not priority:
-            self.limiter.sample(submission, len(self), self._done, now)
+            self.limiter.sample(submission, len(self._open), self._done, now)
         self._load[priority] += 1
         self._deadlines.add(submission, timeout)
         return submission
-
-    def can_join(self, command: Command) -> bool:
-        """Return whether a plain command can be sent in a batch as version 1."""
-        if type(command) in self._joinable:
-            return True
-        levels, level = self._machine.levels, self._machine.level
-        if level < BATCHED or levels.version(command, level) != 1:
-            return False
-        self._joinable.add(type(command))
-        return True
-
-    def join(self, plain: PlainCommand, on_group_done: OnGroupDone, timeout: float) -> PlainGroup:
-        """Add a plain command to this turn's group and return the group.
-
-        Args:
-            on_group_done: called once with the group's commands and their outcome, soon after the
-                turn in which the outcome arrives.
-            timeout: seconds to wait for the outcome.
-
-        Raises:
-            Overloaded: too many commands are pending.
-        """
-        priority = plain.command.priority
-        self._check_capacity(priority, self._next - self._low)
-        group = self._groups[priority]
-        if (
-            group is None
-            or group.on_group_done is not on_group_done
-            or group.size == BATCH
-            or group.finished
-        ):
-            group = self._begin_group(on_group_done, priority, timeout)
-        plain.seq = self._next
-        self._next += 1
-        self._begun += 1
-        self._load[priority] += 1
-        group.size += 1
-        group.commands.append(plain)
-        if self._begun - self._done == self._group_commit.target:
-            self.proposer.wake()
-        return group
-
-    def _begin_group(
-        self, on_group_done: OnGroupDone, priority: bool, timeout: float
-    ) -> PlainGroup:
-        self._lowest()
-        deadline = self._loop.time() + timeout
-        group = PlainGroup(self, self._next, on_group_done, priority, deadline)
-        self._open[group.seq] = group
-        self._deadlines.add(group, timeout)
-        self.send(group)
-        self._groups[priority] = group
-        return group
 
     def send(self, submission: Submission) -> None:
         """Propose a standalone command now, or collect a batched one for the next batch."""
         if isinstance(submission.encoded, bytes):
             SentEntry(self, submission.encoded, [submission]).propose()
             return
+        self._gathered[not submission.priority].append(submission)
         if not self._delays():
             self.proposer.wake()
-        self._gathered[not submission.priority].append(submission)
-        self._groups[submission.priority] = None  # later commands must not overtake this one
 
     def _delays(self) -> bool:
         """Return whether the collected commands wait for more. A full batch never waits."""
-        return self._next - self._last_batch <= BATCH and self._group_commit.delays(len(self))
+        return self._next - self._last_batch <= BATCH and self._group_commit.delays(len(self._open))
 
     def attempt_ended(self, entry: SentEntry) -> None:
         """Record that a proposal has its outcome, before its commands get theirs."""
@@ -327,16 +259,13 @@ class PendingCommands:
         self.before_batch()
         urgent, others = self._gathered
         self._gathered = ([], [])
-        self._groups = [None, None]
-        self._joinable.clear()  # the cluster's feature level may rise
         batch: list[Submission] = []
         count = size = 0
         for submission in (*urgent, *others):
             if submission.finished:
                 continue
-            encoded = submission.encoded
-            more = len(encoded.data) if isinstance(encoded, EncodedPart) else 0
-            places = submission.size * submission.weight
+            more = len(cast(EncodedPart, submission.encoded).data)
+            places = submission.weight
             if batch and (size + more > BATCH_BYTES or count + places > BATCH):
                 self.entry_of(batch).propose()
                 batch, count, size = [], 0, 0
@@ -352,21 +281,8 @@ class PendingCommands:
         """Return a new entry of these commands, ready to be proposed."""
         low, number = self._lowest(), self._next
         self._next = number + 1
-        parts: list[EncodedPart | Part] = []
-        for submission in batch:
-            if isinstance(submission, PlainGroup):
-                parts += submission.parts()
-                self._sample(submission)
-            else:
-                assert isinstance(submission.encoded, EncodedPart)
-                parts.append(submission.encoded)
-        payload = encode_batch(self.gateway, self.boot, number, low, parts)
-        return SentEntry(self, payload, batch)
-
-    def _sample(self, submission: Submission) -> None:
-        now = self._loop.time()
-        if now >= self.limiter.sample_at and not submission.priority:
-            self.limiter.sample(submission, len(self), self._done, now)
+        parts = cast("list[EncodedPart]", [submission.encoded for submission in batch])
+        return SentEntry(self, encode_batch(self.gateway, self.boot, number, low, parts), batch)
 
     def _check_capacity(self, priority: bool, span: int) -> None:
         """Raise Overloaded if another command would exceed a limit.
@@ -383,22 +299,15 @@ class PendingCommands:
 
     def is_overloaded(self) -> bool:
         """Return whether the concurrency limit rejects a non-priority command."""
-        pending = self._begun - self._done
+        pending = len(self._open)
         return pending >= self.limiter.limit and self.limiter.is_full(pending)
-
-    def _note_mark(self, seq: int, mark: str) -> None:
-        if len(self._marks) >= WINDOW:
-            del self._marks[next(iter(self._marks))]
-        self._marks[seq] = mark
 
     def client_request_id(self, seq: int) -> str:
         """Return the client's id for a recent request, or "" if it has none."""
         return self._marks.get(seq, "").partition(" ")[0]
 
     def _lowest(self) -> int:
-        if self._low not in self._open:
-            self._low = next(iter(self._open), self._next)
-        return self._low
+        return next(iter(self._open), self._next)
 
     def end(self, submission: Submission, outcome: CommandOutcome) -> None:
         """Finish a submission and deliver its outcome, unless it is already finished."""
@@ -414,10 +323,8 @@ class PendingCommands:
         submission.finished = True
         submission.on_done = ignore  # break the reference cycle with the callback's owner
         del self._open[submission.seq]
-        if submission.seq == self._low:
-            self._lowest()
-        self._load[submission.priority] -= submission.size
-        self._done += submission.size
+        self._load[submission.priority] -= 1
+        self._done += 1
         if submission is self.limiter.sampled:
             self.limiter.end(self._done, self._loop.time())
 

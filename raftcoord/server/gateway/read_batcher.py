@@ -41,57 +41,45 @@ class Reader(Protocol):
         """Call `done` once a linearizable read is safe, or with None if the barrier fails."""
 
 
-class _Read:
-    """A query that waits for the barrier."""
-
-    __slots__ = ("future", "query")
-
-    def __init__(self, query: Callable[[], Any], future: asyncio.Future[Any]) -> None:
-        self.query = query
-        self.future = future
-
-    def evaluate(self, revision: int) -> None:
-        if self.future.done():
-            return
-        try:
-            self.future.set_result((self.query(), revision))
-        except RaftcoordError as error:
-            error.revision = revision
-            self.future.set_exception(error)
-        except Exception as bug:  # noqa: BLE001  # the reader's handler reports it
-            self.future.set_exception(bug)
-
-
 class _Batch:
     """Reads of one turn.
 
     Attributes:
         began: arrival time of the first read.
+        reads: each query, and the future for its value and revision.
         checks: callbacks registered with `ReadBatcher.after_barrier`.
+        timer: fails the reads after `READ_TIMEOUT`.
     """
 
-    __slots__ = ("began", "checks", "reads")
+    __slots__ = ("began", "checks", "reads", "timer")
 
     def __init__(self, began: float) -> None:
         self.began = began
-        self.reads: list[_Read] = []
+        self.reads: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
         self.checks: list[Callable[[int | None], None]] = []
+        self.timer: asyncio.TimerHandle | None = None
 
+    def evaluate(self, revision: int) -> None:
+        """Run the queries of the reads that still wait."""
+        for query, future in self._take():
+            try:
+                future.set_result((query(), revision))
+            except RaftcoordError as error:
+                error.revision = revision
+                future.set_exception(error)
+            except Exception as bug:  # noqa: BLE001  # the reader's handler reports it
+                future.set_exception(bug)
 
-OnReadsDone = Callable[[list[Any], int | RaftcoordError | None], None]
+    def time_out(self) -> None:
+        """Fail the reads that still wait."""
+        for _, future in self._take():
+            future.set_exception(NoLeader("no leader confirmed the read in time", retry_after=1))
 
-
-class _Group:
-    """Reads of one turn that share a callback. See `ReadBatcher.join`."""
-
-    __slots__ = ("on_group_done", "reads", "timer")
-
-    def __init__(
-        self, on_group_done: OnReadsDone, timer: asyncio.TimerHandle | None = None
-    ) -> None:
-        self.on_group_done = on_group_done
-        self.reads: list[Any] = []
-        self.timer = timer
+    def _take(self) -> list[tuple[Callable[[], Any], asyncio.Future[Any]]]:
+        if self.timer is not None:
+            self.timer.cancel()
+        reads, self.reads = self.reads, []
+        return [read for read in reads if not read[1].done()]
 
 
 class ReadBatcher:
@@ -108,7 +96,6 @@ class ReadBatcher:
         self.limiter = ConcurrencyLimiter(limit, target_latency)
         self._loop = asyncio.get_running_loop()
         self._batch: _Batch | None = None
-        self._group: _Group | None = None
         self._parked: list[_Batch] = []
         self._retry: asyncio.TimerHandle | None = None
         self._in_flight = self._total = self._waiting = 0
@@ -128,54 +115,18 @@ class ReadBatcher:
         future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
         if now >= limiter.sample_at:
             limiter.sample(future, load + 1, self._total - load, now)
-        timer = self._loop.call_later(READ_TIMEOUT, _time_out, future)
-        self._next_batch().reads.append(_Read(query, future))
+        batch = self._next_batch()
+        if batch.timer is None:
+            batch.timer = self._loop.call_later(READ_TIMEOUT, batch.time_out)
+        batch.reads.append((query, future))
         self._in_flight += 1
         self._total += 1
         try:
             return await future
         finally:
             self._in_flight -= 1
-            timer.cancel()
             if future is limiter.sampled:
                 limiter.end(self._total - self._in_flight, self._loop.time())
-
-    def join(self, read: Any, on_group_done: OnReadsDone) -> None:
-        """Add a read to this turn's group.
-
-        Args:
-            read: any object that identifies the read to the caller.
-            on_group_done: called once with the group's reads and one of: the revision, in which
-                case it must evaluate them immediately; an error after a timeout; or None if the
-                barrier failed, in which case it must retry with `linearizable`.
-
-        Raises:
-            Overloaded: too many reads are pending.
-        """
-        if self.limiter.is_full(self._in_flight):
-            raise _too_many()
-        group = self._group
-        if group is None:
-            group = self._group = _Group(on_group_done)
-            group.timer = self._loop.call_later(READ_TIMEOUT, self._end, group, _no_leader())
-            self.after_barrier(lambda revision: self._end(group, revision))
-            now = self._loop.time()
-            if now >= self.limiter.sample_at:
-                self.limiter.sample(group, self._in_flight + 1, self._total - self._in_flight, now)
-        group.reads.append(read)
-        self._in_flight += 1
-        self._total += 1
-
-    def _end(self, group: _Group, outcome: int | RaftcoordError | None) -> None:
-        reads, group.reads = group.reads, []
-        if not reads:
-            return  # already timed out
-        if group.timer is not None:
-            group.timer.cancel()
-        self._in_flight -= len(reads)
-        if group is self.limiter.sampled:
-            self.limiter.end(self._total - self._in_flight, self._loop.time())
-        group.on_group_done(reads, outcome)
 
     def _check_capacity(self) -> None:
         if self._waiting >= self._limit:
@@ -267,7 +218,6 @@ class ReadBatcher:
 
     def _send_batch(self) -> None:
         batch, self._batch = self._batch, None
-        self._group = None
         if batch is not None:
             self._request_barrier(batch)
 
@@ -281,8 +231,7 @@ class ReadBatcher:
             self._fresh_at = batch.began
             revision = self._reader.applied
             self._run_checks(checks, revision)
-            for read in batch.reads:
-                read.evaluate(revision)
+            batch.evaluate(revision)
 
         self._reader.read_barrier(done)
 
@@ -295,7 +244,7 @@ class ReadBatcher:
 
     def _park(self, batch: _Batch) -> None:
         self.limiter.discard_sample()
-        batch.reads = [read for read in batch.reads if not read.future.done()]
+        batch.reads = [read for read in batch.reads if not read[1].done()]
         if batch.reads:
             self._parked.append(batch)
             self._schedule_retry()
@@ -318,12 +267,3 @@ class ReadBatcher:
 
 def _too_many() -> Overloaded:
     return Overloaded("too many reads are pending at this node; try again", retry_after=RETRY_AFTER)
-
-
-def _time_out(future: asyncio.Future[Any]) -> None:
-    if not future.done():
-        future.set_exception(_no_leader())
-
-
-def _no_leader() -> NoLeader:
-    return NoLeader("no leader confirmed the read in time", retry_after=1)

@@ -10,7 +10,6 @@ skips the event, the outcome is reconstructed from the lock tables.
 
 import asyncio
 from collections.abc import Callable
-from typing import Protocol
 
 from raftcoord.commands import (
     AcquireCancelled,
@@ -55,17 +54,6 @@ GRACE = 10.0
 """Seconds a wait may be overdue by the local clock: cluster time stops without a leader."""
 
 Acquire = AcquireLock | AcquireLocks | SimpleLock
-
-
-class SentAcquire(Protocol):
-    """Fields that identify an acquire in the log."""
-
-    @property
-    def seq(self) -> int: ...
-    @property
-    def command(self) -> Acquire: ...
-    @property
-    def caller(self) -> Caller: ...
 
 
 class AcquireWait:
@@ -142,6 +130,10 @@ class AcquireWait:
         else:
             self._owner.finish(self, outcome)
 
+    def idle(self) -> float:
+        """Return the seconds spent between attempts."""
+        return self.submission.idle()
+
     def waited(self) -> float:
         """Return the seconds since the acquire was queued, or 0 if it was not."""
         return self._owner.loop.time() - self.since if self.queued else 0.0
@@ -213,7 +205,7 @@ class LockWaiters:
         if is_contended(self._machine, command) and self._refusal(wait) is not None:
             self._after_barrier(lambda revision: self._confirm(wait, revision))
         else:
-            wait.submission.propose()
+            self.submissions.send(wait.submission)
         return wait
 
     def _refusal(self, wait: AcquireWait) -> RaftcoordError | None:
@@ -236,7 +228,7 @@ class LockWaiters:
             return
         error = None if revision is None else self._refusal(wait)
         if revision is None or error is None:
-            wait.submission.propose()
+            self.submissions.send(wait.submission)
         else:
             self.finish(wait, CommandResult(error, revision))
 
@@ -251,7 +243,7 @@ class LockWaiters:
             outcome = outcome._replace(replayed=True)
         wait.outcome = outcome
         if wait.abandoned:
-            self.release_abandoned(wait, outcome)
+            self._release_abandoned(wait, outcome)
         elif wait.queued and _may_hold(outcome) and (error := self._access_error(wait)) is not None:
             wait.outcome = error
             self.cancel(wait)
@@ -273,8 +265,10 @@ class LockWaiters:
     def abandon(self, wait: AcquireWait) -> None:
         """Release the grant or queue position of a disconnected client.
 
-        With an idempotency key this is delayed by `LINGER`.
+        With an idempotency key this is delayed by `LINGER`. Further calls have no effect.
         """
+        if wait.abandoned or wait.seq in self._lingering:
+            return
         if wait.key is None or self.closing or len(self._lingering) >= self._limit:
             self._give_up(wait)
         else:
@@ -288,17 +282,17 @@ class LockWaiters:
     def _give_up(self, wait: AcquireWait) -> None:
         wait.abandoned = True
         if wait.outcome is not None:
-            self.release_abandoned(wait, wait.outcome)
+            self._release_abandoned(wait, wait.outcome)
         elif wait.queued:
             self.finish(wait, OutcomeUnknown("the client disconnected"))
         # Otherwise wait for the outcome: a cancel that overtook the acquire would do nothing.
 
-    def release_abandoned(self, acquire: SentAcquire, outcome: CommandOutcome) -> None:
+    def _release_abandoned(self, acquire: AcquireWait, outcome: CommandOutcome) -> None:
         """Cancel a disconnected client's acquire if it was or may have been granted or queued."""
         if _may_hold(outcome):
             self.cancel(acquire)
 
-    def cancel(self, wait: SentAcquire, on_done: OnDone = lambda outcome: None) -> None:
+    def cancel(self, wait: AcquireWait, on_done: OnDone = lambda outcome: None) -> None:
         """Undo an acquire with a `CancelAcquire` command."""
         command, seq = wait.command, wait.seq
         gateway, boot = self.submissions.gateway, self.submissions.boot
@@ -330,7 +324,7 @@ class LockWaiters:
         except Overloaded as error:
             attempted(error)
         else:
-            submission.propose()
+            self.submissions.send(submission)
 
     def _send_later(
         self,

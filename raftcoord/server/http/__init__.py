@@ -1,9 +1,8 @@
-"""The HTTP layer: connections, and the three ways in which a request can arrive.
+"""Connections, and the ways in which a request can arrive.
 
-- `server` accepts connections and serves ordinary requests through aiohttp.
-- `fast_path` serves the most frequent lock requests directly from the received bytes.
+- `server` accepts connections and serves the requests that aiohttp has parsed.
+- `reading` serves requests with a simple syntax (`heads`) directly from the received bytes.
 - `stream` serves many concurrent requests on one WebSocket.
 
-All three pass their requests to `dispatch`. `connection`, `heads`, `origins` and `tls_listener`
-support them.
+All three pass every request to `dispatch`. `connection`, `origins` and `tls_listener` support them.
 """

@@ -4,10 +4,12 @@ import asyncio
 import logging
 
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
+from multidict import CIMultiDict
 
 from raftcoord.errors import Malformed, RaftcoordError
+from raftcoord.server.addresses import peer_address
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.response import serialize, serialize_json
+from raftcoord.server.api.response import CLOSE, SerializedResponse, serialize
 from raftcoord.server.http.dispatch import HttpApp
 
 _log = logging.getLogger("raftcoord.door")
@@ -75,11 +77,11 @@ class Connection(RequestHandler):
             self.transport.write(self.closing_response(error, 408))
             self.force_close()
 
-    def closing_response(self, error: RaftcoordError, status: int) -> bytes:
+    def closing_response(self, error: RaftcoordError, status: int, method: str = "") -> bytes:
         """Serialize an error that precedes any request and ends the connection."""
-        response = problem(error, status=status, headers=b"Connection: close\r\n")
+        response = problem(error, status=status)
         response.status = status
-        return serialize_json(response, self._app.revision())
+        return serialize(response, method, CIMultiDict(), self._app.revision(), CLOSE)[0]
 
     def handle_error(
         self,
@@ -94,13 +96,5 @@ class Connection(RequestHandler):
         if status >= 500:
             _log.error("a connection failed", exc_info=exc)
         detail = f"cannot parse the HTTP request: {(message or '')[:300]}"
-        response = problem(Malformed(detail, field="request", allowed="HTTP/1.1"), status=status)
-        response.status = status
-        response.close = True
-        return serialize(response, request, self._app.revision())
-
-
-def peer_address(transport: asyncio.BaseTransport) -> str:
-    """Return the client's IP address; empty if unknown."""
-    peer = transport.get_extra_info("peername")
-    return str(peer[0]) if peer else ""
+        error = Malformed(detail, field="request", allowed="HTTP/1.1")
+        return SerializedResponse(self.closing_response(error, status, request.method), False)

@@ -1,66 +1,55 @@
-"""Inspection of request heads without a full parser.
+"""Reading of simple request heads, which costs a tenth of aiohttp's request objects.
 
-The fast path needs to know whether a request is plain, and at which byte the next request starts.
-Any unusual syntax is left to aiohttp's parser, because two parsers that disagree allow request
-smuggling (RFC 9112 §11.2).
+A head is simple if it has the strictest syntax and only the headers that are listed here. Any other
+is left to aiohttp's parser, because two parsers that disagree allow request smuggling (RFC 9112
+§11.2).
 """
 
 import re
 from collections.abc import Callable
+from functools import lru_cache
+from typing import cast
 
 from msgspec import Struct
-
-from raftcoord.server.api.media import JSON, media_type, prefers_msgpack
+from multidict import CIMultiDict
 
 END = b"\r\n\r\n"
 MAX_BODY = 8_192
-"""Maximum body size of a plain request, in bytes."""
-MAX_HEADER_BYTES = 2_048
-"""Maximum total size of a plain request's headers, well below aiohttp's limit for a single line."""
-_CACHE_SIZE = 512
-"""Number of cached header blocks. Clients repeat the same headers in every request, and a cache hit
-takes 0.1 µs instead of 5 µs.
-"""
+"""Maximum body size of a simple request, in bytes."""
+MAX_HEADER_BYTES, MAX_HEADERS = 4_096, 64
+"""Limits of a simple head, well below aiohttp's 8,190 bytes per line and 128 lines."""
+CACHE_SIZE = 512
+"""Number of cached lines, and of cached heads. Clients repeat most lines in every request."""
+_MAX_NAME = 128
 _MAX_PARTIAL_HEAD = 16_384
 
-_REQUEST = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) [!-~]+ HTTP/1\.1\r\n")
-_FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ \t]*((?:[!-~](?:[ -~]*[!-~])?)?)[ \t]*")
-_LENGTH = re.compile(rb"0|[1-9][0-9]{0,17}")
-_HARMLESS = frozenset(
-    (
-        b"accept",
-        b"accept-encoding",
-        b"accept-language",
-        b"authorization",
-        b"cache-control",
-        b"connection",
-        b"content-length",
-        b"content-type",
-        b"host",
-        b"pragma",
-        b"user-agent",
-    )
+REQUEST_LINE = re.compile(
+    rb"(GET|POST|PUT|DELETE) (/[\w][\w.~%:@+,;=!$&'()*/?-]{0,4095}) HTTP/1\.1\r\n"
 )
+"""The first line of a simple request."""
+_REQUEST = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) [!-~]+ HTTP/1\.1\r\n")
+_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")  # RFC 9110 §5.6.2
+_SIMPLE_NAME = re.compile(
+    r"accept(-encoding|-language)?|authorization|baggage|cache-control|cdn-loop|cf-.*|connection"
+    r"|content-(length|type)|cookie|forwarded|host|idempotency-key|if-(none-)?match|pragma"
+    r"|sentry-trace|trace(parent|state)|user-agent|via|x-.*"
+)
+"""Headers that mean nothing to aiohttp's parser or to `Origins`, or that `HeadReader` checks."""
 
 
 class Head(Struct, frozen=True):
-    """Summary of a request's headers.
+    """The headers of a request.
 
     Attributes:
         length: body size in bytes; -1 if only the parser can determine it, or no request follows.
-        plain: the Host is valid, request and response are JSON, and no header other than
-            Authorization affects the result.
-        authorization: the Authorization header, or None.
-        has_content_type: whether there is a Content-Type header.
+        headers: None unless the head is simple and its Host is valid.
     """
 
     length: int
-    plain: bool
-    authorization: str | None = None
-    has_content_type: bool = False
+    headers: CIMultiDict[str] | None = None
 
 
-_UNUSUAL = Head(-1, False)
+_UNUSUAL = Head(-1)
 
 
 class HeadReader:
@@ -68,71 +57,67 @@ class HeadReader:
 
     Args:
         is_known_host: returns whether a Host header is valid for this node.
+
+    Attributes:
+        served: number of requests that were served without aiohttp's parser.
     """
 
     def __init__(self, is_known_host: Callable[[str], bool]) -> None:
         self._is_known_host = is_known_host
-        self._cache: dict[bytes, Head] = {}
+        self._heads: dict[bytes, Head] = {}
+        self._lines: dict[str, tuple[str, str]] = {}  # only those with a simple name
+        self.served = 0
 
     def read(self, block: bytes) -> Head:
-        """Summarize the headers of a request.
-
-        Args:
-            block: the header lines, each ending in CR LF, and the final empty line.
-        """
-        return self._cache.get(block) or self._parse(block)
+        """Read the header lines of a request, without the last CR LF and the empty line."""
+        return self._heads.get(block) or self._parse(block)
 
     def _parse(self, block: bytes) -> Head:
-        fields = _fields(block)
-        length = -1 if fields is None else _length(fields)
-        if fields is None or length < 0:
+        known, lines = self._lines, block.decode("latin-1").split("\r\n", MAX_HEADERS)
+        is_simple = is_repeated = len(block) <= MAX_HEADER_BYTES
+        if len(lines) > MAX_HEADERS:
             return _UNUSUAL
-        known = b"host" in fields and self._is_known_host(fields[b"host"].decode())
-        short = len(block) <= MAX_HEADER_BYTES
-        credential = fields.get(b"authorization")
-        plain = known and short and _is_plain(fields, length)
-        authorization = None if credential is None else credential.decode()
-        head = Head(length, plain, authorization, b"content-type" in fields)
-        # An unknown host is not cached: it may become known after its first request.
-        if known and short:
-            if len(self._cache) >= _CACHE_SIZE:
-                self._cache.clear()
-            self._cache[block] = head
+        found = list(map(known.get, lines))
+        while None in found:
+            at = found.index(None)
+            name, colon, value = lines[at].partition(":")
+            value, is_repeated = value.strip(" \t"), False
+            is_allowed = _is_simple(name) if len(name) <= _MAX_NAME else None
+            if is_allowed is None or not (colon and value.isascii() and value.isprintable()):
+                return _UNUSUAL
+            field = found[at] = name.lower(), value
+            is_simple = is_simple and is_allowed
+            if is_simple:
+                if len(known) >= CACHE_SIZE:
+                    known.clear()
+                known[lines[at]] = field
+        fields = dict(cast("list[tuple[str, str]]", found))
+        length = _length(fields) if len(fields) == len(lines) else -1
+        is_known = "host" in fields and self._is_known_host(fields["host"])
+        if not (is_simple and is_known and 0 <= length <= MAX_BODY):
+            return Head(length)
+        head = Head(length, CIMultiDict(fields))
+        if is_repeated:  # a head with a request id or an idempotency key never comes again
+            if len(self._heads) >= CACHE_SIZE:
+                self._heads.clear()
+            self._heads[block] = head
         return head
 
 
-def _fields(block: bytes) -> dict[bytes, bytes] | None:
-    """Return the headers by lower-case name; None if a line is unusual or a name is repeated."""
-    fields: dict[bytes, bytes] = {}
-    for line in block.removesuffix(END).split(b"\r\n"):
-        found = _FIELD.fullmatch(line)
-        if found is None:
-            return None
-        name = found[1].lower()
-        if name in fields:
-            return None
-        fields[name] = found[2]
-    return fields
+@lru_cache(maxsize=CACHE_SIZE)
+def _is_simple(name: str) -> bool | None:
+    """Return whether a simple head may have this header; None if it is not a valid name."""
+    return _SIMPLE_NAME.fullmatch(name.lower()) is not None if _NAME.fullmatch(name) else None
 
 
-def _length(fields: dict[bytes, bytes]) -> int:
-    if b"transfer-encoding" in fields:
+def _length(fields: dict[str, str]) -> int:
+    if "transfer-encoding" in fields:
         return -1
-    if fields.get(b"connection", b"keep-alive").lower() != b"keep-alive":
+    if "connection" in fields and fields["connection"].lower() != "keep-alive":
         return -1  # it is the last request, or an upgrade
-    length = fields.get(b"content-length", b"0")
-    return int(length) if _LENGTH.fullmatch(length) else -1
-
-
-def _is_plain(fields: dict[bytes, bytes], length: int) -> bool:
-    media = fields.get(b"content-type", JSON.encode()).decode()
-    accept = fields.get(b"accept")
-    return (
-        length <= MAX_BODY
-        and fields.keys() <= _HARMLESS
-        and media_type(media) == JSON
-        and not prefers_msgpack(None if accept is None else accept.decode(), media)
-    )
+    text = fields.get("content-length", "0")
+    is_number = text.isdigit() and len(text) <= 18 and (text[0] != "0" or text == "0")
+    return int(text) if is_number else -1
 
 
 class BoundaryTracker:
@@ -178,7 +163,7 @@ class BoundaryTracker:
                 self.lost = len(data) > _MAX_PARTIAL_HEAD
                 break
             line = _REQUEST.match(data)
-            length = -1 if line is None else self._heads.read(data[line.end() : end + 4]).length
+            length = -1 if line is None else self._heads.read(data[line.end() : end]).length
             if length < 0:
                 self.lost = True
                 break

@@ -39,8 +39,11 @@ class Origins:
         """Raise Forbidden if the Host is unknown or the request is cross-site."""
         headers = request.headers
         host = headers.get("Host")
-        if host is not None and host not in self._known:
-            self._check_host(host)
+        if host is not None and not self.is_known_host(host):
+            raise Forbidden(
+                f"{host[:200]!r} is not a host name of this node; add it to http.hosts",
+                reason="unknown-host",
+            )
         site = headers.get("Sec-Fetch-Site")
         if site is not None and site not in _TRUSTED_SITES and not _follows_link(request):
             raise Forbidden("cross-site requests are not allowed", reason="cross-site")
@@ -59,16 +62,10 @@ class Origins:
         if authority in self._known:
             return True
         host = host_of(authority)
-        return host in self._hosts or is_ip(host)
-
-    def _check_host(self, authority: str) -> None:
-        if not self.is_known_host(authority):
-            raise Forbidden(
-                f"{authority[:200]!r} is not a host name of this node; add it to http.hosts",
-                reason="unknown-host",
-            )
-        if len(self._known) < _CACHE_SIZE:
+        is_known = host in self._hosts or is_ip(host)
+        if is_known and len(self._known) < _CACHE_SIZE:
             self._known.add(authority)
+        return is_known
 
 
 def _follows_link(request: BaseRequest) -> bool:

@@ -11,14 +11,16 @@ from functools import partial
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
 from raftcoord.errors import LimitReached, RaftcoordError
-from raftcoord.server.api.large import encode_ahead
+from raftcoord.server.api.large import encode_ahead, is_large
 from raftcoord.server.api.media import wants_msgpack
 from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import serialize
+from raftcoord.server.api.response import CLOSE, KEEP_ALIVE, SerializedResponse
 from raftcoord.server.api.streaming import EventStream, FileStream
+from raftcoord.server.gateway.request_ids import given_id
 from raftcoord.server.http.connection import Connection
 from raftcoord.server.http.dispatch import HttpApp
-from raftcoord.server.http.fast_path import FastConnection, FastPath, is_supported
+from raftcoord.server.http.heads import HeadReader
+from raftcoord.server.http.reading import ReadingConnection, is_supported
 from raftcoord.server.http.stream import StreamSocket
 from raftcoord.server.operations.quotas import network
 
@@ -29,15 +31,17 @@ class HttpServer(Server):
     Args:
         limit: maximum number of open connections; further ones are closed immediately.
         per_address: maximum number of connections from one address; 0 disables this limit.
-        fast_path: whether plain lock requests may bypass aiohttp.
+        read_heads: whether `ReadingConnection` is used. If not, aiohttp parses every request.
     """
 
     def __init__(
-        self, app: HttpApp, limit: int, *, per_address: int = 0, fast_path: bool = True
+        self, app: HttpApp, limit: int, *, per_address: int = 0, read_heads: bool = True
     ) -> None:
         # When a client disconnects, its handler is cancelled, which undoes its acquire.
         super().__init__(self._serve, handler_cancellation=True)
-        self.fast_path = FastPath(app) if fast_path and is_supported() else None
+        self.heads = (
+            HeadReader(app.origins.is_known_host) if read_heads and is_supported() else None
+        )
         self.app = app
         self._limit = limit
         self._per_address = per_address
@@ -45,9 +49,9 @@ class HttpServer(Server):
         self._by_network: Counter[str] = Counter()
 
     def __call__(self) -> RequestHandler:
-        if self.fast_path is None:
+        if self.heads is None:
             return Connection(self, self.app)
-        return FastConnection(self, self.fast_path)
+        return ReadingConnection(self, self.app, self.heads)
 
     @property
     def free_connections(self) -> int:
@@ -91,28 +95,33 @@ class HttpServer(Server):
             self.app.request_finished()
 
     async def _respond(self, http: BaseRequest) -> StreamResponse:
-        app, request = self.app, Request.of(http, http.method, _target(http))
+        app = self.app
+        request = Request(http.method, _target(http), http.headers, http.transport, None, http)
         try:
             app.origins.check(http)
         except RaftcoordError as error:
-            response = app.error_response(error, http.method, http.raw_path)
+            request.id = given_id(request.headers)
+            response = app.error_response(error, request)
         else:
             response = await app.handle(request)
-        response.headers += app.request_log.header(request)
         if response.upgrade:
             return StreamSocket(app)
-        if response.messages is not None:
+        if response.messages is not None or response.file is not None:
+            response.headers += app.request_log.header(request)
+            if response.file is not None:
+                return FileStream(response, response.file, response.revision)
             return EventStream(response, response.messages, response.revision)
-        if response.file is not None:
-            return FileStream(response, response.file, response.revision)
-        if not http.content.is_eof():
-            response.close = True
-        await encode_ahead(response, app.context.pacer, msgpack=wants_msgpack(http))
-        serialized = serialize(response, http, response.revision or app.revision())
-        if response.wait is not None:
-            abandon = app.context.gateway.acquires.abandon
-            serialized.on_write_failed = partial(abandon, response.wait)
-        return serialized
+        keep_alive = http.keep_alive and http.content.is_eof()
+        connection = CLOSE if not keep_alive else b"" if http.version.minor else KEEP_ALIVE
+        abandon = partial(app.context.gateway.abandon, request.sent)
+        try:
+            if is_large(response):
+                await encode_ahead(response, app.context.pacer, wants_msgpack(http.headers))
+        except asyncio.CancelledError:
+            abandon()
+            raise
+        data, rest = app.serialize(request, response, connection)
+        return SerializedResponse(data, keep_alive, rest, abandon)
 
 
 def _target(http: BaseRequest) -> str:

@@ -28,7 +28,6 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.access import (
     BeginAccess,
-    Caller,
     DeleteCredential,
     DeleteIdentity,
     DeleteRole,
@@ -44,7 +43,6 @@ from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.operations.audit_file import AuditFile
-from raftcoord.server.operations.request_metrics import PendingRequest
 
 _NOT_AUDITED: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
 _REFUSED: Final = (401, 403)
@@ -109,17 +107,15 @@ class Audit:
                     **self._request_ids(request.seq),
                 )
 
-    def withheld(
-        self, request: PendingRequest, command: Command, caller: Caller, error: RaftcoordError
-    ) -> None:
+    def withheld(self, request: Request, command: Command, error: RaftcoordError) -> None:
         """Record that an acquire's rejection was withheld because the caller has lost access."""
         self._record(
-            identity=caller.identity or None,
-            credential=caller.credential or None,
+            identity=request.caller.identity or None,
+            credential=request.caller.credential or None,
             what=str(command.__struct_config__.tag),
             resource=_command_resources(command, error),
             outcome=error.slug,
-            **({} if request.submission is None else self._request_ids(request.submission.seq)),
+            **({} if request.sent is None else self._request_ids(request.sent.seq)),
         )
 
     def snapshot_installed(self, revision: int) -> None:
@@ -162,7 +158,7 @@ class Audit:
                 outcome=slug or ("done" if response.status < 400 else "unanswered"),
                 revision=response.revision or None,
                 request=name(request),
-                address=_address(request),
+                address=normalize(request.address) or None,
             )
 
     def _record(self, **fields: Any) -> None:
@@ -223,15 +219,9 @@ def _request_resources(route: Route, request: Request, response: Response) -> li
 
 def _public_credential(request: Request) -> str | None:
     """Return the public part of an unknown or revoked credential, if it is well formed."""
-    found = _PUBLIC.fullmatch(request.http.headers.get("Authorization", ""))
+    found = _PUBLIC.fullmatch(request.headers.get("Authorization", ""))
     return None if found is None else found[1]
 
 
 def _sanitized(text: str) -> str:
     return text[:_MAX_TEXT].encode("utf-8", "replace").decode()
-
-
-def _address(request: Request) -> str | None:
-    transport = request.http.transport
-    found = None if transport is None else transport.get_extra_info("peername")
-    return normalize(str(found[0])) if isinstance(found, tuple) else None

@@ -11,11 +11,11 @@ from math import inf
 from typing import Any, Final
 
 from raftcoord.consensus.slowness import RateLimitedLogger
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Handler
-from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.gateway.gateway import Gateway, Sent
 from raftcoord.server.gateway.request_ids import HEADER
-from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
+from raftcoord.server.operations.request_metrics import RequestMetrics
 
 _PROBES: Final = ("/readyz",)
 """Paths for which a 5xx status is a normal response and is not logged."""
@@ -48,64 +48,62 @@ class RequestLog:
         self._read_count = 0
         self._late, self._failed = RateLimitedLogger(), RateLimitedLogger()
 
-    def header(self, request: PendingRequest) -> bytes:
+    def header(self, request: Request) -> bytes:
         """Return the X-Request-Id header line for the response."""
-        if not request.id and request.submission is not None:  # the common case, kept cheap
-            return self._gateway.submissions.header % request.submission.seq
+        if not request.id and request.sent is not None:  # the common case, kept cheap
+            return self._gateway.submissions.header % request.sent.seq
         return f"{HEADER}: {self.name(request)}\r\n".encode()
 
-    def name(self, request: PendingRequest) -> str:
+    def name(self, request: Request) -> str:
         """Return the request's id, assigning one if necessary."""
         if not request.id:
-            if request.submission is not None:
-                request.id = request.submission.id
+            if request.sent is not None:
+                request.id = self._command_id(request.sent)
             else:
                 self._read_count += 1
                 request.id = f"{self._gateway.submissions.prefix}r{self._read_count}"
         return request.id
 
-    def _report(
-        self, handler: Handler | None, response: Response, request: PendingRequest, took: float
-    ) -> None:
-        if response.status >= 500:
-            self._log_failed(handler, response, request, took)
-        else:
-            self._log_slow(response, request, took)
+    def _command_id(self, sent: Sent) -> str:
+        """Return a command's id in the audit log and on other nodes."""
+        return f"{self._gateway.submissions.prefix}{sent.seq}"
 
-    def _log_slow(self, response: Response, request: PendingRequest, took: float) -> None:
-        waited = request.waited + (0.0 if request.wait is None else request.wait.waited())
+    def _report(self, request: Request, response: Response, took: float) -> None:
+        if response.status >= 500:
+            self._log_failed(request, response, took)
+        else:
+            self._log_slow(request, response, took)
+
+    def _log_slow(self, request: Request, response: Response, took: float) -> None:
+        waited = request.waited + (0.0 if request.sent is None else request.sent.waited())
         if took - waited > self._slow and self._late.passes(self._requests.now()):
-            about = self._fields(response, request, took, waited)
+            about = self._fields(request, response, took, waited)
             self._late.say(logging.WARNING, "slow request", about)
 
-    def _log_failed(
-        self, handler: Handler | None, response: Response, request: PendingRequest, took: float
-    ) -> None:
-        route = self._requests.routes.get(handler) if handler is not None else None
+    def _log_failed(self, request: Request, response: Response, took: float) -> None:
+        route = self._requests.routes.get(request.handler)
         if route is not None and route.path in _PROBES:
             return
         problem = response.value
         problem["request_id"] = self.name(request)
         if self._failed.passes(self._requests.now()):
-            about = self._fields(response, request, took, request.waited)
+            about = self._fields(request, response, took, request.waited)
             about |= {key: problem[key] for key in ("type", "incident") if key in problem}
             self._failed.say(logging.WARNING, "request failed", about)
 
     def _fields(
-        self, response: Response, request: PendingRequest, took: float, waited: float
+        self, request: Request, response: Response, took: float, waited: float
     ) -> dict[str, Any]:
-        method, target = request.line()
-        ids = {"request": self.name(request)}
-        if request.submission is not None and request.submission.id != request.id:
-            ids["command"] = request.submission.id  # its id in the audit log and on other nodes
-        spent = {"waited": waited}
-        if request.submission is not None:
-            spent["no_leader"] = request.submission.idle()
+        ids, spent = {"request": self.name(request)}, {"waited": waited}
+        if request.sent is not None:
+            if (command := self._command_id(request.sent)) != request.id:
+                ids["command"] = command
+            spent["no_leader"] = request.sent.idle()
         spent |= self._held_up(request.began)
         return {
             **ids,
-            "method": method,
-            "path": target.partition("?")[0][:300],  # the query may contain a lock's secret value
+            "method": request.method,
+            "path": request.path[:300],  # the query may contain a lock's secret value
             "status": response.status,
             "seconds": round(took, 3),
             **{what: round(seconds, 3) for what, seconds in spent.items() if seconds},

@@ -4,13 +4,12 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from raftcoord.consensus.timing import Timing
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.gateway.in_flight import GroupMember, Submission
-from raftcoord.server.gateway.waiters import AcquireWait
 
 
 class RouteTiming(NamedTuple):
@@ -21,33 +20,7 @@ class RouteTiming(NamedTuple):
     timing: Timing
 
 
-class PendingRequest(Protocol):
-    """Fields of a request that metrics and logs use.
-
-    Attributes:
-        id: request id; "" until one is assigned.
-        began: arrival time by `RequestMetrics.now`.
-        submission: the request's command, if any.
-        wait: the request's acquire, if any.
-        waited: seconds spent in other waits that the client asked for.
-    """
-
-    id: str
-
-    @property
-    def began(self) -> float: ...
-    @property
-    def submission(self) -> Submission | GroupMember | None: ...
-    @property
-    def wait(self) -> AcquireWait | None: ...
-    @property
-    def waited(self) -> float: ...
-
-    def line(self) -> tuple[str, str]:
-        """Return the method and the target."""
-
-
-OnUnusual = Callable[[Handler | None, Response, PendingRequest, float], None]
+OnUnusual = Callable[[Request, Response, float], None]
 """Callback for a slow or failed request; the last argument is its duration in seconds."""
 
 
@@ -72,15 +45,13 @@ class RequestMetrics:
         self.slow = inf
         self.unusual: OnUnusual = lambda *_: None
 
-    def answered(
-        self, handler: Handler | None, response: Response, request: PendingRequest
-    ) -> None:
+    def answered(self, request: Request, response: Response) -> None:
         """Record a completed request."""
         status = response.status
         took = self.now() - request.began
-        self.timings[handler, status].add(took)
+        self.timings[request.handler, status].add(took)
         if took > self.slow or status >= 500:
-            self.unusual(handler, response, request, took)
+            self.unusual(request, response, took)
 
     def counted(self) -> Iterator[RouteTiming]:
         """Yield the histogram of each route and status."""

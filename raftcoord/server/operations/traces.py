@@ -40,11 +40,11 @@ class Traces:
 
     def begin(self, request: Request) -> Any:
         """Start a request's span. Return None if the request is untraced or not sampled."""
-        if TRACE not in request.http.headers:
+        if TRACE not in request.headers:
             return None
         span = self._tracer.start_span(
             request.method,
-            context=self._context(request.http.headers),
+            context=self._context(request.headers),
             kind=self._api.SpanKind.SERVER,
             attributes={
                 "http.request.method": request.method,

@@ -1,5 +1,5 @@
-"""The handlers of the API, in one module per resource. Each module exports its `ROUTES`.
+"""The routes of the API, in one module per resource. Each module exports its `ROUTES`.
 
-A handler validates the request, submits a command or runs a query, and builds the response. Its
-docstring is published in /openapi.json.
+A route that submits one command or runs one query is built by `declare`. Any other has a handler, a
+coroutine from the request to the response. The docstrings of both are published in /openapi.json.
 """

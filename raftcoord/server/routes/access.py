@@ -1,8 +1,7 @@
 """/v1/access, /v1/identities and /v1/roles: management of access control."""
 
-from typing import Any
-
-from msgspec import Struct
+from functools import partial
+from typing import Annotated, Any
 
 from raftcoord.commands import bounds
 from raftcoord.commands.access import (
@@ -21,9 +20,11 @@ from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Credential, new_credential
+from raftcoord.server.api.bodies import Body, Fields, body_of
 from raftcoord.server.api.conditions import Condition
+from raftcoord.server.api.fields import Allowed
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
@@ -34,32 +35,29 @@ from raftcoord.server.context import (
     list_by_name,
     read,
     submit,
-    to_response,
 )
-from raftcoord.server.routes.sessions import EMPTY_BODY
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 
 
-class _Begin(Struct, forbid_unknown_fields=True, gc=False):
-    identity: str
+class _Begin(Fields):
+    identity: fields.Name
 
 
-class _Role(Struct, forbid_unknown_fields=True, gc=False):
-    rules: tuple[Rule, ...]
+class _Role(Fields):
+    rules: Annotated[tuple[Rule, ...], Allowed("a list of {verb, kind, prefix?}, at most 256")]
 
 
-class _Identity(Struct, forbid_unknown_fields=True, gc=False):
-    roles: tuple[str, ...]
+class _Identity(Fields):
+    roles: Annotated[tuple[str, ...], Allowed("a list of at most 64 existing roles")]
 
 
-_BEGIN = Body(_Begin, {"identity": fields.NAME_ALLOWED})
-_ROLE = Body(_Role, {"rules": "a list of {verb, kind, prefix?}, at most 256"})
-_IDENTITY = Body(_Identity, {"roles": "a list of at most 64 existing roles"})
+_BEGIN, _EMPTY = Body(_Begin), body_of(Fields)
 
 
 async def begin(context: AppContext, request: Request) -> Response:
     """Enable access control and create the first administrator."""
-    name = fields.name("identity", (await _unkeyed_body(request, _BEGIN)).identity)
+    name = (await _unkeyed_body(request, _BEGIN)).identity
     credential = new_credential()
     return await _issue(
         context, request, name, credential, BeginAccess(name, credential.public, credential.digest)
@@ -81,7 +79,7 @@ async def get_access(context: AppContext, request: Request) -> Response:
 
 async def add_credential(context: AppContext, request: Request) -> Response:
     """Create a credential for an identity."""
-    await _unkeyed_body(request, EMPTY_BODY)
+    await _unkeyed_body(request, _EMPTY)
     name, credential = fields.name("name", request.names[0]), new_credential()
     return await _issue(
         context,
@@ -94,7 +92,7 @@ async def add_credential(context: AppContext, request: Request) -> Response:
 
 async def _unkeyed_body(request: Request, body: Body[Any]) -> Any:
     request.query()
-    if IDEMPOTENCY_KEY in request.http.headers:
+    if IDEMPOTENCY_KEY in request.headers:
         # The response would be stored under the key, and credentials are never stored.
         raise Malformed(
             f"{IDEMPOTENCY_KEY} is not supported by this route",
@@ -119,58 +117,46 @@ async def _issue(
     return Response(payload, result.revision, headers=NO_STORE)
 
 
-async def delete_credential(context: AppContext, request: Request) -> Response:
+def delete_credential(context: AppContext, request: Request) -> DeleteCredential:
     """Revoke a credential."""
-    public = _name(request).partition(".")[0]  # never echo the secret part
-    return await _change(context, request, DeleteCredential(public))
+    public = fields.name("name", request.names[0]).partition(".")[0]  # never echo the secret part
+    return DeleteCredential(public)
 
 
-async def put_identity(context: AppContext, request: Request) -> Response:
+def put_identity(context: AppContext, request: Request, body: _Identity) -> PutIdentity:
     """Create an identity or replace its roles."""
-    name, exists = _name(request), _exists(request)
-    roles = (await request.body(_IDENTITY)).roles
-    roles = tuple(dict.fromkeys(roles))
+    exists, roles = _exists(request), tuple(dict.fromkeys(body.roles))
     # One entry too many is enough for the state machine to reject the command.
     roles = tuple([fields.name("roles", role) for role in roles[: bounds.ROLES_OF_ONE + 1]])
-    return await _change(context, request, PutIdentity(name, roles, exists))
+    return PutIdentity(request.names[0], roles, exists)
 
 
-async def delete_identity(context: AppContext, request: Request) -> Response:
+def delete_identity(context: AppContext, request: Request) -> DeleteIdentity:
     """Delete an identity."""
-    return await _change(context, request, DeleteIdentity(_name(request)))
+    return DeleteIdentity(request.names[0])
 
 
-async def put_role(context: AppContext, request: Request) -> Response:
+def put_role(context: AppContext, request: Request, body: _Role) -> PutRole:
     """Create a role or replace its rules."""
-    name, exists = _name(request), _exists(request)
-    rules = (await request.body(_ROLE)).rules[: bounds.RULES + 1]  # see `put_identity`
+    exists, rules = _exists(request), body.rules[: bounds.RULES + 1]  # see `put_identity`
     for rule in rules:
         if rule.prefix:
             fields.text("rules.prefix", rule.prefix)
-    return await _change(context, request, PutRole(name, rules, exists))
+    return PutRole(request.names[0], rules, exists)
 
 
-async def delete_role(context: AppContext, request: Request) -> Response:
+def delete_role(context: AppContext, request: Request) -> DeleteRole:
     """Delete a role."""
-    return await _change(context, request, DeleteRole(_name(request)))
-
-
-def _name(request: Request) -> str:
-    request.query()
-    return fields.name("name", request.names[0])
+    return DeleteRole(request.names[0])
 
 
 def _exists(request: Request) -> bool | None:
     """Return `Condition.exists`. Identities and roles have no versions, so only `*` can match."""
-    condition = Condition.of(request.http)
+    condition = Condition.of(request.headers)
     if not condition.versions or condition.versions[0] is not None:
         text = "identities and roles have no entity tags"
         raise PreconditionFailed(text, name=request.names[0])
     return condition.exists
-
-
-async def _change(context: AppContext, request: Request, command: Any) -> Response:
-    return to_response(await submit(context, request, command), _changed)
 
 
 def _changed(reply: AccessChanged) -> schemas.AccessChanged:
@@ -205,22 +191,23 @@ def _role(context: AppContext, found: RoleView) -> schemas.Role:
 
 
 _ONE_IDENTITY, _ONE_ROLE = "/v1/identities/{name}", "/v1/roles/{name}"
+_change = partial(declare.write, schema=schemas.AccessChanged, render=_changed)
 
 ROUTES = (
     Route("GET", "/v1/access", get_access, schemas.Access, query=READ_PARAMS),
     Route("POST", "/v1/access:begin", begin, schemas.CredentialGiven, _BEGIN),
     Route("GET", "/v1/identities", list_identities, schemas.Identities, query=LIST_PARAMS),
-    Route("PUT", _ONE_IDENTITY, put_identity, schemas.AccessChanged, _IDENTITY, conditional=True),
-    Route("DELETE", _ONE_IDENTITY, delete_identity, schemas.AccessChanged),
+    _change("PUT", _ONE_IDENTITY, put_identity, conditional=True),
+    _change("DELETE", _ONE_IDENTITY, delete_identity),
     Route(
         "POST",
         "/v1/identities/{name}/credentials",
         add_credential,
         schemas.CredentialGiven,
-        EMPTY_BODY,
+        _EMPTY,
     ),
-    Route("DELETE", "/v1/credentials/{id}", delete_credential, schemas.AccessChanged),
+    _change("DELETE", "/v1/credentials/{id}", delete_credential),
     Route("GET", "/v1/roles", list_roles, schemas.Roles, query=LIST_PARAMS),
-    Route("PUT", _ONE_ROLE, put_role, schemas.AccessChanged, _ROLE, conditional=True),
-    Route("DELETE", _ONE_ROLE, delete_role, schemas.AccessChanged),
+    _change("PUT", _ONE_ROLE, put_role, conditional=True),
+    _change("DELETE", _ONE_ROLE, delete_role),
 )

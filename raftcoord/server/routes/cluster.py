@@ -1,27 +1,31 @@
 """/v1/cluster and /v1/snapshot: membership, leadership transfer and backups."""
 
 import time
-
-from msgspec import Struct
+from typing import Annotated
 
 from raftcoord.commands import BackupRecorded, Kind, Need, RecordBackup
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.bodies import Body, Fields
+from raftcoord.server.api.fields import Allowed
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds, submit, to_response
+from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds
 from raftcoord.server.operations.health import is_cut_off, problems_of, tolerated_failures
 from raftcoord.server.operations.members import Members, members_of
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 
 
-class _Transfer(Struct, forbid_unknown_fields=True, gc=False):
-    to: str | None = None
+class _Transfer(Fields):
+    to: Annotated[
+        str | None, Allowed("a voting member; defaults to the most up-to-date one", fields.name)
+    ] = None
 
 
-_TRANSFER = Body(_Transfer, {"to": "a voting member; defaults to the most up-to-date one"})
+_TRANSFER = Body(_Transfer)
 
 
 async def get_cluster(context: AppContext, request: Request) -> Response:
@@ -82,13 +86,12 @@ async def transfer(context: AppContext, request: Request) -> Response:
     """Transfer leadership to another member."""
     request.query()
     body = await request.body(_TRANSFER)
-    to = None if body.to is None else fields.name("to", body.to)
-    status = await _members(context, request, transfer).transfer(to)
+    status = await _members(context, request, transfer).transfer(body.to)
     return Response({"leader": status.leader, "term": status.term}, status.revision)
 
 
 def _members(context: AppContext, request: Request, handler: Handler) -> Members:
-    if IDEMPOTENCY_KEY in request.http.headers:
+    if IDEMPOTENCY_KEY in request.headers:
         # These requests bypass the state machine, which stores the responses for idempotency keys.
         raise Malformed(
             f"{IDEMPOTENCY_KEY} is not supported by this route",
@@ -121,11 +124,9 @@ async def get_snapshot(context: AppContext, request: Request) -> Response:
     return Response(None, file.revision, headers=NO_STORE + headers, file=file)
 
 
-async def record_backup(context: AppContext, request: Request) -> Response:
+def record_backup(context: AppContext, request: Request) -> RecordBackup:
     """Record that a backup has been stored. Only the client knows that its download is safe."""
-    request.query()
-    result = await submit(context, request, RecordBackup(round(time.time() * 1000)))
-    return to_response(result, _recorded)
+    return RecordBackup(round(time.time() * 1000))
 
 
 def _recorded(reply: BackupRecorded) -> schemas.BackupRecorded:
@@ -137,5 +138,5 @@ ROUTES = (
     Route("DELETE", "/v1/cluster/members/{id}", remove_member, schemas.MemberRemoved),
     Route("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
     Route("GET", "/v1/snapshot", get_snapshot, id_prefix="snapshot"),
-    Route("POST", "/v1/snapshot/saved", record_backup, schemas.BackupRecorded),
+    declare.write("POST", "/v1/snapshot/saved", record_backup, schemas.BackupRecorded, _recorded),
 )

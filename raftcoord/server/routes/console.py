@@ -44,7 +44,7 @@ _LINKS: Final = {
 async def welcome(context: AppContext, request: Request) -> Response:
     """Get the web console in a browser, or a short description of the node otherwise."""
     request.query()
-    if accepts_html(request.http):
+    if accepts_html(request.headers):
         return _page(context, request, "console.html")
     status = context.status()
     view: schemas.Welcome = {
@@ -87,7 +87,7 @@ def _page(context: AppContext, request: Request, name: str) -> Response:
 def _file_response(request: Request, asset: File, security: bytes) -> Response:
     # Always revalidate, so that a page never mixes files from before and after an upgrade.
     headers = b"ETag: %b\r\nCache-Control: no-cache\r\n%b" % (asset.tag.encode(), security)
-    if is_cached(request.http, asset.tag):
+    if is_cached(request.headers, asset.tag):
         return Response(None, status=304, headers=headers, media=asset.media)
     return Response(asset.data, headers=headers, media=asset.media)
 

@@ -1,8 +1,7 @@
 """/v1/elections: leader election. An election is a lock with a value that its leader publishes."""
 
-from typing import Any
-
-from msgspec import Struct
+from collections.abc import Callable
+from typing import Annotated, Any
 
 from raftcoord.commands import (
     AcquireCancelled,
@@ -20,153 +19,90 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
-from raftcoord.errors import Malformed
 from raftcoord.machine.locks.elections import ElectionView, TermView
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body, Request, parse_int
+from raftcoord.server.api.bodies import Fields
+from raftcoord.server.api.fields import Allowed
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     LIST_PARAMS,
     MAX_REVISION,
-    READ_PARAMS,
     AppContext,
     list_by_name,
-    read,
     seconds,
     seconds_ago,
     seconds_left,
-    submit,
-    to_response,
 )
-from raftcoord.server.routes.locks import owner_of
+from raftcoord.server.routes import declare
+from raftcoord.server.routes.locks import Cancel, Ttl, Wait, owner_of, require_lease
 from raftcoord.server.schemas import locks as schemas
 
-_TTL = "seconds, 0.001 to 86400"
-_VALUE = "a JSON value of at most 4096 bytes"
-_LEADER = {
-    "owner": fields.NAME_ALLOWED,
-    "token": "the token of the term",
-    "session": "the id of a session",
-}
+_Value = Annotated[
+    Any, Allowed(f"a JSON value of at most {bounds.META_BYTES} bytes", fields.any_value)
+]
 
 
-class _Campaign(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    session: fields.Id | None = None
-    ttl: float | None = None
-    wait: float = 0
-    value: Any = None
-    meta: dict[str, Any] | None = None
+class _Campaign(Fields):
+    owner: fields.Name
+    session: fields.Session = None
+    ttl: Ttl = None
+    wait: Wait = 0
+    value: _Value = None
+    meta: fields.Metadata = None
 
 
-class _Resign(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    token: fields.Id
-    session: fields.Id | None = None
+class _Resign(Fields):
+    owner: fields.Name
+    token: Annotated[fields.Id, Allowed("the token of the term")]
+    session: fields.Session = None
 
 
-class _Cancel(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    session: fields.Id | None = None
+class _Refresh(_Resign):
+    ttl: Ttl = None
 
 
-class _Refresh(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    token: fields.Id
-    session: fields.Id | None = None
-    ttl: float | None = None
+class _Proclaim(_Resign, kw_only=True):
+    value: _Value
 
 
-class _Proclaim(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    token: fields.Id
-    value: Any
-    session: fields.Id | None = None
-
-
-_CAMPAIGN = Body(
-    _Campaign,
-    {
-        "owner": fields.NAME_ALLOWED,
-        "session": "the id of a session",
-        "ttl": _TTL,
-        "wait": "seconds, 0, or 0.001 to 3600",
-        "value": _VALUE,
-        "meta": "a JSON object of at most 4096 bytes",
-    },
-)
-_RESIGN = Body(_Resign, _LEADER)
-_CANCEL = Body(_Cancel, _LEADER)
-_REFRESH = Body(_Refresh, {**_LEADER, "ttl": _TTL})
-_PROCLAIM = Body(_Proclaim, {**_LEADER, "value": _VALUE})
-
-
-async def campaign(context: AppContext, request: Request) -> Response:
+def campaign(context: AppContext, request: Request, body: _Campaign) -> AcquireLock:
     """Become the leader of an election, optionally waiting in its queue."""
-    name, body = await _parse(request, _CAMPAIGN)
-    if body.session is None and body.ttl is None:
-        raise Malformed("ttl is required without a session", field="ttl", allowed=_TTL)
-    command = AcquireLock(
-        ELECTION_PREFIX + name,
-        fields.name("owner", body.owner),
-        body.session,
-        _ttl(body.ttl),
-        fields.milliseconds("wait", body.wait, 0, bounds.WAIT),
-        candidacy(fields.any_value("value", body.value), fields.meta(body.meta)),
-    )
-    return to_response(await submit(context, request, command), _elected)
+    require_lease(body.session, body.ttl)
+    meta = candidacy(body.value, body.meta)
+    return AcquireLock(_lock(request), body.owner, body.session, body.ttl, body.wait, meta)
 
 
-async def resign(context: AppContext, request: Request) -> Response:
+def resign(context: AppContext, request: Request, body: _Resign) -> ReleaseLock:
     """Resign as leader."""
-    name, body = await _parse(request, _RESIGN)
-    owner = fields.name("owner", body.owner)
-    command = ReleaseLock(ELECTION_PREFIX + name, owner, body.token, body.session)
-    return to_response(await submit(context, request, command), _resigned)
+    return ReleaseLock(_lock(request), body.owner, body.token, body.session)
 
 
-async def refresh(context: AppContext, request: Request) -> Response:
+def refresh(context: AppContext, request: Request, body: _Refresh) -> RefreshLock:
     """Renew the leader's lease."""
-    name, body = await _parse(request, _REFRESH)
-    owner = fields.name("owner", body.owner)
-    command = RefreshLock(ELECTION_PREFIX + name, owner, body.token, body.session, _ttl(body.ttl))
-    return to_response(await submit(context, request, command), _refreshed)
+    return RefreshLock(_lock(request), body.owner, body.token, body.session, body.ttl)
 
 
-async def cancel(context: AppContext, request: Request) -> Response:
+def cancel(context: AppContext, request: Request, body: Cancel) -> CancelWait:
     """Withdraw a waiting candidate."""
-    name, body = await _parse(request, _CANCEL)
-    command = CancelWait(ELECTION_PREFIX + name, fields.name("owner", body.owner), body.session)
-    return to_response(await submit(context, request, command), _cancelled)
+    return CancelWait(_lock(request), body.owner, body.session)
 
 
-async def depose(context: AppContext, request: Request) -> Response:
+def depose(context: AppContext, request: Request) -> ForceRelease:
     """End the current leader's term by force."""
-    params = request.query("token")
-    name = fields.name("name", request.names[0])
-    command = ForceRelease(
-        ELECTION_PREFIX + name, parse_int(params, "token", None, 1, MAX_REVISION)
-    )
-    return to_response(await submit(context, request, command), _deposed)
+    token = parse_int(request.query("token"), "token", None, 1, MAX_REVISION)
+    return ForceRelease(_lock(request), token)
 
 
-async def proclaim(context: AppContext, request: Request) -> Response:
+def proclaim(context: AppContext, request: Request, body: _Proclaim) -> ProclaimValue:
     """Publish a new value as leader."""
-    name, body = await _parse(request, _PROCLAIM)
-    owner, value = fields.name("owner", body.owner), fields.any_value("value", body.value)
-    command = ProclaimValue(name, owner, body.token, value, body.session)
-    return to_response(await submit(context, request, command), _proclaimed)
+    return ProclaimValue(request.names[0], body.owner, body.token, body.value, body.session)
 
 
-async def get_election(context: AppContext, request: Request) -> Response:
+def get_election(context: AppContext, request: Request) -> Callable[[], schemas.Election]:
     """Get the leader, value and waiting candidates of an election."""
-    params = request.query(*READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    result = await read(
-        context, params, lambda: _view(context, context.machine.elections.get(name))
-    )
-    return Response(result.value, result.revision, headers=result.headers)
+    return lambda: _view(context, context.machine.elections.get(request.names[0]))
 
 
 async def list_elections(context: AppContext, request: Request) -> Response:
@@ -178,13 +114,9 @@ async def list_elections(context: AppContext, request: Request) -> Response:
     return await list_by_name(context, request, "elections", rows, _view)
 
 
-async def _parse(request: Request, decoder: Body[Any]) -> tuple[str, Any]:
-    request.query()
-    return fields.name("name", request.names[0]), await request.body(decoder)
-
-
-def _ttl(value: float | None) -> int | None:
-    return None if value is None else fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
+def _lock(request: Request) -> str:
+    """Return the name of the lock that underlies the election."""
+    return ELECTION_PREFIX + request.names[0]
 
 
 def _elected(reply: Granted) -> schemas.Elected:
@@ -257,13 +189,15 @@ def _term(context: AppContext, term: TermView) -> schemas.Term:
     return view
 
 
+_ELECTION = "/v1/elections/{name}"
+
 ROUTES = (
     Route("GET", "/v1/elections", list_elections, schemas.Elections, query=LIST_PARAMS),
-    Route("GET", "/v1/elections/{name}", get_election, schemas.Election, query=READ_PARAMS),
-    Route("DELETE", "/v1/elections/{name}", depose, schemas.Deposed, query=("token",)),
-    Route("POST", "/v1/elections/{name}/campaign", campaign, schemas.Elected, _CAMPAIGN),
-    Route("POST", "/v1/elections/{name}/refresh", refresh, schemas.Refreshed, _REFRESH),
-    Route("POST", "/v1/elections/{name}/resign", resign, schemas.Led, _RESIGN),
-    Route("POST", "/v1/elections/{name}/cancel", cancel, schemas.Cancelled, _CANCEL),
-    Route("POST", "/v1/elections/{name}/proclaim", proclaim, schemas.Led, _PROCLAIM),
+    declare.query("GET", _ELECTION, get_election, schemas.Election),
+    declare.write("DELETE", _ELECTION, depose, schemas.Deposed, _deposed, query=("token",)),
+    declare.write("POST", f"{_ELECTION}/campaign", campaign, schemas.Elected, _elected),
+    declare.write("POST", f"{_ELECTION}/refresh", refresh, schemas.Refreshed, _refreshed),
+    declare.write("POST", f"{_ELECTION}/resign", resign, schemas.Led, _resigned),
+    declare.write("POST", f"{_ELECTION}/cancel", cancel, schemas.Cancelled, _cancelled),
+    declare.write("POST", f"{_ELECTION}/proclaim", proclaim, schemas.Led, _proclaimed),
 )

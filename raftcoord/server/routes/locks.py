@@ -1,11 +1,9 @@
 """/v1/locks: exclusive locks, shared locks and semaphores, granted first in, first out."""
 
 from collections.abc import Callable, Iterator
-from functools import lru_cache
-from typing import Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec import Struct
 
 from raftcoord.commands import (
     AcquireCancelled,
@@ -20,15 +18,17 @@ from raftcoord.commands import (
     ReleaseLock,
     bounds,
 )
-from raftcoord.errors import Malformed, RaftcoordError
+from raftcoord.errors import Malformed
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.server.api import fields
+from raftcoord.server.api.bodies import Fields
 from raftcoord.server.api.encoded import Encoded
-from raftcoord.server.api.request import Body, Request, parse_int
+from raftcoord.server.api.fields import Allowed, Milliseconds
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Handler, Route
+from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     LIST_PARAMS,
     MAX_REVISION,
@@ -38,260 +38,125 @@ from raftcoord.server.context import (
     read,
     seconds,
     seconds_left,
-    submit,
-    to_response,
 )
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.steps import Steps
-
-_B = TypeVar("_B")
 
 FEW_HOLDERS = 8
 SMALL_META = 128
 HOLDER_BYTES = 256
 """Bytes of a page that each further holder of a lock counts for, besides its own."""
 
-_TTL = "seconds, 0.001 to 86400"
-_SESSION = "the id of a session"
-_TOKEN = "the token of the grant"
-_DELAY = "seconds, 0, or 0.001 to 3600"
+_TTL = fields.seconds(1, bounds.LOCK_TTL)
 _LIMIT = f"1 to {bounds.SEMAPHORE}, the permits of a semaphore"
-_PERMITS = "1 to limit"
+
+Ttl = Annotated[Milliseconds | None, _TTL]
+Wait = Annotated[Milliseconds, fields.seconds(0, bounds.WAIT)]
+Delay = Annotated[Milliseconds, fields.seconds(0, bounds.LOCK_DELAY)]
+Mode = Annotated[Literal["exclusive", "shared"], Allowed("exclusive or shared")]
+_Token = Annotated[fields.Id, Allowed("the token of the grant")]
 
 
-class _Acquire(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    session: fields.Id | None = None
-    ttl: float | None = None
-    wait: float = 0
-    meta: dict[str, Any] | None = None
-    mode: Literal["exclusive", "shared"] = "exclusive"
-    permits: int | None = None
-    limit: int | None = None
-    delay: float = 0
-    hold_at_least: float = 0
-    max_hold: float | None = None
-    reentrant: bool = False
+class _Acquire(Fields):
+    owner: fields.Name
+    session: fields.Session = None
+    ttl: Ttl = None
+    wait: Wait = 0
+    meta: fields.Metadata = None
+    mode: Mode = "exclusive"
+    permits: Annotated[int | None, Allowed("1 to limit")] = None
+    limit: Annotated[int | None, Allowed(_LIMIT)] = None
+    delay: Delay = 0
+    hold_at_least: Delay = 0
+    max_hold: Ttl = None
+    reentrant: Annotated[bool, Allowed("true or false")] = False
 
 
-class _Release(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    token: fields.Id
-    session: fields.Id | None = None
+class _Release(Fields):
+    owner: fields.Name
+    token: _Token
+    session: fields.Session = None
 
 
-class _Refresh(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    token: fields.Id
-    session: fields.Id | None = None
-    ttl: float | None = None
+class _Refresh(_Release):
+    ttl: Ttl = None
 
 
-class _Cancel(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    session: fields.Id | None = None
+class Cancel(Fields):
+    owner: fields.Name
+    session: fields.Session = None
 
 
-class _Check(Struct, forbid_unknown_fields=True, gc=False):
-    token: fields.Id
+class _Check(Fields):
+    token: _Token
 
 
-ALLOWED = {
-    "owner": fields.NAME_ALLOWED,
-    "session": _SESSION,
-    "ttl": _TTL,
-    "wait": "seconds, 0, or 0.001 to 3600",
-    "meta": "a JSON object of at most 4096 bytes",
-    "mode": "exclusive or shared",
-    "permits": _PERMITS,
-    "limit": _LIMIT,
-    "delay": _DELAY,
-    "hold_at_least": _DELAY,
-    "max_hold": _TTL,
-    "reentrant": "true or false",
-}
-"""Allowed values of the fields of an acquire."""
-
-_ACQUIRE = Body(_Acquire, ALLOWED)
-_RELEASE = Body(_Release, {"owner": fields.NAME_ALLOWED, "token": _TOKEN, "session": _SESSION})
-_REFRESH = Body(
-    _Refresh, {"owner": fields.NAME_ALLOWED, "token": _TOKEN, "session": _SESSION, "ttl": _TTL}
-)
-_CANCEL = Body(_Cancel, {"owner": fields.NAME_ALLOWED, "session": _SESSION})
-_CHECK = Body(_Check, {"token": _TOKEN})
-
-
-class Operation(Struct, frozen=True):
-    """Definition of a lock write, shared by its handler and by `http.dispatch.DirectRequest`.
-
-    Attributes:
-        body: decoder of the request body.
-        command: builds the command from the lock name and the decoded body.
-        render: builds the response body from the state machine's reply.
-        handler: the route's handler.
-        plain: builds the command from the lock name, the raw body and whether that is MessagePack.
-            Returns None unless the body is valid and has only the most common fields.
-        reply: type of the state machine's reply on success.
-    """
-
-    body: Body[Any]
-    command: Callable[[str, Any], Any]
-    render: Callable[[Any], Any]
-    handler: Handler
-    plain: Callable[[str, bytes, bool], Any]
-    reply: type
-
-
-class _PlainAcquire(Struct, forbid_unknown_fields=True, gc=False):
-    """Body of nearly all acquires. Reading it takes a fifth of the time of `_Acquire`."""
-
-    owner: str
-    session: fields.Id | None = None
-    ttl: float | None = None
-    wait: float = 0
-
-
-def _decoders(body: type[_B]) -> tuple[Callable[[bytes], _B], Callable[[bytes], _B]]:
-    """Return the JSON decoder and the MessagePack decoder of a body."""
-    return msgspec.json.Decoder(body).decode, msgspec.msgpack.Decoder(body).decode
-
-
-_decode_acquire = _decoders(_PlainAcquire)
-_decode_release = _decoders(_Release)
-_decode_refresh = _decoders(_Refresh)
-
-
-def _plain_acquire(name: str, data: bytes, msgpack: bool) -> AcquireLock | None:
-    try:
-        body = _decode_acquire[msgpack](data)
-        ttl = None if body.ttl is None else _cached_ttl(body.ttl)
-        if not body.owner.isascii() or (ttl is None and body.session is None):
-            return None
-        wait = _cached_wait(body.wait) if body.wait else 0
-        return AcquireLock(name, fields.name("owner", body.owner), body.session, ttl, wait)
-    except (ValueError, RaftcoordError):
-        return None
-
-
-def _plain_release(name: str, data: bytes, msgpack: bool) -> ReleaseLock | None:
-    try:
-        body = _decode_release[msgpack](data)
-        return _release_command(name, body) if body.owner.isascii() else None
-    except (ValueError, RaftcoordError):
-        return None
-
-
-def _plain_refresh(name: str, data: bytes, msgpack: bool) -> RefreshLock | None:
-    try:
-        body = _decode_refresh[msgpack](data)
-        return _refresh_command(name, body) if body.owner.isascii() else None
-    except (ValueError, RaftcoordError):
-        return None
-
-
-@lru_cache(maxsize=1_024)
-def _cached_wait(value: float) -> int:
-    return fields.milliseconds("wait", value, 0, bounds.WAIT)
-
-
-@lru_cache(maxsize=1_024)
-def _cached_ttl(value: float) -> int:
-    return fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
-
-
-async def acquire(context: AppContext, request: Request) -> Response:
+def acquire(context: AppContext, request: Request, body: _Acquire) -> AcquireLock:
     """Acquire a lock or semaphore permits, optionally waiting in the queue."""
-    command = await _command(ACQUIRE, request)
-    return to_response(await submit(context, request, command), ACQUIRE.render)
-
-
-async def release(context: AppContext, request: Request) -> Response:
-    """Release a lock."""
-    command = await _command(RELEASE, request)
-    return to_response(await submit(context, request, command), RELEASE.render)
-
-
-async def _command(operation: Operation, request: Request) -> Any:
-    request.query()
-    name = fields.name("name", request.names[0])
-    return operation.command(name, await request.body(operation.body))
-
-
-def _acquire_command(name: str, body: _Acquire) -> AcquireLock:
-    if body.session is None and body.ttl is None:
-        raise Malformed("ttl is required without a session", field="ttl", allowed=_TTL)
+    require_lease(body.session, body.ttl)
     return AcquireLock(
-        name,
-        fields.name("owner", body.owner),
+        request.names[0],
+        body.owner,
         body.session,
-        _ttl(body.ttl),
-        fields.milliseconds("wait", body.wait, 0, bounds.WAIT),
-        fields.meta(body.meta),
+        body.ttl,
+        body.wait,
+        body.meta,
         body.mode,
-        *_permits(body),
-        fields.milliseconds("delay", body.delay, 0, bounds.LOCK_DELAY),
-        fields.milliseconds("hold_at_least", body.hold_at_least, 0, bounds.LOCK_DELAY),
-        None if body.max_hold is None else _max_hold(body.max_hold),
+        _permits(body),
+        body.limit,
+        body.delay,
+        body.hold_at_least,
+        body.max_hold,
         body.reentrant,
     )
 
 
-def _max_hold(value: float) -> int:
-    return fields.milliseconds("max_hold", value, 1, bounds.LOCK_TTL)
+def require_lease(session: int | None, ttl: int | None) -> None:
+    """Raise Malformed if an acquire has neither a session nor a TTL."""
+    if session is None and ttl is None:
+        raise Malformed("ttl is required without a session", field="ttl", allowed=_TTL.text)
 
 
-def _permits(body: _Acquire) -> tuple[int | None, int | None]:
-    """Return a semaphore's permits and limit, or (None, None) for a lock."""
+def _permits(body: _Acquire) -> int | None:
+    """Return the permits that a semaphore is asked for, or None for a lock."""
     if body.limit is None:
         if body.permits is not None:
             raise Malformed("limit is required with permits", field="limit", allowed=_LIMIT)
-        return None, None
+        return None
     if body.mode != "exclusive":
         allowed = "omit it if limit is set"
         raise Malformed("a semaphore cannot have the mode shared", field="mode", allowed=allowed)
     fields.number("limit", body.limit, 1, bounds.SEMAPHORE)
     permits = 1 if body.permits is None else body.permits
     fields.number("permits", permits, 1, body.limit)
-    return permits, body.limit
+    return permits
 
 
-def _release_command(name: str, body: _Release) -> ReleaseLock:
-    return ReleaseLock(name, fields.name("owner", body.owner), body.token, body.session)
+def release(context: AppContext, request: Request, body: _Release) -> ReleaseLock:
+    """Release a lock."""
+    return ReleaseLock(request.names[0], body.owner, body.token, body.session)
 
 
-async def refresh(context: AppContext, request: Request) -> Response:
+def refresh(context: AppContext, request: Request, body: _Refresh) -> RefreshLock:
     """Renew the lease of a lock."""
-    command = await _command(REFRESH, request)
-    return to_response(await submit(context, request, command), REFRESH.render)
+    return RefreshLock(request.names[0], body.owner, body.token, body.session, body.ttl)
 
 
-def _refresh_command(name: str, body: _Refresh) -> RefreshLock:
-    owner = fields.name("owner", body.owner)
-    return RefreshLock(name, owner, body.token, body.session, _ttl(body.ttl))
-
-
-async def cancel(context: AppContext, request: Request) -> Response:
+def cancel(context: AppContext, request: Request, body: Cancel) -> CancelWait:
     """Remove a waiter from the queue of a lock."""
-    request.query()
-    name = fields.name("name", request.names[0])
-    body = await request.body(_CANCEL)
-    command = CancelWait(name, fields.name("owner", body.owner), body.session)
-    return to_response(await submit(context, request, command), _cancelled)
+    return CancelWait(request.names[0], body.owner, body.session)
 
 
-async def force_release(context: AppContext, request: Request) -> Response:
+def force_release(context: AppContext, request: Request) -> ForceRelease:
     """Release a lock by force."""
-    params = request.query("token")
-    name = fields.name("name", request.names[0])
-    command = ForceRelease(name, parse_int(params, "token", None, 1, MAX_REVISION))
-    return to_response(await submit(context, request, command), _forced)
+    token = parse_int(request.query("token"), "token", None, 1, MAX_REVISION)
+    return ForceRelease(request.names[0], token)
 
 
-async def check(context: AppContext, request: Request) -> Response:
+def check(context: AppContext, request: Request, body: _Check) -> Callable[[], dict[str, Any]]:
     """Check whether a token still holds a lock."""
-    params = request.query(*READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    body = await request.body(_CHECK)
+    name = request.names[0]
 
     def query() -> dict[str, Any]:
         holder = context.machine.locks.check(name, body.token)
@@ -300,15 +165,14 @@ async def check(context: AppContext, request: Request) -> Response:
             payload["holder"] = _holder(context, holder)
         return payload
 
-    result = await read(context, params, query)
-    return Response(result.value, result.revision, headers=result.headers)
+    return query
 
 
 async def get_lock(context: AppContext, request: Request) -> Response:
     """Get the holders and waiters of a lock."""
     params = request.query(*READ_PARAMS)
     name = fields.name("name", request.names[0])
-    result = await read(context, params, lambda: short_view(context, name))
+    result = await read(context, params, lambda: _short_view(context, name))
     if result.value is not None:
         return Response(result.value, result.revision, headers=result.headers)
     await request.next_turn()  # see `read_paced`
@@ -319,7 +183,7 @@ async def get_lock(context: AppContext, request: Request) -> Response:
     return Response(lock, revision, headers=result.headers)
 
 
-def short_view(context: AppContext, name: str) -> schemas.Lock | None:
+def _short_view(context: AppContext, name: str) -> schemas.Lock | None:
     """Build the response body for a read of a lock; None if it has many holders."""
     lock = context.machine.locks.get(name, FEW_HOLDERS + 1)
     return view(context, lock) if len(lock.holders) <= FEW_HOLDERS else None
@@ -345,10 +209,6 @@ async def list_locks(context: AppContext, request: Request) -> Response:
         return HOLDER_BYTES * len(lock.holders[1:])
 
     return await list_by_name(context, request, "locks", rows, view, surcharge)
-
-
-def _ttl(value: float | None) -> int | None:
-    return None if value is None else fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
 
 
 def owner_of(holder: Granted | Holder) -> schemas.Owner:
@@ -421,19 +281,15 @@ def _holder(context: AppContext, holder: HolderView) -> schemas.Holder:
     return view
 
 
-ACQUIRE = Operation(_ACQUIRE, _acquire_command, _granted, acquire, _plain_acquire, Granted)
-RELEASE = Operation(_RELEASE, _release_command, _released, release, _plain_release, Released)
-REFRESH = Operation(_REFRESH, _refresh_command, _refreshed, refresh, _plain_refresh, Refreshed)
-OPERATIONS = {"acquire": ACQUIRE, "release": RELEASE, "refresh": REFRESH}
-"""The most frequent writes, by the last segment of their path."""
+_LOCK = "/v1/locks/{name}"
 
 ROUTES = (
     Route("GET", "/v1/locks", list_locks, schemas.Locks, query=LIST_PARAMS),
-    Route("GET", "/v1/locks/{name}", get_lock, schemas.Lock, query=READ_PARAMS),
-    Route("POST", "/v1/locks/{name}/acquire", acquire, schemas.Granted, _ACQUIRE),
-    Route("POST", "/v1/locks/{name}/release", release, schemas.Released, _RELEASE),
-    Route("POST", "/v1/locks/{name}/refresh", refresh, schemas.Refreshed, _REFRESH),
-    Route("POST", "/v1/locks/{name}/check", check, schemas.Checked, _CHECK, query=READ_PARAMS),
-    Route("POST", "/v1/locks/{name}/cancel", cancel, schemas.Cancelled, _CANCEL),
-    Route("DELETE", "/v1/locks/{name}", force_release, schemas.ForceReleased, query=("token",)),
+    Route("GET", _LOCK, get_lock, schemas.Lock, query=READ_PARAMS),
+    declare.write("POST", f"{_LOCK}/acquire", acquire, schemas.Granted, _granted),
+    declare.write("POST", f"{_LOCK}/release", release, schemas.Released, _released),
+    declare.write("POST", f"{_LOCK}/refresh", refresh, schemas.Refreshed, _refreshed),
+    declare.query("POST", f"{_LOCK}/check", check, schemas.Checked),
+    declare.write("POST", f"{_LOCK}/cancel", cancel, schemas.Cancelled, _cancelled),
+    declare.write("DELETE", _LOCK, force_release, schemas.ForceReleased, _forced, query=("token",)),
 )

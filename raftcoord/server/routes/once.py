@@ -1,15 +1,16 @@
 """/v1/once: a slot goes to exactly one claimant."""
 
-from typing import Any
-
-from msgspec import Struct
+from collections.abc import Callable
+from typing import Annotated, Any
 
 from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.bodies import Fields
+from raftcoord.server.api.fields import Milliseconds
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
@@ -26,37 +27,24 @@ from raftcoord.server.context import (
     seconds_ago,
     seconds_left,
     submit,
-    to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 
 
-class _Claim(Struct, forbid_unknown_fields=True, gc=False):
-    owner: str
-    retention: float = DEFAULT_SLOT_RETENTION / 1000
-    meta: dict[str, Any] | None = None
+class _Claim(Fields):
+    owner: fields.Name
+    retention: Annotated[Milliseconds, fields.seconds(1, bounds.SLOT_RETENTION)] = (
+        DEFAULT_SLOT_RETENTION // 1000
+    )
+    meta: fields.Metadata = None
 
 
-_CLAIM = Body(
-    _Claim,
-    {
-        "owner": fields.NAME_ALLOWED,
-        "retention": "seconds, 0.001 to 2592000",
-        "meta": "a JSON object of at most 4096 bytes",
-    },
-)
-
-
-async def claim(context: AppContext, request: Request) -> Response:
+def claim(context: AppContext, request: Request, body: _Claim) -> ClaimSlot:
     """Claim a slot. Only the first claimant succeeds."""
-    request.query()
-    name, slot = _names(request)
-    body = await request.body(_CLAIM)
-    owner = fields.name("owner", body.owner)
-    retention = fields.milliseconds("retention", body.retention, 1, bounds.SLOT_RETENTION)
-    command = ClaimSlot(name, slot, owner, retention, fields.meta(body.meta))
-    return to_response(await _submit_claim(context, request, command), _claimed)
+    name, slot = request.names
+    return ClaimSlot(name, slot, body.owner, body.retention, body.meta)
 
 
 async def _submit_claim(context: AppContext, request: Request, command: ClaimSlot) -> CommandResult:
@@ -77,18 +65,16 @@ async def _submit_claim(context: AppContext, request: Request, command: ClaimSlo
     return await submit(context, request, command)
 
 
-async def get_slot(context: AppContext, request: Request) -> Response:
+def get_slot(context: AppContext, request: Request) -> Callable[[], dict[str, Any]]:
     """Get the claimant of a slot."""
-    params = request.query(*READ_PARAMS)
-    name, slot = _names(request)
+    name, slot = request.names
 
     def query() -> dict[str, Any]:
         found = context.machine.once.get(name, slot)
         claimant = None if found is None else _claimant(context, found)
         return {"name": name, "slot": slot, "claimant": claimant}
 
-    result = await read(context, params, query)
-    return Response(result.value, result.revision, headers=result.headers)
+    return query
 
 
 async def list_slots(context: AppContext, request: Request) -> Response:
@@ -127,10 +113,6 @@ async def list_under(context: AppContext, request: Request) -> Response:
     return Response(result.value, result.revision, headers=result.headers)
 
 
-def _names(request: Request) -> tuple[str, str]:
-    return fields.name("name", request.names[0]), fields.name("slot", request.names[1])
-
-
 def _claimed(reply: SlotClaimed) -> schemas.SlotClaimed:
     return {
         "name": reply.name,
@@ -151,10 +133,12 @@ def _claimant(context: AppContext, slot: SlotView) -> schemas.Claimant:
     return view
 
 
+_SLOT = "/v1/once/{name}/{slot}"
+
 ROUTES = (
     Route(
         "GET", "/v1/once/{name}", list_slots, schemas.Slots, query=("limit", "after", *READ_PARAMS)
     ),
-    Route("GET", "/v1/once/{name}/{slot}", get_slot, schemas.Slot, query=READ_PARAMS),
-    Route("POST", "/v1/once/{name}/{slot}", claim, schemas.SlotClaimed, _CLAIM),
+    declare.query("GET", _SLOT, get_slot, schemas.Slot),
+    declare.write("POST", _SLOT, claim, schemas.SlotClaimed, _claimed, execute=_submit_claim),
 )

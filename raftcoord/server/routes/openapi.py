@@ -12,10 +12,11 @@ import msgspec
 
 from raftcoord import __version__
 from raftcoord.server.api import fields
+from raftcoord.server.api.bodies import Body
 from raftcoord.server.api.conditions import HEADERS
 from raftcoord.server.api.media import JSON, MSGPACK
 from raftcoord.server.api.problems import Problem
-from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import IDEMPOTENCY_KEY, MAX_PAGE_SIZE, AppContext

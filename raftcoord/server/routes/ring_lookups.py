@@ -8,14 +8,16 @@ from bisect import bisect_right
 from operator import itemgetter
 from typing import Annotated, Any, Final
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
 from raftcoord.machine.rings.ranges import Ranges
 from raftcoord.machine.rings.records import Found, Owned, Plan, Whole
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body, Request, parse_int
+from raftcoord.server.api.bodies import Body, Fields
+from raftcoord.server.api.fields import Allowed
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
@@ -41,22 +43,17 @@ SAMPLES = 720
 """Positions sampled for a drawing of the ring: two per degree."""
 
 
-class _Lookup(Struct, forbid_unknown_fields=True, gc=False):
-    keys: list[str]
-    n: int | None = None
-    loads: dict[str, Annotated[int, Meta(ge=0, le=1 << 53)]] | None = None
-    balance: float | None = None
+class _Lookup(Fields):
+    keys: Annotated[list[str], Allowed(f"a list of at most {LOOKUP_KEYS} strings")]
+    n: Annotated[int | None, fields.count(bounds.MEMBERS)] = None
+    loads: Annotated[
+        dict[str, Annotated[int, Meta(ge=0, le=1 << 53)]] | None,
+        Allowed("an object: member → a whole number, 0 or more"),
+    ] = None
+    balance: Annotated[float | None, fields.between(1, MAX_BALANCE)] = None
 
 
-_LOOKUP = Body(
-    _Lookup,
-    {
-        "keys": f"a list of at most {LOOKUP_KEYS} strings",
-        "n": f"a whole number, 1 to {bounds.MEMBERS}",
-        "loads": "an object: member → a whole number, 0 or more",
-        "balance": f"a number, 1 to {MAX_BALANCE}",
-    },
-)
+_LOOKUP = Body(_Lookup)
 
 
 async def look_up(context: AppContext, request: Request) -> Response:
@@ -80,8 +77,6 @@ async def look_up_many(context: AppContext, request: Request) -> Response:
     name = fields.name("name", request.names[0])
     body = await request.body(_LOOKUP)
     fields.number("keys", len(body.keys), 1, LOOKUP_KEYS)
-    if body.n is not None:
-        fields.number("n", body.n, 1, bounds.MEMBERS)
     if body.loads is not None or body.balance is not None:
         return await _spread(context, request, params, name, body)
     keys = tuple(dict.fromkeys(body.keys))
@@ -98,7 +93,6 @@ async def _spread(
 ) -> Response:
     """Assign each key to one member that has spare capacity."""
     balance = DEFAULT_BALANCE if body.balance is None else body.balance
-    fields.number("balance", balance, 1, MAX_BALANCE)
     if body.n not in (None, 1):
         raise Malformed("n must be 1 when balancing by load", field="n", allowed="1")
     keys, loads = dict.fromkeys(body.keys), body.loads or {}

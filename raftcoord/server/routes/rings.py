@@ -1,8 +1,8 @@
 """/v1/rings: consistent hash rings and their members."""
 
-from typing import Any
+from functools import partial
+from typing import Annotated, Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from raftcoord.commands import (
@@ -27,9 +27,11 @@ from raftcoord.errors import (
 from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.api import fields
+from raftcoord.server.api.bodies import Fields
 from raftcoord.server.api.conditions import Condition, entity_tag, is_cached, is_excluded
+from raftcoord.server.api.fields import Allowed
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Request, parse_int
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
@@ -45,137 +47,87 @@ from raftcoord.server.context import (
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.routes import ring_lookups
+from raftcoord.server.routes import declare, ring_lookups
 from raftcoord.server.schemas import rings as schemas
 
 _Change = PutRing | JoinRing | LeaveRing | DeleteRing
 
 
-class _Put(Struct, forbid_unknown_fields=True, gc=False):
-    virtual_nodes: int | None = None
-    replicas: int = 1
-    hash: HashId = "md5"
-    handoff: bool = False
+class _Put(Fields):
+    virtual_nodes: Annotated[int | None, fields.count(bounds.VIRTUAL_NODES)] = None
+    replicas: Annotated[int, fields.count(bounds.MEMBERS)] = 1
+    hash: Annotated[HashId, Allowed("md5, xxh64, ketama")] = "md5"
+    handoff: Annotated[bool, Allowed("true, false")] = False
 
 
-class _Join(Struct, forbid_unknown_fields=True, gc=False):
-    weight: float = 1.0
-    address: str | None = None
-    meta: dict[str, Any] | None = None
-    session: fields.Id | None = None
-    zone: str | None = None
-    state: MemberState = "active"
+class _Join(Fields):
+    weight: Annotated[float, fields.between(bounds.WEIGHT_MIN, bounds.WEIGHT)] = 1.0
+    address: Annotated[str | None, Allowed(fields.NAME_ALLOWED, fields.text)] = None
+    meta: fields.Metadata = None
+    session: fields.Session = None
+    zone: Annotated[str | None, Allowed(fields.TEXT_ALLOWED, fields.text)] = None
+    state: Annotated[MemberState, Allowed("active, draining")] = "active"
 
 
-class _Acknowledge(Struct, forbid_unknown_fields=True, gc=False):
-    version: fields.Id
-    session: fields.Id
+class _Acknowledge(Fields):
+    version: Annotated[fields.Id, Allowed("a version of the ring")]
+    session: Annotated[fields.Id, Allowed("the id of a session")]
 
 
-_PUT = Body(
-    _Put,
-    {
-        "virtual_nodes": f"a whole number, 1 to {bounds.VIRTUAL_NODES}",
-        "replicas": f"a whole number, 1 to {bounds.MEMBERS}",
-        "hash": "md5, xxh64, ketama",
-        "handoff": "true, false",
-    },
-)
-_JOIN = Body(
-    _Join,
-    {
-        "weight": f"a number, {bounds.WEIGHT_MIN} to {bounds.WEIGHT:g}",
-        "address": fields.NAME_ALLOWED,
-        "meta": "a JSON object of at most 4096 bytes",
-        "session": "the id of a session",
-        "zone": "1-256 bytes of UTF-8 without control characters",
-        "state": "active, draining",
-    },
-)
-_ACKNOWLEDGE = Body(
-    _Acknowledge, {"version": "a version of the ring", "session": "the id of a session"}
-)
-
-
-async def put_ring(context: AppContext, request: Request) -> Response:
+def put_ring(context: AppContext, request: Request, body: _Put) -> PutRing:
     """Create a ring or change its settings."""
-    request.query()
-    condition = Condition.of(request.http)
-    name = fields.name("name", request.names[0])
-    body = await request.body(_PUT)
-    if body.virtual_nodes is not None:
-        fields.number("virtual_nodes", body.virtual_nodes, 1, bounds.VIRTUAL_NODES)
-    fields.number("replicas", body.replicas, 1, bounds.MEMBERS)
-    command = PutRing(
-        name,
-        body.virtual_nodes,
-        body.replicas,
-        body.hash,
-        body.handoff,
-        if_exists=condition.exists,
-    )
-    return _changed(await _submit(context, request, command, name, condition))
+    return PutRing(request.names[0], body.virtual_nodes, body.replicas, body.hash, body.handoff)
 
 
-async def delete_ring(context: AppContext, request: Request) -> Response:
+def delete_ring(context: AppContext, request: Request) -> DeleteRing:
     """Delete a ring."""
-    request.query()
-    condition = Condition.of(request.http)
-    name = fields.name("name", request.names[0])
-    return to_response(await _submit(context, request, DeleteRing(name), name, condition), _deleted)
+    return DeleteRing(request.names[0])
 
 
-async def put_member(context: AppContext, request: Request) -> Response:
+def put_member(context: AppContext, request: Request, body: _Join) -> JoinRing:
     """Add a member to a ring, or update it."""
-    if_session = _if_session(request)
-    condition = Condition.of(request.http)
-    ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
-    body = await request.body(_JOIN)
-    fields.number("weight", body.weight, bounds.WEIGHT_MIN, bounds.WEIGHT)
-    address = None if body.address is None else fields.text("address", body.address)
-    zone = None if body.zone is None else fields.text("zone", body.zone)
-    command = JoinRing(
-        ring,
-        member,
+    return JoinRing(
+        request.names[0],
+        _member(request),
         body.weight,
-        address,
-        fields.meta(body.meta),
+        body.address,
+        body.meta,
         body.session,
-        zone,
+        body.zone,
         body.state,
-        if_exists=condition.exists,
-        if_session=if_session,
+        if_session=_if_session(request),
     )
-    return _changed(await _submit(context, request, command, ring, condition))
 
 
-async def delete_member(context: AppContext, request: Request) -> Response:
+def delete_member(context: AppContext, request: Request) -> LeaveRing:
     """Remove a member from a ring."""
-    if_session = _if_session(request)
-    condition = Condition.of(request.http)
-    ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
-    command = LeaveRing(ring, member, if_session=if_session)
-    result = await _submit(context, request, command, ring, condition)
-    if condition.exists and isinstance(result.reply, RingChanged) and not result.reply.changed:
-        raise refuse(UnknownMember, ring=ring, member=member)
-    return _changed(result)
+    return LeaveRing(request.names[0], _member(request), if_session=_if_session(request))
+
+
+def acknowledge(context: AppContext, request: Request, body: _Acknowledge) -> AcknowledgeRing:
+    """Acknowledge that a member has stopped serving the keys it lost up to a version."""
+    return AcknowledgeRing(request.names[0], _member(request), body.version, body.session)
+
+
+def _member(request: Request) -> str:
+    return fields.name("member", request.names[1])
 
 
 def _if_session(request: Request) -> int | None:
-    """Parse the query of a member's route. Raises Malformed."""
     return parse_int(request.query("if_session"), "if_session", None, 0, fields.MAX_ID)
 
 
-async def _submit(
-    context: AppContext, request: Request, command: _Change, ring: str, condition: Condition
-) -> CommandResult:
+async def _submit_if(context: AppContext, request: Request, command: _Change) -> CommandResult:
     """Submit a command under the request's precondition (RFC 9110 §13.2.2).
 
     Raises:
-        VersionConflict, PreconditionFailed: the precondition does not hold.
+        VersionConflict, PreconditionFailed, UnknownMember: the precondition does not hold.
         The errors of `submit`.
     """
+    condition, ring = Condition.of(request.headers), request.names[0]
     is_deletion = isinstance(command, DeleteRing | LeaveRing)
+    if isinstance(command, PutRing | JoinRing):
+        command = replace(command, if_exists=condition.exists)
     if not condition.versions or condition.excluded or (condition.exists is False and is_deletion):
         await authorize(context, request, command)
         await context.gateway.read(lambda: _check(context, request, command, ring, condition))
@@ -186,6 +138,9 @@ async def _submit(
         if not isinstance(result.reply, VersionConflict | KeyReused):
             break
     assert result is not None, "_check raises without versions"
+    is_unchanged = isinstance(result.reply, RingChanged) and not result.reply.changed
+    if isinstance(command, LeaveRing) and condition.exists and is_unchanged:
+        raise refuse(UnknownMember, ring=ring, member=command.member)
     return result
 
 
@@ -217,15 +172,6 @@ def _check(
         raise PreconditionFailed(text, name=ring, version=found.version)
 
 
-async def acknowledge(context: AppContext, request: Request) -> Response:
-    """Acknowledge that a member has stopped serving the keys it lost up to a version."""
-    request.query()
-    ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
-    body = await request.body(_ACKNOWLEDGE)
-    command = AcknowledgeRing(ring, member, body.version, body.session)
-    return _changed(await submit(context, request, command))
-
-
 async def get_ring(context: AppContext, request: Request) -> Response:
     """Get the settings and members of a ring. The ETag is its version."""
     params = request.query("version", "member", *READ_PARAMS)
@@ -236,12 +182,12 @@ async def get_ring(context: AppContext, request: Request) -> Response:
         context, request, params, lambda: _read_ring(context, name, version, only)
     )
     ring: RingView = result.value
-    tag = entity_tag(request.http, ring.version)
+    tag = entity_tag(request.headers, ring.version)
     headers = result.headers + b"ETag: %b\r\n" % tag.encode()
-    if is_excluded(request.http, tag):
+    if is_excluded(request.headers, tag):
         text = f"If-Match failed: ring {name} is at version {ring.version}"
         return problem(PreconditionFailed(text, name=name, version=ring.version), result.revision)
-    if is_cached(request.http, tag):
+    if is_cached(request.headers, tag):
         return Response(None, result.revision, status=304, headers=headers)
     return Response(_view(ring), result.revision, headers=headers)
 
@@ -278,7 +224,7 @@ def _tag(version: int) -> bytes:
     return b'ETag: "%d"\r\n' % version
 
 
-def _changed(result: CommandResult) -> Response:
+def _changed(context: AppContext, request: Request, result: CommandResult) -> Response:
     tag = _tag(result.reply.version) if isinstance(result.reply, RingChanged) else b""
     return to_response(result, _change_view, tag)
 
@@ -317,37 +263,24 @@ def member_view(name: str, member: Member | MemberView) -> schemas.Member:
     return view
 
 
-_MEMBER = "/v1/rings/{name}/members/{id}"
+_RING, _MEMBER = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
+_conditional = partial(declare.write, execute=_submit_if, conditional=True)
+_of_member = partial(_conditional, respond=_changed, query=("if_session",))
 
 ROUTES = (
     Route("GET", "/v1/rings", list_rings, schemas.Rings, query=("limit", "after", *READ_PARAMS)),
     Route(
         "GET",
-        "/v1/rings/{name}",
+        _RING,
         get_ring,
         schemas.Ring,
         query=("version", "member", *READ_PARAMS),
         conditional=True,
     ),
-    Route("PUT", "/v1/rings/{name}", put_ring, schemas.RingChanged, _PUT, conditional=True),
-    Route("DELETE", "/v1/rings/{name}", delete_ring, schemas.RingVersion, conditional=True),
-    Route(
-        "PUT",
-        _MEMBER,
-        put_member,
-        schemas.RingChanged,
-        _JOIN,
-        query=("if_session",),
-        conditional=True,
-    ),
-    Route(
-        "DELETE",
-        _MEMBER,
-        delete_member,
-        schemas.RingChanged,
-        query=("if_session",),
-        conditional=True,
-    ),
-    Route("POST", _MEMBER + "/ack", acknowledge, schemas.RingChanged, _ACKNOWLEDGE),
+    _conditional("PUT", _RING, put_ring, schemas.RingChanged, respond=_changed),
+    _conditional("DELETE", _RING, delete_ring, schemas.RingVersion, _deleted),
+    _of_member("PUT", _MEMBER, put_member, schemas.RingChanged),
+    _of_member("DELETE", _MEMBER, delete_member, schemas.RingChanged),
+    declare.write("POST", f"{_MEMBER}/ack", acknowledge, schemas.RingChanged, respond=_changed),
     *ring_lookups.ROUTES,
 )

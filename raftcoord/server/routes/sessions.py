@@ -1,9 +1,8 @@
 """/v1/sessions: one lease for everything that a client holds."""
 
+from collections.abc import Callable
 from functools import partial
-from typing import Any
-
-from msgspec import Struct
+from typing import Annotated, Any
 
 from raftcoord.commands import (
     CloseSession,
@@ -18,85 +17,53 @@ from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body, Request, parse_int
+from raftcoord.server.api.bodies import Fields
+from raftcoord.server.api.fields import Milliseconds
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     READ_PARAMS,
     AppContext,
-    authorize,
-    idempotency_key,
     page,
     page_size,
-    read,
     read_paced,
-    reauthorize,
     seconds,
     seconds_left,
-    submit,
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 
 MAX_ID = MAX_REVISION
 
 
-class _Open(Struct, forbid_unknown_fields=True, gc=False):
-    ttl: float
-    meta: dict[str, Any] | None = None
+class _Open(Fields):
+    ttl: Annotated[Milliseconds, fields.seconds(bounds.SESSION_TTL_MIN, bounds.SESSION_TTL)]
+    meta: fields.Metadata = None
 
 
-class _Nothing(Struct, forbid_unknown_fields=True, gc=False):
-    pass
-
-
-_OPEN = Body(_Open, {"ttl": "seconds, 2 to 86400", "meta": "a JSON object of at most 4096 bytes"})
-EMPTY_BODY = Body(_Nothing, {})
-"""Decoder for a request body without fields."""
-
-
-async def open_session(context: AppContext, request: Request) -> Response:
+def open_session(context: AppContext, request: Request, body: _Open) -> OpenSession:
     """Open a session."""
-    request.query()
-    body = await request.body(_OPEN)
-    ttl = fields.milliseconds("ttl", body.ttl, bounds.SESSION_TTL_MIN, bounds.SESSION_TTL)
-    return to_response(
-        await submit(context, request, OpenSession(ttl, fields.meta(body.meta))), _opened
-    )
+    return OpenSession(body.ttl, body.meta)
 
 
-async def keep_alive(context: AppContext, request: Request) -> Response:
+def keep_alive(context: AppContext, request: Request, body: Fields) -> KeepAlive:
     """Renew the lease of a session."""
-    request.query()
-    await request.body(EMPTY_BODY)
-    session = session_id(request.names[0])
-    await authorize(context, request, KeepAlive((session,)))
-    if idempotency_key(request) is None:
-        expires_in, revision = await context.gateway.keep_alive(session)
-        reauthorize(context, request, KeepAlive((session,)))
-        result = CommandResult(KeptAlive((expires_in,)), revision)
-    else:  # its response is stored under its key, so it cannot be merged with other keepalives
-        result = await submit(context, request, KeepAlive((session,)))
-    return to_response(result, partial(kept_alive, context, session))
+    return KeepAlive((_session_id(request),))
 
 
-async def close_session(context: AppContext, request: Request) -> Response:
+def close_session(context: AppContext, request: Request) -> CloseSession:
     """Close a session and release everything it holds."""
-    request.query()
-    command = CloseSession(session_id(request.names[0]))
-    return to_response(await submit(context, request, command), _closed)
+    return CloseSession(_session_id(request))
 
 
-async def get_session(context: AppContext, request: Request) -> Response:
+def get_session(context: AppContext, request: Request) -> Callable[[], schemas.Session]:
     """Get a session."""
-    params = request.query(*READ_PARAMS)
-    session = session_id(request.names[0])
-    result = await read(
-        context, params, lambda: _view(context, context.machine.sessions.get(session))
-    )
-    return Response(result.value, result.revision, headers=result.headers)
+    session = _session_id(request)
+    return lambda: _view(context, context.machine.sessions.get(session))
 
 
 async def list_sessions(context: AppContext, request: Request) -> Response:
@@ -114,16 +81,12 @@ async def list_sessions(context: AppContext, request: Request) -> Response:
     return Response(result.value, result.revision, headers=result.headers)
 
 
-def session_id(text: str) -> int:
-    """Parse the session id in a path. Raises UnknownSession if it is not a valid id."""
-    if not is_id(text):
+def _session_id(request: Request) -> int:
+    """Parse the session id in the path. Raises UnknownSession if it is not a valid id."""
+    text = request.names[0]
+    if not (text.isascii() and text.isdigit() and len(text) <= 18):  # fits into MessagePack
         raise _unknown(text[:40])
     return int(text)
-
-
-def is_id(text: str) -> bool:
-    """Return whether the text is a valid id. A longer number might not fit into MessagePack."""
-    return text.isascii() and text.isdigit() and len(text) <= 18
 
 
 def _unknown(shown: int | str) -> UnknownSession:
@@ -134,7 +97,11 @@ def _opened(reply: SessionOpened) -> schemas.SessionOpened:
     return {"id": reply.id, "ttl": seconds(reply.ttl)}
 
 
-def kept_alive(context: AppContext, session: int, reply: KeptAlive) -> schemas.KeptAlive:
+def _respond_to_keepalive(context: AppContext, request: Request, result: CommandResult) -> Response:
+    return to_response(result, partial(_kept_alive, context, int(request.names[0])))
+
+
+def _kept_alive(context: AppContext, session: int, reply: KeptAlive) -> schemas.KeptAlive:
     """Build the response body of a keepalive. Raises UnknownSession if the session has ended."""
     (expires_in,) = reply.expires_in
     if expires_in is None:
@@ -172,8 +139,10 @@ def _view(context: AppContext, session: Session) -> schemas.Session:
     return view
 
 
+_SESSION = "/v1/sessions/{id}"
+
 ROUTES = (
-    Route("POST", "/v1/sessions", open_session, schemas.SessionOpened, _OPEN),
+    declare.write("POST", "/v1/sessions", open_session, schemas.SessionOpened, _opened),
     Route(
         "GET",
         "/v1/sessions",
@@ -181,7 +150,13 @@ ROUTES = (
         schemas.Sessions,
         query=("limit", "after", *READ_PARAMS),
     ),
-    Route("GET", "/v1/sessions/{id}", get_session, schemas.Session, query=READ_PARAMS),
-    Route("DELETE", "/v1/sessions/{id}", close_session, schemas.SessionClosed),
-    Route("POST", "/v1/sessions/{id}/keepalive", keep_alive, schemas.KeptAlive, EMPTY_BODY),
+    declare.query("GET", _SESSION, get_session, schemas.Session),
+    declare.write("DELETE", _SESSION, close_session, schemas.SessionClosed, _closed),
+    declare.write(
+        "POST",
+        f"{_SESSION}/keepalive",
+        keep_alive,
+        schemas.KeptAlive,
+        respond=_respond_to_keepalive,
+    ),
 )

@@ -3,10 +3,8 @@
 Every response is JSON, must not be cached, and names the underlying resource under /v1.
 """
 
-from typing import Any
+from typing import Annotated, Any
 from urllib.parse import parse_qsl, quote
-
-from msgspec import Struct
 
 from raftcoord.commands import (
     Granted,
@@ -20,9 +18,11 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.api import fields
+from raftcoord.server.api.bodies import Body, Fields
+from raftcoord.server.api.fields import Allowed
 from raftcoord.server.api.media import media_type
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import AppContext, replay_header, seconds, submit
@@ -34,20 +34,17 @@ MAX_FORM = 8_192
 """Bytes in a form. A valid one has at most 2,500, and decoding a megabyte takes 0.1 s."""
 _FORM = "application/x-www-form-urlencoded"
 _EXPIRE = "seconds: 0, or 0.001 to 86400"
-_TEXT = "1-256 bytes of UTF-8 without control characters"
+_TEXT = fields.TEXT_ALLOWED
 
 
-class _Transaction(Struct, forbid_unknown_fields=True, gc=False):
-    key: str | int
-    expire: str | int | float
-    value: str | int
-    prepared: str | int | None = None
+class _Transaction(Fields):
+    key: Annotated[str | int, Allowed(fields.NAME_ALLOWED)]
+    expire: Annotated[str | int | float, Allowed(_EXPIRE)]
+    value: Annotated[str | int, Allowed(_TEXT)]
+    prepared: Annotated[str | int | None, Allowed(_TEXT)] = None
 
 
-_TRANSACTION = Body(
-    _Transaction,
-    {"key": fields.NAME_ALLOWED, "expire": _EXPIRE, "value": _TEXT, "prepared": _TEXT},
-)
+_TRANSACTION = Body(_Transaction)
 
 
 async def lock(context: AppContext, request: Request) -> Response:
@@ -129,7 +126,7 @@ def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollbac
 
 
 async def _body(request: Request) -> _Transaction:
-    if media_type(request.http.headers.get("Content-Type")) != _FORM:
+    if media_type(request.headers.get("Content-Type")) != _FORM:
         return await request.body(_TRANSACTION)
     data = await request.read()
     if data.lstrip()[:1] == b"{":  # JSON labelled as a form, as `curl -d` sends it

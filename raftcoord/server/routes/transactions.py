@@ -1,17 +1,16 @@
 """/v1/transactions: two-phase commit, sagas, TCC and reliable messages."""
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
-from typing import Any, cast, get_args
+from typing import Annotated, Any, cast, get_args
 
-from msgspec import Struct, json, structs, to_builtins
+import msgspec
+from msgspec import json, structs, to_builtins
 
 from raftcoord.commands import (
     DROPPED_RESULT,
     TRACKED,
     AcknowledgeTransaction,
-    AnyCommand,
     Ask,
     BeginTransaction,
     CommitTransaction,
@@ -38,7 +37,9 @@ from raftcoord.machine.transactions import errors, listing
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.machine.transactions.views import ParticipantView, TransactionView
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body, Request, parse_int
+from raftcoord.server.api.bodies import Fields
+from raftcoord.server.api.fields import Allowed, Milliseconds
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
@@ -53,11 +54,10 @@ from raftcoord.server.context import (
     read_paced,
     seconds,
     seconds_left,
-    submit,
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.routes.sessions import EMPTY_BODY
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048
@@ -67,49 +67,38 @@ _RESULT = f"a JSON value of at most {bounds.RESULT_BYTES} bytes, with a single v
 _GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
 
 
-class _Begin(Struct, forbid_unknown_fields=True, gc=False):
+_VOTES = Allowed("an object: participant → commit or abort")
+_Decision = Annotated[Vote | None, Allowed("commit, abort")]
+
+
+class _Begin(Fields):
     """The body of `POST /v1/transactions`."""
 
-    participants: list[str]
-    timeout: float
-    decide: Decide | None = None
-    session: fields.Id | None = None
-    meta: dict[str, Any] | None = None
-    votes: dict[str, Vote] = {}
-    retention: float | None = None
-    guards: list[Guard] = []
-    callbacks: dict[str, str] = {}
-    key: str | None = None
-    ask: Ask | None = None
+    participants: Annotated[
+        list[str], Allowed(f"a list of 1 to {bounds.PARTICIPANTS} different names")
+    ]
+    timeout: Annotated[float, Allowed("seconds, 0.001 to 86400; with ask, to 2592000")]
+    ask: Annotated[Ask | None, Allowed("in_order (a saga), at_once (TCC)")] = None
+    decide: Annotated[
+        Decide | None,
+        Allowed("on_request, auto; the default is auto with ask, otherwise on_request"),
+    ] = None
+    session: fields.Session = None
+    meta: fields.Metadata = None
+    votes: Annotated[dict[str, Vote], _VOTES] = msgspec.field(default_factory=dict)
+    retention: Annotated[Milliseconds | None, fields.seconds(1, bounds.RETENTION_MAX)] = None
+    key: Annotated[str | None, Allowed(fields.NAME_ALLOWED, fields.name)] = None
+    callbacks: Annotated[
+        dict[str, str],
+        Allowed("an object: participant → URL within the operator's callbacks.allow"),
+    ] = msgspec.field(default_factory=dict)
+    guards: Annotated[list[Guard], Allowed(f"up to {bounds.GUARDS} of {_GUARD}")] = msgspec.field(
+        default_factory=list
+    )
 
 
-_BEGIN = Body(
-    _Begin,
-    {
-        "participants": f"a list of 1 to {bounds.PARTICIPANTS} different names",
-        "timeout": "seconds, 0.001 to 86400; with ask, to 2592000",
-        "ask": "in_order (a saga), at_once (TCC)",
-        "decide": "on_request, auto; the default is auto with ask, otherwise on_request",
-        "session": "the id of a session",
-        "meta": "a JSON object of at most 4096 bytes",
-        "votes": "an object: participant → commit or abort",
-        "retention": "seconds, 0.001 to 2592000",
-        "key": fields.NAME_ALLOWED,
-        "callbacks": "an object: participant → URL within the operator's callbacks.allow",
-        "guards": f"up to {bounds.GUARDS} of {_GUARD}",
-    },
-)
-
-
-def _begin_command(body: _Begin, allowed: AllowList) -> BeginTransaction:
-    """Validate the body and build the command.
-
-    Args:
-        allowed: the permitted callback URLs.
-
-    Raises:
-        Malformed, Forbidden.
-    """
+def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransaction:
+    """Begin a transaction."""
     fields.number("participants", len(body.participants), 1, bounds.PARTICIPANTS)
     if len(set(body.participants)) < len(body.participants):
         raise Malformed(
@@ -118,23 +107,22 @@ def _begin_command(body: _Begin, allowed: AllowList) -> BeginTransaction:
     for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
         fields.number(field, len(given), 0, bounds.PARTICIPANTS)
     longest = bounds.ASK_TIMEOUT if body.ask else bounds.TRANSACTION_TIMEOUT
-    return BeginTransaction(
+    command = BeginTransaction(
         tuple([fields.name("participants", name) for name in body.participants]),
         fields.milliseconds("timeout", body.timeout, 1, longest),
         body.decide or ("auto" if body.ask else "on_request"),
         body.session,
-        fields.meta(body.meta),
+        body.meta,
         {fields.name("votes", name): given for name, given in body.votes.items()},
-        None if body.retention is None else _retention(body.retention),
+        body.retention,
         _guards(body.guards),
-        _callbacks(allowed, body.callbacks),
-        None if body.key is None else fields.name("key", body.key),
+        _callbacks(context.callbacks, body.callbacks),
+        body.key,
         body.ask,
     )
-
-
-def _retention(seconds: float) -> int:
-    return fields.milliseconds("retention", seconds, 1, bounds.RETENTION_MAX)
+    if command.ask or (command.callbacks and context.machine.level >= TRACKED):
+        return structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
+    return command
 
 
 def _guards(given: list[Guard]) -> tuple[Guard, ...]:
@@ -173,47 +161,22 @@ def check_url(allowed: AllowList, field: str, name: str, url: str) -> None:
         )
 
 
-class _Votes(Struct, forbid_unknown_fields=True, gc=False):
-    participant: str | None = None
-    vote: Vote | None = None
-    votes: dict[str, Vote] | None = None
-    result: Any = None
+class _Votes(Fields):
+    participant: Annotated[str | None, Allowed(_PARTICIPANT)] = None
+    vote: _Decision = None
+    result: Annotated[Any, Allowed(_RESULT)] = None
+    votes: Annotated[dict[str, Vote] | None, _VOTES] = None
 
 
-class _Ack(Struct, forbid_unknown_fields=True, gc=False):
-    participant: str
-    decision: Vote | None = None
+class _Ack(Fields):
+    participant: fields.Name
+    decision: _Decision = None
 
 
-_VOTES = Body(
-    _Votes,
-    {
-        "participant": _PARTICIPANT,
-        "vote": "commit, abort",
-        "result": _RESULT,
-        "votes": "an object: participant → commit or abort",
-    },
-)
-_ACK = Body(_Ack, {"participant": _PARTICIPANT, "decision": "commit, abort"})
-
-
-async def begin(context: AppContext, request: Request) -> Response:
-    """Begin a transaction."""
-    request.query()
-    command = _begin_command(await request.body(_BEGIN), context.callbacks)
-    if command.ask or (command.callbacks and context.machine.level >= TRACKED):
-        command = structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
-    return to_response(await submit(context, request, command), _decided)
-
-
-async def vote(context: AppContext, request: Request) -> Response:
+def vote(context: AppContext, request: Request, body: _Votes) -> VoteTransaction:
     """Record the votes of one or more participants."""
-    request.query()
-    number = _transaction_id(request)
-    body = await request.body(_VOTES)
-    votes = _votes(body)
-    command = VoteTransaction(number, votes, _results(body.result, votes))
-    return _respond(context, request, await submit(context, request, command))
+    number, votes = _transaction_id(request), _votes(body)
+    return VoteTransaction(number, votes, _results(body.result, votes))
 
 
 def _results(result: Any, votes: dict[str, Vote]) -> dict[str, bytes] | None:
@@ -245,50 +208,29 @@ def _votes(body: _Votes) -> dict[str, Vote]:
     return {fields.name("participant", body.participant): body.vote}
 
 
-async def commit(context: AppContext, request: Request) -> Response:
+def commit(context: AppContext, request: Request, body: Fields) -> CommitTransaction:
     """Commit a transaction after all participants have voted to commit."""
-    result = await _submit_by_id(context, request, CommitTransaction)
-    if isinstance(result.reply, TransactionAnswer) and result.reply.decision == "abort":
-        # A client that checks only the status code must not mistake this for a commit.
-        details = _decided(result.reply)
-        error = TransactionDecided(f"a guard of transaction {result.reply.id} failed", **details)
-        result = result._replace(reply=error)
-    return _respond(context, request, result)
+    return CommitTransaction(_transaction_id(request))
 
 
-async def rollback(context: AppContext, request: Request) -> Response:
+def rollback(context: AppContext, request: Request, body: Fields) -> RollbackTransaction:
     """Abort a transaction."""
-    return _respond(context, request, await _submit_by_id(context, request, RollbackTransaction))
+    return RollbackTransaction(_transaction_id(request))
 
 
-async def retry(context: AppContext, request: Request) -> Response:
+def retry(context: AppContext, request: Request, body: Fields) -> RetryCallbacks:
     """Retry the pending callbacks of a transaction now."""
-    return _respond(context, request, await _submit_by_id(context, request, RetryCallbacks))
+    return RetryCallbacks(_transaction_id(request))
 
 
-async def forget(context: AppContext, request: Request) -> Response:
+def forget(context: AppContext, request: Request, body: Fields) -> ForgetTransaction:
     """Stop waiting for acknowledgements. A commit stays on record."""
-    return _respond(context, request, await _submit_by_id(context, request, ForgetTransaction))
+    return ForgetTransaction(_transaction_id(request))
 
 
-async def _submit_by_id(
-    context: AppContext,
-    request: Request,
-    make: Callable[[int], AnyCommand],
-) -> CommandResult:
-    request.query()
-    await request.body(EMPTY_BODY)
-    return await submit(context, request, make(_transaction_id(request)))
-
-
-async def acknowledge(context: AppContext, request: Request) -> Response:
+def acknowledge(context: AppContext, request: Request, body: _Ack) -> AcknowledgeTransaction:
     """Acknowledge that a participant has applied the decision."""
-    request.query()
-    number = _transaction_id(request)
-    body = await request.body(_ACK)
-    name = fields.name("participant", body.participant)
-    command = AcknowledgeTransaction(number, name, body.decision)
-    return _respond(context, request, await submit(context, request, command))
+    return AcknowledgeTransaction(_transaction_id(request), body.participant, body.decision)
 
 
 async def get_transaction(context: AppContext, request: Request) -> Response:
@@ -395,6 +337,15 @@ def _respond(context: AppContext, request: Request, result: CommandResult) -> Re
     return response
 
 
+def _respond_to_commit(context: AppContext, request: Request, result: CommandResult) -> Response:
+    if isinstance(result.reply, TransactionAnswer) and result.reply.decision == "abort":
+        # A client that checks only the status code must not mistake this for a commit.
+        details = _decided(result.reply)
+        error = TransactionDecided(f"a guard of transaction {result.reply.id} failed", **details)
+        result = result._replace(reply=error)
+    return _respond(context, request, result)
+
+
 def _may_read(context: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
     """Return whether the caller may read the guarded resource, as setting the guard requires."""
     access = context.machine.access
@@ -465,8 +416,10 @@ def _view(context: AppContext, caller: Caller, transaction: TransactionView) -> 
     return view
 
 
+_ONE = "/v1/transactions/{id}"
+
 ROUTES = (
-    Route("POST", "/v1/transactions", begin, schemas.Decided, _BEGIN),
+    declare.write("POST", "/v1/transactions", begin, schemas.Decided, _decided),
     Route(
         "GET",
         "/v1/transactions",
@@ -476,15 +429,15 @@ ROUTES = (
     ),
     Route(
         "GET",
-        "/v1/transactions/{id}",
+        _ONE,
         get_transaction,
         schemas.Transaction,
         query=("wait", "until", *READ_PARAMS),
     ),
-    Route("POST", "/v1/transactions/{id}/votes", vote, schemas.Decided, _VOTES),
-    Route("POST", "/v1/transactions/{id}/commit", commit, schemas.Decided, EMPTY_BODY),
-    Route("POST", "/v1/transactions/{id}/rollback", rollback, schemas.Decided, EMPTY_BODY),
-    Route("POST", "/v1/transactions/{id}/acks", acknowledge, schemas.Decided, _ACK),
-    Route("POST", "/v1/transactions/{id}/retry", retry, schemas.Decided, EMPTY_BODY),
-    Route("POST", "/v1/transactions/{id}/forget", forget, schemas.Decided, EMPTY_BODY),
+    declare.write("POST", f"{_ONE}/votes", vote, schemas.Decided, respond=_respond),
+    declare.write("POST", f"{_ONE}/commit", commit, schemas.Decided, respond=_respond_to_commit),
+    declare.write("POST", f"{_ONE}/rollback", rollback, schemas.Decided, respond=_respond),
+    declare.write("POST", f"{_ONE}/acks", acknowledge, schemas.Decided, respond=_respond),
+    declare.write("POST", f"{_ONE}/retry", retry, schemas.Decided, respond=_respond),
+    declare.write("POST", f"{_ONE}/forget", forget, schemas.Decided, respond=_respond),
 )

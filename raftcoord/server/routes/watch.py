@@ -3,10 +3,11 @@
 The WebSocket protocol of /v1/stream is implemented in `server.http.stream`.
 """
 
-from typing import Any, cast
+from typing import Any
 from urllib.parse import quote
 
-from aiohttp.web import BaseRequest, WebSocketResponse
+from aiohttp.web import WebSocketResponse
+from multidict import CIMultiDict
 
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import Malformed, NotReady, RevisionForgotten
@@ -39,9 +40,6 @@ events."""
 _BY_PREFIX = ("locks", "elections", "once")
 """Collections that can be listed by prefix."""
 
-_NO_REQUEST = cast(BaseRequest, None)
-"""Placeholder: list handlers use only the query and the caller."""
-
 
 async def watch(context: AppContext, request: Request) -> Response:
     """Stream every change in order and exactly once, from any retained revision."""
@@ -50,7 +48,7 @@ async def watch(context: AppContext, request: Request) -> Response:
     for part in prefix.split("/", 1):
         if part:
             fields.text("prefix", part)
-    cluster, last = context.status().cluster, request.http.headers.get("Last-Event-ID", "")
+    cluster, last = context.status().cluster, request.headers.get("Last-Event-ID", "")
     ancestors = [lost.cluster for lost in context.machine.transactions.ancestors]
     # A client that watched the cluster this one was restored from has to resync, but can go on.
     origin = last.rpartition(":")[0]
@@ -167,8 +165,7 @@ async def current_state(
         query = f"limit={MAX_PAGE_SIZE}&consistency=stale"
         if collection in _BY_PREFIX:
             query += f"&prefix={quote(prefix.partition('/')[2], safe='')}"
-        request = Request(_NO_REQUEST, [], query)
-        request.caller = caller
+        request = Request("GET", "", CIMultiDict(), query_string=query, caller=caller)
         response = await handler(context, request)
         revision, complete = response.revision, complete and response.value["next"] is None
         state[collection] = [
@@ -182,7 +179,7 @@ async def current_state(
 async def stream(context: AppContext, request: Request) -> Response:
     """Open a WebSocket that carries many concurrent requests."""
     request.query()
-    if "Upgrade" not in request.http.headers or not WebSocketResponse().can_prepare(request.http):
+    if request.http is None or not WebSocketResponse().can_prepare(request.http):
         detail = "this route requires a WebSocket handshake (RFC 6455 §4.1)"
         raise Malformed(detail, field="Upgrade", allowed="websocket")
     if not context.gateway.is_open:

@@ -12,7 +12,6 @@ from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.commands import Batch, Envelope
 from raftcoord.machine.machine import Applied
-from raftcoord.server.http.fast_path import LockWrite
 
 
 class Batches(Observer):
@@ -52,20 +51,11 @@ class Batches(Observer):
 
 
 @pytest.mark.slow
-def test_commands_of_many_callers_share_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    taken = Counter[str]()
-    begin = LockWrite.submit_lock_write
-
-    def begun(request: LockWrite, *args: Any) -> Any:
-        taken["fast"] += 1
-        return begin(request, *args)
-
-    monkeypatch.setattr(LockWrite, "submit_lock_write", begun)
+def test_commands_of_many_callers_share_entries() -> None:
     batches = Batches()
     profile = replace(PROFILES["three"], way="direct")
     for seed in (1, 2, 3):
         assert simulate(seed, profile, observers=(batches,)).broken is None
-    assert taken["fast"] > 50
     assert batches.seen["batches"] > 50
     few = {
         what: batches.seen[what]

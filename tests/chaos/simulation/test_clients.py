@@ -146,13 +146,13 @@ def test_disconnect_releases_the_grant(sim: Harness) -> None:
     sim.world.until(lambda: sim.queue("a") == (0, 0), 3, "the grant is released")
 
 
-def test_http_clients_use_the_fast_path() -> None:
+def test_http_clients_bypass_aiohttp() -> None:
     sim = Harness("http")
     sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0)
     process = sim.world.members["n1"].process
     assert process is not None
-    assert process.http_server.fast_path is not None
-    assert process.http_server.fast_path.handled == 1
+    assert process.http_server.heads is not None
+    assert process.http_server.heads.served == 1
 
 
 def test_operation_rate_matches_the_profile() -> None:

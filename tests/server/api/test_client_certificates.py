@@ -105,8 +105,6 @@ async def test_a_certificate_authenticates_its_identity(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
         await secure.put_identity("ann", RULE)
         assert (await secure.request("ann", "POST", "/v1/locks/a/acquire", HOLD))[0] == 200
-        assert secure.server.http_server.fast_path is not None
-        assert secure.server.http_server.fast_path.handled == 1, "it takes the fast path"
         status, problem = await secure.request("ann", "POST", "/v1/locks/b/acquire", HOLD)
         assert (status, problem["identity"]) == (403, "ann")
         assert (await secure.request("ann", "GET", "/lock?key=a2&expire=9&value=v"))[0] == 200

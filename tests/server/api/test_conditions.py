@@ -212,7 +212,7 @@ async def test_the_format_that_a_client_prefers(accept: str, packed: bool) -> No
     async with served() as server:
         kind = "application/msgpack" if packed else "application/json"
         assert (await server.get("/v1/status", {"Accept": accept})).headers["content-type"] == kind
-        for name in ("a", "b"):  # these take the fast path if the client prefers JSON
+        for name in ("a", "b"):
             body = {"owner": "w", "ttl": 30}
             target = f"/v1/locks/{name}/acquire"
             reply = await server.request("POST", target, body, {"Accept": accept})

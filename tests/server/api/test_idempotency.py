@@ -178,7 +178,7 @@ async def test_a_retry_through_another_node_joins_the_wait() -> None:
         other = another_node(server)
         connection = await server.connect()
         await queued(server, connection, "k")
-        repeat = asyncio.create_task(other.acquire(WANTS, key="k"))
+        repeat = asyncio.create_task(other.submit(WANTS, key="k"))
         await until(lambda: any(wait.queued for wait in other.acquires._waits.values()))
         assert (await server.get("/v1/locks/a")).json()["queue"] == 1
         await server.post("/v1/locks/a/release", {"owner": "w", "token": 1})

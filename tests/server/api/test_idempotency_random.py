@@ -64,7 +64,7 @@ class Cluster:
     async def _attempt(self, command: AnyCommand, key: str) -> CommandResult:
         gateway = self.random.choice(self.gateways)
         if isinstance(command, Acquire):
-            return await gateway.acquire(command, key=key, timeout=0.03)
+            return await gateway.submit(command, key=key, timeout=0.03)
         return await gateway.submit(command, key=key, timeout=0.03)
 
     async def settle(self) -> None:

@@ -21,8 +21,8 @@ async def test_command_reported_as_not_executed_is_left_out_of_the_retry(unsure:
             )
             for name in ("early", "late")
         )
-        early.propose()
-        late.propose()
+        server.gateway.submissions.send(early)
+        server.gateway.submissions.send(late)
         await until(lambda: early.entry is not None and not early.entry.in_flight)
         entry = early.entry
         assert late.entry is entry

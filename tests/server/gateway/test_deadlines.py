@@ -33,7 +33,7 @@ async def test_commands_time_out_in_deadline_order() -> None:
         def on_done(outcome: CommandOutcome, timeout: float = timeout) -> None:
             outcomes.append((timeout, loop.time() - began >= timeout - 0.002))
 
-        pending.prepare(COMMAND, on_done, timeout).propose()
+        pending.send(pending.prepare(COMMAND, on_done, timeout))
     await until(lambda: len(outcomes) == 5)
     assert outcomes == [(timeout, True) for timeout in (0.001, 0.03, 0.03, 0.06, 0.09)]
     assert loop.time() - began < 5
@@ -52,8 +52,8 @@ async def test_a_failing_callback_does_not_block_other_timeouts() -> None:
         raise RuntimeError("a caller's fault")
 
     for on_done in (outcomes.append, fail, outcomes.append):
-        pending.prepare(COMMAND, on_done, 0.01).propose()
-    pending.prepare(COMMAND, outcomes.append, 0.02).propose()
+        pending.send(pending.prepare(COMMAND, on_done, 0.01))
+    pending.send(pending.prepare(COMMAND, outcomes.append, 0.02))
     await until(lambda: len(outcomes) == 3)
     assert [str(context["exception"]) for context in failures] == ["a caller's fault"]
 
@@ -65,9 +65,9 @@ async def test_a_command_submitted_from_a_timeout_also_times_out() -> None:
 
     def again(outcome: CommandOutcome) -> None:
         outcomes.append(outcome)
-        pending.prepare(COMMAND, outcomes.append, 0.01).propose()
+        pending.send(pending.prepare(COMMAND, outcomes.append, 0.01))
 
-    pending.prepare(COMMAND, again, 0.01).propose()
+    pending.send(pending.prepare(COMMAND, again, 0.01))
     await until(lambda: len(outcomes) == 2)
     assert len(pending) == 0
 

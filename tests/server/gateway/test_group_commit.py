@@ -117,9 +117,9 @@ async def test_priority_commands_of_a_rejected_batch_are_retried_alone() -> None
 async def test_every_kind_of_waiting_client_is_reported_to_consensus() -> None:
     """Otherwise the leader would defer the entries that the client waits for."""
     gateway, _ = opened()
-    await gateway.acquire(AcquireLock("a", "first", ttl=60_000))
+    await gateway.submit(AcquireLock("a", "first", ttl=60_000))
     for wait in (
-        gateway.acquire(AcquireLock("a", "second", ttl=60_000, wait=60_000)),
+        gateway.submit(AcquireLock("a", "second", ttl=60_000, wait=60_000)),
         gateway.decisions.wait(1, 60),
         gateway.reads.wait_for_revision(1_000, 60),
     ):

@@ -391,7 +391,7 @@ async def test_a_grant_skipped_by_a_snapshot_reports_its_remaining_lease() -> No
 async def test_an_unread_grant_is_released() -> None:
     async with served() as server:
         server.node.hold()
-        task = asyncio.create_task(server.gateway.acquire(AcquireLock("a", "w", ttl=30_000)))
+        task = asyncio.create_task(server.gateway.submit(AcquireLock("a", "w", ttl=30_000)))
         await until(lambda: len(server.gateway.submissions) == 1)
         server.node.resume()
         assert len(server.gateway.acquires) == 0

@@ -1,1 +1,1 @@
-"""Tests of the HTTP server, the fast path and the stream."""
+"""Tests of the HTTP server, its connections and the stream."""

@@ -125,7 +125,7 @@ def test_a_head_without_an_end_is_not_kept(victim: Victim) -> None:
         b"POST /v1/locks/p/acquire HTTP/1.1\r\n" + HOST + b"Content-Length: 2\r\n\r\n{}",
         b"GET /openapi.json HTTP/1.1\r\n" + HOST + b"\r\n",
     ],
-    ids=["ordinary path", "fast path", "large responses"],
+    ids=["probes", "lock reads", "large responses"],
 )
 def test_pipelining_without_reading_causes_backpressure(victim: Victim, data: bytes) -> None:
     with victim.unharmed(), victim.connect() as connection:

@@ -9,9 +9,9 @@ from aiohttp.http import HttpProcessingError, HttpRequestParser
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftcoord.server.http import fast_path, heads
-from raftcoord.server.http.heads import END, BoundaryTracker, Head, HeadReader
-from tests.server.http.test_fast_path_equivalence import (
+from raftcoord.server.http import heads
+from raftcoord.server.http.heads import END, REQUEST_LINE, BoundaryTracker, Head, HeadReader
+from tests.server.http.test_parsers_agree import (
     ACQUIRE,
     LINES,
     RELEASE,
@@ -27,9 +27,7 @@ def is_known_host(host: str) -> bool:
 
 
 def head(*lines: bytes, known: HeadReader | None = None) -> Head:
-    return (known or HeadReader(is_known_host)).read(
-        b"".join(line + b"\r\n" for line in lines) + b"\r\n"
-    )
+    return (known or HeadReader(is_known_host)).read(b"\r\n".join(lines))
 
 
 HOST = b"Host: 127.0.0.1"
@@ -104,61 +102,56 @@ CLIENTS = {
 
 
 @pytest.mark.parametrize("lines", CLIENTS.values(), ids=CLIENTS.keys())
-def test_common_clients_send_plain_requests(lines: list[bytes]) -> None:
-    assert head(*lines).plain
+def test_common_clients_send_simple_requests(lines: list[bytes]) -> None:
+    assert head(*lines).headers is not None
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        b"Accept: application/msgpack",
         b"Connection: close",
         b"Content-Encoding: identity",
         b"Content-Length: 8193",
-        b"Content-Type: text/plain",
-        b"Cookie: a=b",
         b"Expect: 100-continue",
         b"Host: 127.0.0.1",
         b"Host: localhost",
-        b"Idempotency-Key: 1",
-        b"If-Match: *",
         b"Origin: http://127.0.0.1",
+        b"Proxy-Connection: close",
+        b"Referer: http://127.0.0.1/",
         b"Sec-Fetch-Site: none",
+        b"Sec-WebSocket-Key1: a",
         b"Transfer-Encoding: chunked",
         b"Upgrade: websocket",
-        b"User-Agent: " + b"x" * 2_048,
-        b"X-Anything: 1",
+        b"User-Agent: " + b"x" * 4_096,
+        b"X-A: 1\r\nx-a: 2",
+        b"\r\n".join(b"X-%d: 1" % number for number in range(heads.MAX_HEADERS)),
     ],
+    ids=lambda line: line[:30],
 )
-def test_a_significant_header_is_not_plain(line: bytes) -> None:
-    assert head(HOST).plain
-    assert not head(HOST, line).plain
+def test_a_header_that_concerns_the_parser_or_browsers_is_not_simple(line: bytes) -> None:
+    reader = HeadReader(is_known_host)
+    assert head(HOST, known=reader).headers is not None
+    for _ in range(3):  # also from the caches
+        assert head(HOST, line, known=reader).headers is None
 
 
-def test_the_authorization_header_is_extracted() -> None:
-    summary = head(HOST, b"Authorization: Bearer x")
-    assert (summary.plain, summary.authorization) == (True, "Bearer x")
-    assert head(HOST).authorization is None
-    assert not head(HOST, b"Authorization: Bearer x", b"Authorization: Bearer y").plain
-
-
-def test_only_known_hosts_are_cached() -> None:
+def test_a_host_can_become_known() -> None:
     known: set[str] = set()
     reader = HeadReader(lambda host: host in known)
-    assert not head(b"Host: new.example", known=reader).plain
+    for _ in range(3):
+        assert head(b"Host: new.example", known=reader).headers is None
     known.add("new.example")
-    assert head(b"Host: new.example", known=reader).plain
-    known.clear()
-    assert head(b"Host: new.example", known=reader).plain  # cached
+    assert head(b"Host: new.example", known=reader).headers == {"host": "new.example"}
 
 
-def test_the_cache_is_bounded() -> None:
+def test_the_caches_are_bounded() -> None:
     known = HeadReader(is_known_host)
-    for number in range(2_000):
+    for number in 2 * sorted(2 * list(range(1_000))):
         head(HOST, b"User-Agent: %d" % number, known=known)
         head(HOST, b"User-Agent: %d" % number + b"x" * heads.MAX_HEADER_BYTES, known=known)
-    assert len(known._cache) <= 512
-    assert max(map(len, known._cache)) <= heads.MAX_HEADER_BYTES
+    for cache in (known._heads, known._lines):
+        assert 0 < len(cache) <= heads.CACHE_SIZE
+        assert max(map(len, cache)) <= heads.MAX_HEADER_BYTES
 
 
 class Parser:
@@ -249,23 +242,23 @@ def test_request_boundaries_agree_with_the_parser(stream: list[bytes], ends: lis
 
 
 @settings(max_examples=500, deadline=None)
-@given(damaged().filter(lambda data: fast_path._WRITE_LINE.match(data) is not None))
-def test_a_plain_request_is_the_same_for_the_parser(data: bytes) -> None:
+@given(damaged().filter(lambda data: REQUEST_LINE.match(data) is not None))
+def test_a_simple_request_is_the_same_for_the_parser(data: bytes) -> None:
     async def run() -> None:
-        line = fast_path._WRITE_LINE.match(data)
+        line = REQUEST_LINE.match(data)
         assert line is not None
         end = data.find(END, line.end() - 2) + len(END)
-        summary = HeadReader(is_known_host).read(data[line.end() : end])
-        if end < len(END) or not summary.plain or len(data) != end + summary.length:
+        summary = HeadReader(is_known_host).read(data[line.end() : end - len(END)])
+        if end < len(END) or summary.headers is None or len(data) != end + summary.length:
             return
         parser = Parser()
         parser.feed(data)
         assert not parser.failed
         ((message, payload),) = parser.found
-        assert (message.method, message.version) == ("POST", (1, 1))
+        assert (message.method, message.version) == (line[1].decode(), (1, 1))
         assert message.path == line[0].split(b" ")[1].decode()
         assert not any((message.should_close, message.upgrade, message.chunked))
-        assert message.headers["Host"] == "127.0.0.1"
+        assert message.headers == summary.headers
         assert payload.is_eof()
         assert payload.read_nowait() == data[end:]
 

@@ -83,7 +83,7 @@ async def test_each_request_is_answered_as_over_http() -> None:
 async def test_an_unencodable_response_does_not_affect_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sessions, "_opened", lambda reply: {"id": 1 << 64})
+    monkeypatch.setattr(sessions, "seconds", lambda milliseconds: 1 << 64)
     async with served() as server, streaming(server) as client:
         server.node.hold()  # so that all responses are ready in the same turn
         requests = [

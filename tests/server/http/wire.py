@@ -78,7 +78,7 @@ class Wire(asyncio.Transport):
 
 
 class Record(NamedTuple):
-    """The observable results of a scenario. `handled` counts the requests on the fast path."""
+    """The observable results of a scenario. `handled` counts the requests that bypassed aiohttp."""
 
     responses: bytes
     writes: int
@@ -147,12 +147,12 @@ async def run_scenario(
         entries=entries,
         after=after,
         digest=server.machine.digest(),
-        handled=0 if manager.fast_path is None else manager.fast_path.handled,
+        handled=0 if manager.heads is None else manager.heads.served,
     )
 
 
 async def compare_paths(steps: Sequence[Step]) -> Record:
-    """Run the steps with and without the fast path, and assert that the results are equal."""
+    """Run the steps with either parser, and assert that the results are equal."""
     fast, ordinary = (
         await run_scenario(steps, fast_path=True),
         await run_scenario(steps, fast_path=False),

@@ -62,11 +62,14 @@ async def test_each_gateway_finds_its_own_sessions_in_the_answer() -> None:
     for ttl in (10_000, 20_000, 30_000):
         node.append(encode(Envelope("", 0, 0, 0, "", OpenSession(ttl))))
     requests = [(0, 2), (0, 1), (1, 3), (1, 2), (1, 99)]
-    tasks = [asyncio.create_task(gateways[at].keep_alive(session)) for at, session in requests]
+    tasks = [
+        asyncio.create_task(gateways[at].submit(KeepAlive((session,)))) for at, session in requests
+    ]
     while len(node.waiting) < 2:
         await asyncio.sleep(0.001)
     outcome = node.append_gathered()
-    assert [(await task)[0] for task in tasks] == [20_000, 10_000, 30_000, 20_000, None]
+    replies = [(await task).reply for task in tasks]
+    assert replies == [KeptAlive((left,)) for left in (20_000, 10_000, 30_000, 20_000, None)]
     assert outcome.reply == KeptAlive((20_000, 10_000, 30_000, 20_000, None), (2, 1, 3, 2, 99))
 
 

@@ -46,12 +46,10 @@ async def test_requests_are_counted_by_route_and_status_however_they_come() -> N
     async with served() as server:
         for owner in "ab":
             await server.acquire("x", owner)  # the second is rejected
-        headers = {"Idempotency-Key": "k"}  # bypasses the fast path
+        headers = {"Idempotency-Key": "k"}
         await server.request("POST", "/v1/locks/y/acquire", {"owner": "a", "ttl": 9}, headers)
         await server.get("/nowhere")
         found = await samples(server)
-        assert server.http_server.fast_path is not None
-        assert server.http_server.fast_path.handled == 2
     place = {"method": "POST", "route": "/v1/locks/{name}/acquire"}
     assert value(found, "raftcoord_request_seconds_count", **place, status="200") == 2
     assert value(found, "raftcoord_request_seconds_count", **place, status="409") == 1

@@ -188,10 +188,8 @@ async def test_each_identity_has_its_own_allowance() -> None:
 
         assert [await ask({}) for _ in range(3)] == [401, 401, 429]  # limited by address
         assert [await ask(known) for _ in range(3)] == [200, 200, 429]
-        refused = await server.request(*ACQUIRE, headers=known)  # on the fast path too
+        refused = await server.request(*ACQUIRE, headers=known)
         assert refused.status == 429
-        assert server.http_server.fast_path is not None
-        assert server.http_server.fast_path.handled == 1
 
 
 @in_loop

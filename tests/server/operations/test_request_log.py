@@ -61,8 +61,6 @@ async def test_every_response_has_a_request_id() -> None:
         replies.append(await server.post("/v1/sessions", {"ttl": 9}))
         replies += [await server.get(path) for path in ("/v1/locks/x", "/nowhere")]
         named = await server.get("/v1/locks/x", {"X-Request-Id": "mine"})
-        assert server.http_server.fast_path is not None
-        assert server.http_server.fast_path.handled == 3
     made = [reply.headers["x-request-id"] for reply in replies]
     assert made == ["n1-1-1", "n1-1-2", "n1-1-3", "n1-1-r1", "n1-1-r2"]
     assert named.headers["x-request-id"] == "mine"

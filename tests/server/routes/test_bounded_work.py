@@ -2,21 +2,23 @@
 
 import asyncio
 import itertools
-from typing import Any, cast
+from typing import Any
 from urllib.parse import parse_qsl
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from multidict import CIMultiDict
 
 from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
 from raftcoord.server import context
 from raftcoord.server.api import pacing, streaming
+from raftcoord.server.api.bodies import MAX_LIST, Body
 from raftcoord.server.api.encoded import Encoded
 from raftcoord.server.api.pacing import Pacer
-from raftcoord.server.api.request import MAX_LIST, Body, Request
+from raftcoord.server.api.request import Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.steps import Steps
 from tests.server.harness import in_loop, raise_level, served, until
@@ -77,7 +79,7 @@ async def test_a_resync_with_a_short_page_is_not_complete(monkeypatch: pytest.Mo
 def test_an_oversized_meta_is_rejected_before_it_is_decoded(module: Any) -> None:
     data = module.encode({"owner": "w", "meta": {"rows": [[0]] * 100_000}})
     with pytest.raises(Malformed, match=r"meta has \d+ bytes") as raised:
-        locks.ACQUIRE.body.decode(data, msgpack=module is msgspec.msgpack)
+        Body(locks._Acquire).decode(data, msgpack=module is msgspec.msgpack)
     assert (raised.value.fields["field"], raised.value.fields["limit"]) == ("meta", 4_096)
 
 
@@ -85,7 +87,7 @@ def test_white_space_and_escapes_do_not_count_towards_the_size_of_meta() -> None
     meta = {"a": "\x01" * 2_000, "b": [0] * 2_000}
     data = msgspec.json.format(msgspec.json.encode({"owner": "w", "meta": meta}), indent=40)
     assert len(data) > 200_000
-    assert locks.ACQUIRE.body.decode(data, msgpack=False).meta == meta
+    assert Body(locks._Acquire).decode(data, msgpack=False).meta == meta
 
 
 def test_an_oversized_list_is_rejected_before_its_entries_are_decoded() -> None:
@@ -93,14 +95,14 @@ def test_an_oversized_list_is_rejected_before_its_entries_are_decoded() -> None:
         def __post_init__(self) -> None:
             pytest.fail("an entry was decoded")
 
-    body: Body[Any] = Body(msgspec.defstruct("Saga", [("steps", list[Step] | None)]), {})
+    body: Body[Any] = Body(msgspec.defstruct("Saga", [("steps", list[Step] | None)]))
     with pytest.raises(Malformed, match="steps"):
         body.decode(msgspec.json.encode({"steps": [{}] * 2 * MAX_LIST}), msgpack=False)
 
 
 @given(st.lists(st.sampled_from([*"%+=\\xé4C", "%41", "%C3", "%A9", "%2", "%5c"])).map("".join))
 def test_a_query_is_decoded_like_the_standard_library(value: str) -> None:
-    request = Request(cast(Any, None), [], f"key={value}")
+    request = Request("GET", "", CIMultiDict(), query_string=f"key={value}")
     try:
         expected = dict(parse_qsl(request.query_string, keep_blank_values=True, errors="strict"))
     except UnicodeDecodeError:

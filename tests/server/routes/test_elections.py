@@ -223,6 +223,7 @@ async def test_a_term_with_an_unwritten_response_ends(
     async with served() as server:
         monkeypatch.setattr(StreamWriter, "_write", closing)
         connection = await server.connect()
-        connection.send("POST", f"{PATH}/campaign", {"owner": "w", "ttl": 60})
+        by_aiohttp = {"Connection": "close"}
+        connection.send("POST", f"{PATH}/campaign", {"owner": "w", "ttl": 60}, by_aiohttp)
         await until(lambda: server.machine.elections.get("jobs/nightly").last is not None)
         connection.close()

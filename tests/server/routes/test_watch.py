@@ -208,7 +208,7 @@ async def test_a_watch_survives_a_snapshot_install(
         for payload in server.node.entries:
             ahead.node.append(payload)
         for number in range(200 if behind else 2):
-            await ahead.gateway.acquire(AcquireLock(f"l{number}", "w", ttl=60_000))
+            await ahead.gateway.submit(AcquireLock(f"l{number}", "w", ttl=60_000))
         server.machine.restore(list(ahead.machine.pack()))
         server.node.applied = ahead.node.applied
         server.gateway.resync()
@@ -256,7 +256,7 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
             while len(server.gateway.watches):
                 for _ in range(100):
                     name = f"{sent:0200d}"
-                    await server.gateway.acquire(AcquireLock(name, "w" * 200, ttl=60_000))
+                    await server.gateway.submit(AcquireLock(name, "w" * 200, ttl=60_000))
                     sent += 1
         assert sent > 100
         await until(lambda: server.http_server._open == 0)

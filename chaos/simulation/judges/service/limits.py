@@ -6,12 +6,11 @@ barrier and applied entry. Otherwise a check per tick is enough.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Any
 
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.server.gateway.in_flight import PlainGroup, Submission
 
 BOUNDS = "bounds"
 
@@ -51,7 +50,7 @@ class Limits(Observer):
             return
         sizes = self._world.sizes
         load = gateway.submissions._load
-        window = _span(gateway.submissions._open.values())
+        window = _span(gateway.submissions._open)
         short, long = member.node.raft.proposals.queue._queues
         for what, size, limit in (
             ("pending commands", load[0], sizes.in_flight),
@@ -70,14 +69,9 @@ class Limits(Observer):
                     raise Violation(BOUNDS, text)
 
 
-def _span(pending: Iterable[Submission]) -> int:
+def _span(numbers: Collection[int]) -> int:
     """Return the width of the range of sequence numbers that pending commands have.
 
     Batches take numbers too, but those may lie beyond the window.
     """
-    numbers = []
-    for one in pending:
-        numbers.append(one.seq)
-        if isinstance(one, PlainGroup):
-            numbers += [command.seq for command in one.commands]
     return max(numbers) - min(numbers) + 1 if numbers else 0

@@ -20,7 +20,7 @@ from raftcoord.commands import (
 from raftcoord.errors import Malformed
 from raftcoord.machine.transactions.dtm import KEY_PREFIX
 from raftcoord.server.api import fields
-from raftcoord.server.api.request import Body
+from raftcoord.server.api.bodies import Body
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.context import AppContext
 from raftcoord.server.routes.transactions import check_url
@@ -77,8 +77,8 @@ class BranchBody(Struct, gc=False):
     cancel: str | None = None
 
 
-GLOBAL = Body(GlobalBody, dict.fromkeys(GlobalBody.__struct_fields__, "as in dtm"))
-BRANCH = Body(BranchBody, dict.fromkeys(BranchBody.__struct_fields__, "a string"))
+GLOBAL = Body(GlobalBody, "as in dtm")
+BRANCH = Body(BranchBody, "a string")
 
 
 def begin_command(body: GlobalBody, context: AppContext, *, submit: bool) -> BeginDtm:

@@ -1,6 +1,6 @@
-"""The fast path for lock writes: when it is used, and how it handles disconnects and errors.
+"""`ReadingConnection`: which requests it reads, and how it handles disconnects and errors.
 
-`test_fast_path_equivalence` compares its responses with those of the ordinary path.
+`test_parsers_agree` compares its responses with those to requests that aiohttp has parsed.
 """
 
 import asyncio
@@ -9,25 +9,25 @@ import http.client
 import json
 import re
 import shutil
-import time
 import urllib.request
 from typing import Any
 
 import aiohttp
 import pytest
-from msgspec.structs import replace
 
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
-from raftcoord.server.http import fast_path
+from raftcoord.server.http import reading
 from raftcoord.server.operations.metrics import render
 from tests.server.conftest import begin_at
 from tests.server.harness import Harness, in_loop, opened, raise_level, sent, served, until
-from tests.server.http.test_fast_path_equivalence import (
+from tests.server.http.test_parsers_agree import (
     ACQUIRE,
+    LINES,
     RELEASE,
     SESSION,
     STATUS,
     UNUSUAL,
+    get,
     lose_outcome,
     post,
     splits,
@@ -38,11 +38,12 @@ pytestmark = pytest.mark.usefixtures("highest_level")
 
 WAIT = post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait": 60})
 BODY = b'{"owner":"w","ttl":30}'
+METRICS, OTHER = STATUS.replace(b"livez", b"metrics"), UNUSUAL["our page"]
 
 
 def handled(server: Harness) -> int:
-    assert server.http_server.fast_path is not None
-    return server.http_server.fast_path.handled
+    assert server.http_server.heads is not None
+    return server.http_server.heads.served
 
 
 def cancels(server: Harness) -> int:
@@ -55,45 +56,56 @@ def wired(**options: Any) -> tuple[Harness, Wire]:
     return server, Wire(server)
 
 
-# When the fast path is used.
+# Which requests it reads.
 
 
 def test_the_installed_aiohttp_is_supported() -> None:
-    assert fast_path.is_supported()
+    assert reading.is_supported()
 
 
 @in_loop
-async def test_an_unsupported_aiohttp_disables_the_fast_path(
+async def test_an_unsupported_aiohttp_parses_every_request(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(fast_path, "_AIOHTTP_INTERNALS", ("_waiter", "_of_another_release"))
+    monkeypatch.setattr(reading, "_AIOHTTP_INTERNALS", ("_waiter", "_of_another_release"))
     server, wire = wired()
     assert "_of_another_release" in caplog.text
-    assert server.http_server.fast_path is None
+    assert server.http_server.heads is None
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 200 OK")
 
 
 @in_loop
-async def test_plain_requests_between_others_take_the_fast_path() -> None:
+async def test_simple_requests_between_others_bypass_aiohttp() -> None:
     server, wire = wired()
-    for count, data in enumerate((ACQUIRE, RELEASE, ACQUIRE), 1):
-        for other in (STATUS, SESSION, SESSION + STATUS, UNUSUAL["cookie"], UNUSUAL["check"]):
+    for count, data in enumerate((ACQUIRE, STATUS, SESSION, get(), RELEASE), 1):
+        for other in (SESSION + STATUS, UNUSUAL["our page"], UNUSUAL["nothing"], METRICS, data):
             wire.send(other)
             await run_until_idle(server, wire)
-        wire.send(data)
-        await run_until_idle(server, wire)
         assert handled(server) == count
-    for one, two in splits(STATUS + SESSION):
+    for one, two in splits(OTHER + OTHER):
         for piece in (one, two, ACQUIRE):
             wire.send(piece)
             await run_until_idle(server, wire)
-    assert handled(server) == 3 + len(STATUS + SESSION) - 1
+    assert handled(server) == 5 + len(OTHER + OTHER) - 1
 
 
 @in_loop
-async def test_a_waiting_acquire_takes_the_fast_path() -> None:
+async def test_production_headers_bypass_aiohttp_and_take_effect() -> None:
+    server, wire = wired()
+    lines = [*LINES, b"X-Forwarded-For: 192.0.2.7", b"Idempotency-Key: k", b"X-Request-Id: r%d"]
+    for number in range(2):
+        wire.send(post(lines=lines).replace(b"%d", b"%d" % number))
+        await run_until_idle(server, wire)
+    assert handled(server) == 2
+    assert re.findall(rb"X-Request-Id: (\w+)", wire.written) == [b"r0", b"r1"]
+    assert wire.written.count(b'"token":2') == 2
+    assert wire.written.count(b"Idempotency-Replayed: true") == 1
+
+
+@in_loop
+async def test_a_waiting_acquire_bypasses_aiohttp() -> None:
     server, wire = wired()
     wire.send(WAIT)
     await run_until_idle(server, wire)
@@ -104,7 +116,7 @@ async def test_a_waiting_acquire_takes_the_fast_path() -> None:
 
 
 @in_loop
-async def test_a_body_sent_after_its_head_takes_the_fast_path() -> None:
+async def test_a_body_sent_after_its_head_bypasses_aiohttp() -> None:
     server, wire = wired()
     for data in (ACQUIRE[:-22], ACQUIRE[-22:-10], ACQUIRE[-10:]):
         await run_until_idle(server, wire)
@@ -115,7 +127,7 @@ async def test_a_body_sent_after_its_head_takes_the_fast_path() -> None:
 
 
 @in_loop
-async def test_http_client_takes_the_fast_path() -> None:
+async def test_http_client_bypasses_aiohttp() -> None:
     async with served() as server:
 
         def send_requests() -> None:
@@ -125,7 +137,7 @@ async def test_http_client_takes_the_fast_path() -> None:
                 connection.request("POST", f"/v1/locks/{owner}/acquire", BODY, headers)
                 assert json.load(connection.getresponse())["holder"] == {"owner": "w"}
             connection.close()
-            # urllib sends `Connection: close`, so its request is not plain.
+            # urllib sends `Connection: close`, so its request is not simple.
             url = f"http://127.0.0.1:{server.port}/v1/locks/u/acquire"
             request = urllib.request.Request(url, BODY, {"Content-Type": "application/json"})
             with urllib.request.urlopen(request, timeout=60) as reply:
@@ -136,7 +148,7 @@ async def test_http_client_takes_the_fast_path() -> None:
 
 
 @in_loop
-async def test_the_aiohttp_client_takes_the_fast_path() -> None:
+async def test_the_aiohttp_client_bypasses_aiohttp() -> None:
     async with served() as server, aiohttp.ClientSession() as session:
         url = f"http://127.0.0.1:{server.port}/v1/locks/orders%2F42"
         async with session.post(f"{url}/acquire", json={"owner": "w", "ttl": 30}) as reply:
@@ -148,7 +160,7 @@ async def test_the_aiohttp_client_takes_the_fast_path() -> None:
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 @in_loop
-async def test_curl_takes_the_fast_path() -> None:
+async def test_curl_bypasses_aiohttp() -> None:
     async with served() as server:
         process = await asyncio.create_subprocess_exec(
             *("curl", "-s", "-H", "Content-Type: application/json", "-d", BODY.decode()),
@@ -161,9 +173,9 @@ async def test_curl_takes_the_fast_path() -> None:
 
 
 @in_loop
-async def test_a_request_count_mismatch_avoids_the_fast_path() -> None:
+async def test_a_request_count_mismatch_is_left_to_aiohttp() -> None:
     server, wire = wired()
-    wire.send(STATUS)
+    wire.send(OTHER.replace(b"/a/", b"/b/"))
     await run_until_idle(server, wire)
     wire.protocol._request_count += 1
     wire.send(ACQUIRE)
@@ -173,41 +185,27 @@ async def test_a_request_count_mismatch_avoids_the_fast_path() -> None:
 
 
 @in_loop
-async def test_an_overload_rejection_is_cheap_and_counted() -> None:
+async def test_an_overloaded_node_rejects_writes_without_parsing_them() -> None:
     server, wire = wired()
-
-    async def spent(count: int) -> float:
-        """Return the CPU seconds needed to respond to `count` acquires."""
-        began = time.process_time()
-        for _ in range(count):
-            wire.written.clear()
-            wire.protocol.data_received(ACQUIRE)
-            while not wire.written:
-                await asyncio.sleep(0)
-        return time.process_time() - began
-
-    served = min([await spent(20) for _ in range(20)])
     server.gateway.submissions.limiter.limit = 0
-    rejected = min([await spent(20) for _ in range(20)])
-    assert wire.written.startswith(b"HTTP/1.1 503 ")
+    for data in (post(body=b"{"), post(target="/v1/sessions", body=b"{"), RELEASE):
+        wire.send(data)
+        await run_until_idle(server, wire)
+    assert re.findall(rb"HTTP/1.1 (\d+)", wire.written) == [b"503", b"503", b"409"]
     assert b"Retry-After: " in wire.written
     metrics = await render(server.http_server.app.context)
-    assert re.search(rb'raftcoord_request_seconds_count{.*acquire",status="503"} 400\b', metrics)
-    assert rejected < served / 3
+    assert re.search(rb'raftcoord_request_seconds_count{.*acquire",status="503"} 1\b', metrics)
 
 
 @in_loop
-async def test_an_acquire_whose_outcome_is_lost_is_sent_again_and_granted_once() -> None:
+async def test_a_command_whose_outcome_is_lost_takes_effect_once() -> None:
     server, wire = wired()
-    lose_outcome(server)
-    wire.send(ACQUIRE)
-    await run_until_idle(server, wire)
-    assert b'"token":2' in wire.written
-    assert len({entry.seq for entry in sent(server.node.entries)}) == 1
-    assert len(server.node.entries) == 2
-    wire.send(RELEASE)
-    await run_until_idle(server, wire)
-    assert wire.written.count(b"HTTP/1.1 200 OK") == 2
+    for data in (ACQUIRE, RELEASE):
+        lose_outcome(server)
+        wire.send(data)
+        await run_until_idle(server, wire)
+    assert wire.written.count(b"HTTP/1.1 200 OK") == wire.written.count(b'"token":2') == 2
+    assert len(server.node.entries) > len({one.seq for one in sent(server.node.entries)}) == 2
 
 
 @in_loop
@@ -286,6 +284,22 @@ async def test_a_disconnect_before_the_response_releases_the_grant() -> None:
     assert server.machine.locks.get("a").holders == ()
 
 
+@pytest.mark.parametrize("data", [ACQUIRE, OTHER])
+@in_loop
+async def test_an_unknown_outcome_that_is_not_delivered_cancels_the_acquire(data: bytes) -> None:
+    server, wire = wired()
+    server.node.hold()
+    wire.send(data)
+    await run_until_idle(server, wire)
+    wire.closing = True  # closing, but connection_lost has not been called yet
+    server.gateway.abort()
+    await run_until_idle(server, wire)
+    server.node.resume()
+    await run_until_idle(server, wire)
+    assert cancels(server) == 1
+    assert server.machine.locks.get("a").holders == ()
+
+
 @pytest.mark.parametrize("data", [ACQUIRE, RELEASE])
 @in_loop
 async def test_nothing_is_written_to_a_connection_that_closes(data: bytes) -> None:
@@ -315,7 +329,7 @@ async def test_a_stopping_node_responds_before_closing() -> None:
     await run_until_idle(server, wire)
     server.http_server.pre_shutdown()
     drained = asyncio.create_task(server.http_server.app.drained(60))
-    for _ in range(fast_path.MAX_BUFFERED_CHUNKS):
+    for _ in range(reading.MAX_BUFFERED_CHUNKS):
         wire.send(RELEASE)
     assert wire.paused
     await run_until_idle(server, wire)
@@ -366,7 +380,7 @@ async def test_pipelined_input_is_buffered_up_to_a_limit(size: int) -> None:
     rest = (STATUS + RELEASE + SESSION) * 100
     sent = 0
     while not wire.paused:
-        assert sent < 2 * max(fast_path.MAX_BUFFERED_BYTES, size * fast_path.MAX_BUFFERED_CHUNKS)
+        assert sent < 2 * max(reading.MAX_BUFFERED_BYTES, size * reading.MAX_BUFFERED_CHUNKS)
         wire.send(rest[sent : sent + size])
         sent += size
     await run_until_idle(server, wire)
@@ -386,7 +400,7 @@ async def test_pipelined_input_is_buffered_up_to_a_limit(size: int) -> None:
 async def test_a_body_that_does_not_come_is_left_to_aiohttp(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(fast_path, "BODY_WAIT", 0.01)
+    monkeypatch.setattr(reading, "BODY_WAIT", 0.01)
     monkeypatch.setattr("raftcoord.server.api.request.BODY_TIMEOUT", 0.05)
     server, wire = wired()
     wire.send(ACQUIRE[:-1])
@@ -408,7 +422,7 @@ async def test_a_slow_reader_is_left_to_aiohttp() -> None:
 # Errors.
 
 
-@pytest.mark.parametrize("where", ["request", "response"])
+@pytest.mark.parametrize("where", ["request", "response", "encoding"])
 @in_loop
 async def test_a_bug_becomes_a_500_with_an_incident_id(
     where: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -417,11 +431,12 @@ async def test_a_bug_becomes_a_500_with_an_incident_id(
         raise RuntimeError("secret detail")
 
     server, wire = wired()
-    operation = fast_path._OPERATIONS[b"acquire"]
     if where == "request":
-        monkeypatch.setattr(server.gateway, "send_plain", bug)
+        monkeypatch.setattr(server.gateway, "send", bug)
+    elif where == "response":
+        monkeypatch.setattr("raftcoord.server.routes.locks.owner_of", bug)
     else:
-        monkeypatch.setitem(fast_path._OPERATIONS, b"acquire", replace(operation, render=bug))
+        monkeypatch.setattr("raftcoord.server.api.response.wants_msgpack", bug)
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 500 ")

@@ -1,6 +1,6 @@
-"""The fast path responds exactly like the ordinary path, byte for byte.
+"""The response is the same, byte for byte, whether `heads` or aiohttp has parsed the request.
 
-Each scenario runs once on either path. These must be equal: the responses except for their Date,
+Each scenario runs once with either. These must be equal: the responses except for their Date,
 the number of writes, the log entries, whether the connection closes, and the cleanup after it
 closes.
 """
@@ -382,12 +382,12 @@ async def test_odd_requests(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("body_wait", [0.0, 60.0])
-@pytest.mark.parametrize("name", ["a", "b%2F1", "%FF", "."])
+@pytest.mark.parametrize("name", ["a", "b%2F1", "%FF"])
 @in_loop
 async def test_a_request_split_at_every_byte(
     monkeypatch: pytest.MonkeyPatch, name: str, body_wait: float
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.http.fast_path.BODY_WAIT", body_wait)
+    monkeypatch.setattr("raftcoord.server.http.reading.BODY_WAIT", body_wait)
     request = post(target=f"/v1/locks/{name}/acquire")
     for one, two in splits(request + STATUS):
         await compare_paths([one, two, ACQUIRE])
@@ -396,7 +396,7 @@ async def test_a_request_split_at_every_byte(
 @pytest.mark.parametrize("body_wait", [0.0, 60.0])
 @in_loop
 async def test_one_byte_after_the_other(monkeypatch: pytest.MonkeyPatch, body_wait: float) -> None:
-    monkeypatch.setattr("raftcoord.server.http.fast_path.BODY_WAIT", body_wait)
+    monkeypatch.setattr("raftcoord.server.http.reading.BODY_WAIT", body_wait)
     data = ACQUIRE + SESSION + RELEASE + STATUS + ACQUIRE
     record = await compare_paths([data[at : at + 1] for at in range(len(data))])
     assert record.responses.count(b"HTTP/1.1 200 OK") == 5

@@ -1,15 +1,12 @@
-"""The fast path for lock reads: when it is used, and how it handles disconnects and errors.
-
-`test_fast_path_equivalence` compares its responses with those of the ordinary path.
-"""
+"""Reads on a `ReadingConnection`: barriers, disconnects and errors."""
 
 import pytest
 
 from raftcoord.commands import Envelope, encode
 from raftcoord.commands.access import BeginAccess
 from tests.server.harness import Harness, in_loop, opened
-from tests.server.http.test_fast_path import handled, wired
-from tests.server.http.test_fast_path_equivalence import ACQUIRE, find_leader, get, lose_leader
+from tests.server.http.test_parsers_agree import ACQUIRE, find_leader, get, lose_leader
+from tests.server.http.test_reading import handled, wired
 from tests.server.http.wire import Wire, run_until_idle, seeded_server
 
 

@@ -1,4 +1,4 @@
-"""Authenticated requests also take the fast path, and get the same responses."""
+"""Access control of requests that share one connection, over HTTP and on a stream."""
 
 from collections.abc import Callable
 from typing import Any
@@ -56,52 +56,18 @@ REQUESTS = [
     ("POST", "/v1/sessions/1/keepalive"),
     ("POST", "/v1/sessions/2/keepalive"),
 ]
-ON_FAST_PATH = 4
-"""Number of `REQUESTS` that take the HTTP fast path: the valid, permitted lock writes."""
-
-
-def without_times(rows: list[Row]) -> list[Row]:
-    passing = ("expires_in", "grant")
-    return [
-        [status, {key: content for key, content in value.items() if key not in passing}]
-        for status, value in rows
-    ]
 
 
 @pytest.mark.parametrize("send", [posted, streamed])
 @in_loop
-async def test_fast_and_ordinary_path_respond_alike(send: Callable[..., Any]) -> None:
-    results = []
-    for path in ("fast", "ordinary"):
-        async with locked_down() as (server, admin):
-            ann = await identity(admin, "ann", "write locks a")
-            await admin("POST", "/v1/sessions", {"ttl": 60})
-            await ann("POST", "/v1/sessions", {"ttl": 60})
-            await admin("POST", "/v1/locks/other/acquire", HOLD)
-            assert server.http_server.fast_path is not None
-            if path == "ordinary":
-                object.__setattr__(
-                    server.context.auth, "try_authorize", lambda *args, **kwargs: None
-                )
-            before = server.http_server.fast_path.handled
-            results.append(without_times(await send(server, ann, *REQUESTS)))
-            if send is posted:
-                assert server.http_server.fast_path.handled - before == (
-                    0 if path == "ordinary" else ON_FAST_PATH
-                )
-    assert results[0] == results[1]
-    assert [status for status, _ in results[0]] == [
-        200,
-        409,
-        200,
-        409,
-        403,
-        400,
-        400,
-        403,
-        403,
-        200,
-    ]
+async def test_each_request_is_authorized(send: Callable[..., Any]) -> None:
+    async with locked_down() as (server, admin):
+        ann = await identity(admin, "ann", "write locks a")
+        await admin("POST", "/v1/sessions", {"ttl": 60})
+        await ann("POST", "/v1/sessions", {"ttl": 60})
+        await admin("POST", "/v1/locks/other/acquire", HOLD)
+        statuses = [status for status, _ in await send(server, ann, *REQUESTS)]
+    assert statuses == [200, 409, 200, 409, 403, 400, 400, 403, 403, 200]
 
 
 @pytest.mark.parametrize("send", [posted, streamed])
@@ -120,7 +86,7 @@ async def test_a_rejection_leaks_nothing_after_a_revocation(send: Callable[..., 
 
 @in_loop
 async def test_a_new_permission_takes_effect_immediately() -> None:
-    """The local state rejects the request, so the ordinary path rechecks after a read barrier."""
+    """The local state rejects the request, so the node checks again after a read barrier."""
     async with locked_down() as (server, admin):
         ann = await identity(admin, "ann")
         assert (await admin("PUT", "/v1/roles/all", {"rules": [ALL_LOCKS]})).status == 200

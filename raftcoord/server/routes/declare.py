@@ -1,0 +1,107 @@
+"""Declaration of the routes that submit one command or run one query.
+
+A route is declared with two functions: one from the request to a command or query, and one from the
+result to the response. The first names the operation in /openapi.json, and its docstring describes
+it. Before it is called, the query string and the path's `{name}` and `{slot}` have been validated.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import update_wrapper
+from typing import Any, get_type_hints
+
+from raftcoord.commands import AnyCommand
+from raftcoord.server.api import fields
+from raftcoord.server.api.bodies import Body, body_of
+from raftcoord.server.api.problems import problem
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import READ_PARAMS, AppContext, read, submit, to_response
+from raftcoord.server.gateway.outcomes import CommandResult, too_many
+
+Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
+Respond = Callable[[AppContext, Request, CommandResult], Response]
+_NAMES = ("name", "slot")
+
+
+def write(
+    method: str,
+    path: str,
+    to_command: Callable[..., AnyCommand],
+    schema: Any,
+    render: Callable[[Any], Any] = lambda reply: reply,
+    *,
+    respond: Respond | None = None,
+    execute: Execute = submit,
+    **options: Any,
+) -> Route:
+    """Declare a route that submits a command.
+
+    Args:
+        to_command: takes the context, the request and, if it has a parameter `body`, the body as
+            the struct that this parameter is annotated with. It is annotated with its command.
+        schema: type of the response body.
+        render: converts a successful reply to the response body.
+        respond: builds the response, if `render` is not enough.
+        execute: replaces `submit`, which it must call for any change of the state.
+        options: further fields of `Route`.
+    """
+    body, names, query = _body(to_command), _names(path), options.get("query", ())
+    is_priority = get_type_hints(to_command)["return"].priority
+
+    async def handler(context: AppContext, request: Request) -> Response:
+        gateway = context.gateway
+        if not is_priority and gateway.is_open and gateway.submissions.is_overloaded():
+            return problem(too_many())  # before parsing, which would add to the overload
+        _validate(request, names, query)
+        if body is None:
+            command = to_command(context, request)
+        else:
+            command = to_command(context, request, await request.body(body))
+        result = await execute(context, request, command)
+        return to_response(result, render) if respond is None else respond(context, request, result)
+
+    return Route(method, path, update_wrapper(handler, to_command), schema, body, **options)
+
+
+def query(method: str, path: str, to_query: Callable[..., Callable[[], Any]], schema: Any) -> Route:
+    """Declare a route that runs a short query with the consistency that the client requests.
+
+    Args:
+        to_query: takes the same arguments as `to_command` in `write`. Its result is called after
+            the read barrier, and returns the response body.
+        schema: type of the response body.
+    """
+    body, names = _body(to_query), _names(path)
+
+    async def handler(context: AppContext, request: Request) -> Response:
+        params = _validate(request, names, READ_PARAMS)
+        if body is None:
+            evaluate = to_query(context, request)
+        else:
+            evaluate = to_query(context, request, await request.body(body))
+        value, revision, headers = await read(context, params, evaluate)
+        return Response(value, revision, 200, headers)
+
+    return Route(method, path, update_wrapper(handler, to_query), schema, body, READ_PARAMS)
+
+
+def _body(function: Callable[..., Any]) -> Body[Any] | None:
+    schema = get_type_hints(function).get("body")
+    return None if schema is None else body_of(schema)
+
+
+def _names(path: str) -> list[tuple[int, str]]:
+    """Return the position and the word of each path parameter that is a name."""
+    parameters = [part[1:-1] for part in path.split("/") if part.startswith("{")]
+    return [(at, word) for at, word in enumerate(parameters) if word in _NAMES]
+
+
+def _validate(
+    request: Request, names: list[tuple[int, str]], allowed: tuple[str, ...]
+) -> dict[str, str]:
+    """Check the query string and the names in the path. Return the query's parameters."""
+    params = request.query(*allowed) if request.query_string else {}
+    for at, word in names:
+        fields.name(word, request.names[at])
+    return params
