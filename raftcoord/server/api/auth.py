@@ -14,8 +14,9 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from raftcoord.commands import Need
-from raftcoord.commands.access import OPERATOR, Caller, Kind
+from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
+from raftcoord.machine import COLLECTIONS
 from raftcoord.machine.access.access import Access
 from raftcoord.server.api.client_certificates import identity_in, peer_certificate
 from raftcoord.server.api.request import Request
@@ -32,8 +33,6 @@ _PUBLIC_PATHS: Final = (
 """Paths that need no credential: load balancer probes, leader discovery and static pages."""
 SIMPLE_PATHS: Final = ("/lock", "/transaction")
 _POSTED_READS: Final = ("/v1/locks/{name}/check", "/v1/rings/{name}/lookup")
-_NAMED: Final[tuple[Kind, ...]] = ("locks", "elections", "once", "rings")
-_KINDS: Final[tuple[Kind, ...]] = (*_NAMED, "transactions", "sessions")
 _PERMANENT_REASONS: Final = ("missing", "malformed", "ended")
 """Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
 _EVERYTHING: Final = Need("admin", "*")
@@ -190,13 +189,15 @@ def _required_permission(route: Route, request: Request) -> Need | None:
         return None
     if kind == "watch":
         return _watch_permission(request)
-    if kind not in _KINDS:
+    collection = COLLECTIONS.get(kind)
+    if collection is None:
         return _EVERYTHING
     if route.method != "GET" and route.path not in _POSTED_READS:
         return None
-    if kind not in _NAMED:
-        return Need("read", kind)
-    return Need("read", kind, request.names[0] if request.names else _prefix(route, request))
+    if not collection.has_names:
+        return Need("read", collection.name)
+    name = request.names[0] if request.names else _prefix(route, request)
+    return Need("read", collection.name, name)
 
 
 @cache
@@ -222,9 +223,10 @@ def _watch_permission(request: Request) -> Need:
         kind, slash, name = request.query("prefix", "since").get("prefix", "").partition("/")
     except Malformed:
         return _EVERYTHING
-    if not slash or kind not in _KINDS:
+    collection = COLLECTIONS.get(kind)
+    if not slash or collection is None:
         return Need("read", "*")
-    return Need("read", kind, name if kind in _NAMED else "")
+    return Need("read", collection.name, name if collection.has_names else "")
 
 
 def is_public(route: Route) -> bool:

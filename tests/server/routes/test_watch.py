@@ -8,10 +8,11 @@ import pytest
 
 from raftcoord.commands import AcquireLock, bounds
 from raftcoord.machine import Event, Machine
-from raftcoord.machine.events import LockReleased
+from raftcoord.machine.events import COLLECTIONS, LockReleased
 from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
 from raftcoord.server.gateway import read_batcher, watches
 from raftcoord.server.routes import watch
+from raftcoord.server.routes.watch import LISTS
 from tests.server.harness import TIMEOUT, Connection, Harness, in_loop, served, until
 
 
@@ -353,3 +354,7 @@ async def test_lagging_watchers_do_not_block_the_event_loop() -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def test_every_collection_can_be_listed_for_a_resync() -> None:
+    assert LISTS.keys() == COLLECTIONS.keys()
