@@ -52,14 +52,18 @@ class ReadingConnection(Connection):
         "_buffered",
         "_heads",
         "_incomplete",
-        "_serving",
+        "_is_serving",
+        "_next_request",
+        "_worker",
     )
 
     def __init__(self, server: Server, app: HttpApp, heads: HeadReader) -> None:
         super().__init__(server, app)
         self._heads = heads
         self._boundaries = BoundaryTracker(heads)
-        self._serving: asyncio.Task[None] | None = None
+        self._worker: asyncio.Task[None] | None = None
+        self._next_request: asyncio.Future[Request] = self._loop.create_future()
+        self._is_serving = False
         self._incomplete: list[bytes] = []  # a simple request with a partial body
         self._body_timer: asyncio.TimerHandle | None = None
         self._buffered: list[bytes] = []  # input that arrived while a request was in progress
@@ -68,14 +72,16 @@ class ReadingConnection(Connection):
     def connection_lost(self, exc: BaseException | None) -> None:
         self._pop_incomplete()
         self._buffered.clear()
-        if self._serving is not None:
-            self._serving.cancel()
+        if self._worker is not None:
+            self._worker.cancel()
+            self._worker = None  # break the reference cycle
+        if self._is_serving:
             self._finish()
         super().connection_lost(exc)
 
     def _process_keepalive(self) -> None:
         """Keep aiohttp from closing the connection as idle while a request is in progress here."""
-        if self._serving is not None:
+        if self._is_serving:
             self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
         super()._process_keepalive()
 
@@ -84,7 +90,7 @@ class ReadingConnection(Connection):
     def data_received(self, data: bytes) -> None:
         if not data:  # aiohttp calls this with no data to resume its parser
             super().data_received(data)
-        elif self._serving is not None:
+        elif self._is_serving:
             self._buffer(data)
         elif not self._incomplete:
             if not self._try_to_read(data):
@@ -119,7 +125,10 @@ class ReadingConnection(Connection):
         self._app.request_started()
         # Errors, too, are written by a task. libuv polls again, up to 48 times, while 1,024 or more
         # sockets are readable, so that many clients that retry at once would starve the timers.
-        self._serving = self._loop.create_task(self._serve(request))
+        self._is_serving = True
+        self._next_request.set_result(request)
+        if self._worker is None:
+            self._worker = self._loop.create_task(self._work())
         return True
 
     def _is_idle(self) -> bool:
@@ -156,7 +165,7 @@ class ReadingConnection(Connection):
             self.transport.pause_reading()
 
     def _process_buffered(self) -> None:
-        while self._buffered and self._serving is None:
+        while self._buffered and not self._is_serving:
             data = self._buffered.pop(0)
             if self._buffer_full and not self._buffered and self.transport is not None:
                 self._buffer_full = False
@@ -165,8 +174,14 @@ class ReadingConnection(Connection):
 
     # Output.
 
+    async def _work(self) -> None:
+        """Serve one request after the other. A task for each would cost 5 % more."""
+        while True:
+            await self._serve(await self._next_request)
+
     async def _serve(self, request: Request) -> None:
         """Handle a request and write its response, then process the buffered input."""
+        self._next_request = self._loop.create_future()
         app, transport, is_written = self._app, self.transport, False
         try:
             response = await app.handle(request)
@@ -195,5 +210,5 @@ class ReadingConnection(Connection):
             self._process_buffered()
 
     def _finish(self) -> None:
-        self._serving = None
+        self._is_serving = False
         self._app.request_finished()
