@@ -12,8 +12,8 @@ from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, fail, getter, page
 from raftcoord.client import Client
 from raftcoord.commands.access import VERBS, Kind
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
-from raftcoord.server.api.auth import operator_credential
 from raftcoord.server.config.config import load
+from raftcoord.server.handling.auth import operator_credential
 
 
 @click.group()

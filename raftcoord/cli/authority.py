@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from raftcoord.server.api.client_certificates import SCHEME
+from raftcoord.server.handling.client_certificates import SCHEME
 
 
 def dns_names(certificate: bytes) -> list[str]:

@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Iterable
 
-from raftcoord.server.api.router import Router
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.origins import Origins
 from raftcoord.server.context import AppContext
-from raftcoord.server.http.dispatch import HttpApp
-from raftcoord.server.http.origins import Origins
+from raftcoord.server.handling.router import Router
 from raftcoord.server.routes import (
     access,
     cluster,

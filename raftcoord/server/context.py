@@ -20,18 +20,17 @@ from raftcoord.errors import (
     UpgradeUnfinished,
 )
 from raftcoord.machine.machine import Machine
-from raftcoord.server.api import fields
-from raftcoord.server.api.auth import Auth
-from raftcoord.server.api.encoded import to_json
-from raftcoord.server.api.pacing import Pacer
-from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import HealthConfig
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
 from raftcoord.server.gateway.waiters import Acquire
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.auth import Auth
+from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.handling.pacing import Pacer
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Surveyor
 from raftcoord.server.operations.expiry import Expiry
@@ -39,6 +38,7 @@ from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.traces import Traces
+from raftcoord.server.saga_callbacks.urls import AllowList
 
 MAX_PAGE_SIZE = 1_000
 DEFAULT_PAGE_SIZE = 100

@@ -17,18 +17,15 @@ from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
-from raftcoord.server.callbacks.notifier import DecisionNotifier
-from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender, Sender
-from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import Config, LimitsConfig
 from raftcoord.server.config.logs import configure
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.server import HttpServer
+from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.http.dispatch import HttpApp
-from raftcoord.server.http.server import HttpServer
-from raftcoord.server.http.tls_listener import TlsListener
+from raftcoord.server.handling.auth import Auth
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
@@ -45,6 +42,9 @@ from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.operations.traces import Traces, open_traces
+from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
+from raftcoord.server.saga_callbacks.sender import AddressPolicy, HttpSender, Sender
+from raftcoord.server.saga_callbacks.urls import AllowList
 
 _log = logging.getLogger("raftcoord.process")
 

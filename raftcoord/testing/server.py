@@ -6,12 +6,12 @@ from operator import attrgetter
 
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.app import build
-from raftcoord.server.callbacks.notifier import DecisionNotifier
-from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender
-from raftcoord.server.callbacks.urls import LOOPBACK_NETWORKS, LOOPBACK_URLS, AllowList
+from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.http.server import HttpServer
+from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
+from raftcoord.server.saga_callbacks.sender import AddressPolicy, HttpSender
+from raftcoord.server.saga_callbacks.urls import LOOPBACK_NETWORKS, LOOPBACK_URLS, AllowList
 from raftcoord.testing.node import LocalNode
 
 

@@ -15,7 +15,7 @@ import pytest
 from bench.scenarios.stalls import measure, routes, timed_node
 from bench.scenarios.stalls.run import REJECTION, SUCCESS, Call, Run
 from raftcoord.server.app import ALL
-from raftcoord.server.http.stream import MAX_FRAME
+from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.routes.dtm import handlers as dtm
 from tests.server.harness import until
 

@@ -206,7 +206,7 @@ import json, time, typing
 import fastapi, fastapi.testclient
 from django.db import connection
 from raftcoord.client import Message
-from raftcoord.server.callbacks.messages import sign
+from raftcoord.server.saga_callbacks.messages import sign
 from shop.models import Part
 
 def post(number, part, decision=None):

@@ -12,11 +12,11 @@ import msgspec
 from hypothesis import strategies as st
 
 from raftcoord.errors import ERRORS
-from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
+from raftcoord.server.handling.router import Route
 from tests.fuzz.values import WORDS, damaged, like, pieces
+from tests.server.connections.wire import Wire, run_until_idle, seeded_server
 from tests.server.harness import Harness, opened
-from tests.server.http.wire import Wire, run_until_idle, seeded_server
 
 PACKED = "application/msgpack"
 NOT_HERE = ("/v1/snapshot", "/watch", "/v1/stream", "/v1/cluster")

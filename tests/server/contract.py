@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftcoord.errors import ERRORS, RaftcoordError
-from raftcoord.server.api.problems import Problem
-from raftcoord.server.api.router import Router
 from raftcoord.server.app import ALL
+from raftcoord.server.handling.problems import Problem
+from raftcoord.server.handling.router import Router
 
 if TYPE_CHECKING:
     from tests.server.harness import Reply

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftcoord.commands import LEVELS, Batch, Envelope, decode
-from raftcoord.server.callbacks.urls import AllowList
-from raftcoord.server.http.server import HttpServer
+from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.process import _bind
+from raftcoord.server.saga_callbacks.urls import AllowList
 from raftcoord.testing.server import InMemoryServer
 from tests.server import contract
 

@@ -13,9 +13,9 @@ from typing import Any
 from bench.scenarios.stalls.run import EITHER, JSON, MSGPACK, REJECTION, Call, Run
 from bench.systems.processes import BenchError
 from raftcoord.commands import bounds
-from raftcoord.server.api.request import MAX_BODY
+from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.context import MAX_PAGE_SIZE
-from raftcoord.server.http.stream import MAX_FRAME
+from raftcoord.server.handling.request import MAX_BODY
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
 
 ALLOWED, REFUSED, FLOODED = "largest allowed", "smallest refused", "1 MB in a field"

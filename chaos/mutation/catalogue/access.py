@@ -84,7 +84,7 @@ MUTATIONS = (
         "answer-not-looked-at-again",
         "access",
         "Permissions are not rechecked when a read completes.",
-        (Edit("server.api.auth:Auth.check_response", "elif is_read(route):", "elif False:"),),
+        (Edit("server.handling.auth:Auth.check_response", "elif is_read(route):", "elif False:"),),
         within=20,
         base="access",
         focus={**_RIGHTS, "load": 200.0},

@@ -82,7 +82,7 @@ MUTATIONS = (
         "Any HTTP status from a callback counts as an acknowledgement.",
         (
             Edit(
-                "server.callbacks.messages:NativeDialect.verdict",
+                "server.saga_callbacks.messages:NativeDialect.verdict",
                 "200 <= status < 300",
                 "True",
             ),
@@ -95,7 +95,7 @@ MUTATIONS = (
         "Followers send decision callbacks too.",
         (
             Edit(
-                "server.callbacks.notifier:DecisionNotifier.leader_changed",
+                "server.saga_callbacks.notifier:DecisionNotifier.leader_changed",
                 "leads = self._opened and self._node.leads",
                 "leads = self._opened",
             ),
@@ -108,7 +108,7 @@ MUTATIONS = (
         "A new leader does not send the callbacks that its predecessor left pending.",
         (
             Edit(
-                "server.callbacks.notifier:DecisionNotifier.leader_changed",
+                "server.saga_callbacks.notifier:DecisionNotifier.leader_changed",
                 "self._plan_all(iter(list(self._machine.transactions.callbacks.table.rows)))",
                 "pass",
             ),

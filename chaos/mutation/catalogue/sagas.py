@@ -9,8 +9,8 @@ from chaos.mutation.patching import Edit
 _STEPS = "machine.transactions.steps"
 _TRANSACTIONS = "machine.transactions.transactions:Transactions"
 _PROGRESS = "machine.transactions.progress:ProgressTable"
-_NOTIFIER = "server.callbacks.notifier:DecisionNotifier"
-_DIALECT = "server.callbacks.messages:NativeDialect"
+_NOTIFIER = "server.saga_callbacks.notifier:DecisionNotifier"
+_DIALECT = "server.saga_callbacks.messages:NativeDialect"
 
 
 def _saga(name: str, breaks: str, edit: Edit, focus: dict[str, Any] = KILLS) -> Mutation:

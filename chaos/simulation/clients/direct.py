@@ -14,9 +14,9 @@ import msgspec
 from multidict import CIMultiDict
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.http.dispatch import HttpApp
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
 
 LISTEN = 0.5
 MANY_REVISIONS = -1

@@ -14,7 +14,7 @@ from raftcoord.errors import UpgradeUnfinished
 
 if TYPE_CHECKING:
     from raftcoord.server.gateway.gateway import Gateway, Sent
-    
+
 OLD = Levels(LEVELS.steps[0])
 NEW = Levels(*LEVELS.steps[:-1], {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
 

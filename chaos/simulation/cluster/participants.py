@@ -11,7 +11,7 @@ import msgspec
 
 from chaos.simulation.observer import Observer
 from chaos.simulation.runtime.loop import VirtualLoop
-from raftcoord.server.callbacks.sender import HttpRequest, HttpResponse, NotDelivered
+from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 
 URL = "http://receiver.example/"
 SECRET = b"known to the receivers"

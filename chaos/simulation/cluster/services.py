@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from chaos.simulation.observer import World
-from raftcoord.server.callbacks.sender import HttpResponse, NotDelivered
+from raftcoord.server.saga_callbacks.sender import HttpResponse, NotDelivered
 
 HOST = "services"
 Message = dict[str, Any]

@@ -29,7 +29,7 @@ from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Configuration
 from raftcoord.errors import AccessBegun
-from raftcoord.server.api.auth import operator_credential
+from raftcoord.server.handling.auth import operator_credential
 
 POLL = 0.01
 """Polling interval of `World.until`, in virtual seconds."""

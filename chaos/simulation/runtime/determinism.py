@@ -17,7 +17,7 @@ from aiohttp import client, web_protocol
 from aiohttp.http_websocket import WebSocketWriter
 
 from raftcoord.client.runtime import clock, jitter
-from raftcoord.server.api import auth, response
+from raftcoord.server.handling import auth, response
 
 _LOGS = ("raftcoord", "asyncio", "aiohttp")
 

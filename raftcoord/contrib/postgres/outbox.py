@@ -33,8 +33,8 @@ from raftcoord.contrib.postgres.databases import (
     run_async,
 )
 from raftcoord.errors import BodyTooLarge, Forbidden, Malformed, TransactionExists
-from raftcoord.server.api import fields
-from raftcoord.server.callbacks.urls import InvalidUrl, parse
+from raftcoord.server.handling import fields
+from raftcoord.server.saga_callbacks.urls import InvalidUrl, parse
 
 KEY_PREFIX: Final = "raftcoord/outbox/"
 BATCH: Final = 100

@@ -8,9 +8,9 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal
 
 from raftcoord.server.addresses import normalize
-from raftcoord.server.callbacks import urls
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.logs import FORMATS, LEVELS
+from raftcoord.server.saga_callbacks import urls
 
 Kind = Literal[
     "name",

@@ -39,9 +39,9 @@ from raftcoord.errors import RaftcoordError, printable_json
 from raftcoord.machine.events import Event, RequestId
 from raftcoord.machine.machine import Applied
 from raftcoord.server.addresses import normalize
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.operations.audit_file import AuditFile
 
 _NOT_AUDITED: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)

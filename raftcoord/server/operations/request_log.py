@@ -11,10 +11,10 @@ from math import inf
 from typing import Any, Final
 
 from raftcoord.consensus.slowness import RateLimitedLogger
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
 from raftcoord.server.gateway.gateway import Gateway, Sent
 from raftcoord.server.gateway.request_ids import HEADER
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
 from raftcoord.server.operations.request_metrics import RequestMetrics
 
 _PROBES: Final = ("/readyz",)

@@ -7,9 +7,9 @@ from math import inf
 from typing import Any, NamedTuple
 
 from raftcoord.consensus.timing import Timing
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Handler, Route
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Handler, Route
 
 
 class RouteTiming(NamedTuple):

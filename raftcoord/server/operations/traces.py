@@ -13,11 +13,11 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.config.keys import is_loopback
 from raftcoord.server.gateway.request_ids import TRACE, split_marks
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 
 _log = logging.getLogger("raftcoord.traces")
 

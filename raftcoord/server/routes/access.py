@@ -18,15 +18,6 @@ from raftcoord.commands.access import (
 )
 from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
-from raftcoord.server.api import fields
-from raftcoord.server.api.auth import Credential, new_credential
-from raftcoord.server.api.bodies import Body, Fields, body_of
-from raftcoord.server.api.conditions import Condition
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     IDEMPOTENCY_KEY,
     LIST_PARAMS,
@@ -36,6 +27,15 @@ from raftcoord.server.context import (
     read,
     submit,
 )
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.auth import Credential, new_credential
+from raftcoord.server.handling.bodies import Body, Fields, body_of
+from raftcoord.server.handling.conditions import Condition
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 

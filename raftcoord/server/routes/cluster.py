@@ -6,13 +6,13 @@ from typing import Annotated
 from raftcoord.commands import BackupRecorded, Kind, Need, RecordBackup
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Body, Fields
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Handler, Route
 from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Body, Fields
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Handler, Route
 from raftcoord.server.operations.health import is_cut_off, problems_of, tolerated_failures
 from raftcoord.server.operations.members import Members, members_of
 from raftcoord.server.routes import declare

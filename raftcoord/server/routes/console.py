@@ -9,13 +9,13 @@ from typing import Final
 
 from raftcoord import __version__
 from raftcoord.errors import NotFound
-from raftcoord.server.api.conditions import is_cached
-from raftcoord.server.api.media import accepts_html
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.console import FILES, File
 from raftcoord.server.context import AppContext
+from raftcoord.server.handling.conditions import is_cached
+from raftcoord.server.handling.media import accepts_html
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.schemas import cluster as schemas
 

@@ -10,14 +10,14 @@ from functools import update_wrapper
 from typing import Any, get_type_hints
 
 from raftcoord.commands import AnyCommand
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Body, body_of
-from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import READ_PARAMS, AppContext, read, submit, to_response
 from raftcoord.server.gateway.outcomes import CommandResult, too_many
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Body, body_of
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 
 Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
 Respond = Callable[[AppContext, Request, CommandResult], Response]

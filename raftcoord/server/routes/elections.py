@@ -20,12 +20,6 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.machine.locks.elections import ElectionView, TermView
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     LIST_PARAMS,
     MAX_REVISION,
@@ -35,6 +29,12 @@ from raftcoord.server.context import (
     seconds_ago,
     seconds_left,
 )
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.locks import Cancel, Ttl, Wait, owner_of, require_lease
 from raftcoord.server.schemas import locks as schemas

@@ -22,13 +22,6 @@ from raftcoord.errors import Malformed
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
 from raftcoord.machine.locks.queue import Holder
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.encoded import Encoded
-from raftcoord.server.api.fields import Allowed, Milliseconds
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     LIST_PARAMS,
     MAX_REVISION,
@@ -39,6 +32,13 @@ from raftcoord.server.context import (
     seconds,
     seconds_left,
 )
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.encoded import Encoded
+from raftcoord.server.handling.fields import Allowed, Milliseconds
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.steps import Steps

@@ -10,11 +10,11 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.request import Request
 from raftcoord.server.context import AppContext, seconds
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import declare, locks
 from raftcoord.server.schemas import locks as schemas
 

@@ -7,12 +7,6 @@ from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.fields import Milliseconds
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     READ_PARAMS,
     AppContext,
@@ -29,6 +23,12 @@ from raftcoord.server.context import (
     submit,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.fields import Milliseconds
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 

@@ -11,15 +11,15 @@ from typing import Any, Final
 import msgspec
 
 from raftcoord import __version__
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Body
-from raftcoord.server.api.conditions import HEADERS
-from raftcoord.server.api.media import JSON, MSGPACK
-from raftcoord.server.api.problems import Problem
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import IDEMPOTENCY_KEY, MAX_PAGE_SIZE, AppContext
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Body
+from raftcoord.server.handling.conditions import HEADERS
+from raftcoord.server.handling.media import JSON, MSGPACK
+from raftcoord.server.handling.problems import Problem
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _NUMBERED: Final = ("sessions", "transactions")

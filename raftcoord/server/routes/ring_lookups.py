@@ -14,12 +14,6 @@ from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
 from raftcoord.machine.rings.ranges import Ranges
 from raftcoord.machine.rings.records import Found, Owned, Plan, Whole
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Body, Fields
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_PAGE_SIZE,
     MAX_REVISION,
@@ -28,6 +22,12 @@ from raftcoord.server.context import (
     read,
     read_paced,
 )
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Body, Fields
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.schemas import rings as schemas
 
 LOOKUP_KEYS = 10_000

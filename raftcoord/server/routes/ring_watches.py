@@ -8,14 +8,14 @@ from typing import Any, Final
 
 from raftcoord.machine.rings.ownership import Difference, Ownership, Piece, ownership
 from raftcoord.machine.rings.records import Member, Settings
-from raftcoord.server.api import fields
-from raftcoord.server.api.encoded import Encoded
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Route
-from raftcoord.server.api.streaming import Message
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.publishers import Round, Subscriber, Topic
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.encoded import Encoded
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.streaming import Message
 from raftcoord.server.routes.rings import member_view
 from raftcoord.server.routes.watch import HEARTBEAT
 from raftcoord.steps import Steps, batches

@@ -26,14 +26,6 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.conditions import Condition, entity_tag, is_cached, is_excluded
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     READ_PARAMS,
@@ -47,6 +39,14 @@ from raftcoord.server.context import (
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.conditions import Condition, entity_tag, is_cached, is_excluded
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare, ring_lookups
 from raftcoord.server.schemas import rings as schemas
 

@@ -16,12 +16,6 @@ from raftcoord.commands import (
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.fields import Milliseconds
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     READ_PARAMS,
@@ -34,6 +28,12 @@ from raftcoord.server.context import (
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.fields import Milliseconds
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 

@@ -17,16 +17,16 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Body, Fields
-from raftcoord.server.api.fields import Allowed
-from raftcoord.server.api.media import media_type
-from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import AppContext, replay_header, seconds, submit
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Body, Fields
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.media import media_type
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.schemas import locks, transactions
 
 ROLLBACK = "0"

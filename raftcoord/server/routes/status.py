@@ -4,10 +4,10 @@ from prometheus_client import CONTENT_TYPE_LATEST
 
 from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Route
 from raftcoord.server.context import AppContext
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.operations.health import is_cut_off
 from raftcoord.server.operations.metrics import render
 from raftcoord.server.schemas import cluster as schemas

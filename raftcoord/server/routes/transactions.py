@@ -36,13 +36,6 @@ from raftcoord.errors import (
 from raftcoord.machine.transactions import errors, listing
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.machine.transactions.views import ParticipantView, TransactionView
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Fields
-from raftcoord.server.api.fields import Allowed, Milliseconds
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import Response
-from raftcoord.server.api.router import Route
-from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
 from raftcoord.server.context import (
     MAX_REVISION,
     READ_PARAMS,
@@ -57,7 +50,14 @@ from raftcoord.server.context import (
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.fields import Allowed, Milliseconds
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
+from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048

@@ -1,6 +1,6 @@
 """/v1/watch and /v1/stream: the routes that keep their connection open.
 
-The WebSocket protocol of /v1/stream is implemented in `server.http.stream`.
+The WebSocket protocol of /v1/stream is implemented in `server.connections.stream`.
 """
 
 from typing import Any
@@ -11,14 +11,14 @@ from multidict import CIMultiDict
 
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import Malformed, NotReady, RevisionForgotten
-from raftcoord.server.api import fields
-from raftcoord.server.api.request import Request, parse_int
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.api.streaming import Message
 from raftcoord.server.context import MAX_PAGE_SIZE, MAX_REVISION, AppContext
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.watches import Watch
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Handler, Route
+from raftcoord.server.handling.streaming import Message
 from raftcoord.server.routes import elections, locks, once, rings, sessions, transactions
 
 HEARTBEAT = 15.0

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import InvalidMessage, Malformed, Message, receive
-from raftcoord.server.callbacks.messages import sign
+from raftcoord.server.saga_callbacks.messages import sign
 
 SECRET = b"0123456789abcdef"
 BODY = '{"cluster":"c","transaction":7,"participant":"ä","decision":null,"future":1}'.encode()

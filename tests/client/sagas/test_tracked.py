@@ -9,7 +9,7 @@ import pytest
 
 from raftcoord.client import Malformed, Message, TransactionDecided, TransactionExists, receive
 from raftcoord.errors import Forbidden
-from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
+from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
 from tests.client.harness import Driver
 
 SECRET = "0123456789abcdef\n"

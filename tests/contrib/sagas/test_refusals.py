@@ -16,7 +16,7 @@ from psycopg import Connection
 
 from raftcoord.client import AsyncClient, Client, Malformed, Message, Saga, StepRefused
 from raftcoord.contrib import postgres
-from raftcoord.server.callbacks.messages import sign
+from raftcoord.server.saga_callbacks.messages import sign
 from raftcoord.testing import MemoryCluster
 from tests.contrib.sagas.participants import INSERT, apply, effects
 from tests.contrib.servers import Server

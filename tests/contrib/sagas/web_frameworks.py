@@ -23,7 +23,7 @@ from sqlalchemy.orm import sessionmaker
 
 from raftcoord.client import Client
 from raftcoord.contrib import postgres
-from raftcoord.server.callbacks.messages import sign
+from raftcoord.server.saga_callbacks.messages import sign
 
 FOLDER, ADDRESS = sys.argv[1:]
 URL = f"postgresql+psycopg://postgres@/shop?host={FOLDER}"

@@ -11,8 +11,8 @@ from raftcoord.machine.machine import Machine
 from raftcoord.server.gateway.outcomes import CommandOutcome
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.testing.node import LocalNode
-from tests.server.callbacks.leader import in_skipped_time
 from tests.server.harness import in_loop, until
+from tests.server.saga_callbacks.leader import in_skipped_time
 
 COMMAND = OpenSession(2_000)
 

@@ -16,12 +16,12 @@ import pytest
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.machine.machine import Applied
-from raftcoord.server.api.auth import is_read
 from raftcoord.server.app import ALL
+from raftcoord.server.handling.auth import is_read
 from raftcoord.server.operations import audit_file
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
-from tests.server.api.test_access import (
+from tests.server.handling.test_access import (
     OPEN,
     QUERIES,
     ApiClient,
@@ -30,7 +30,7 @@ from tests.server.api.test_access import (
     locked_down,
     named,
 )
-from tests.server.api.test_access_revocation import apply_at_next_barrier
+from tests.server.handling.test_access_revocation import apply_at_next_barrier
 from tests.server.harness import TIMEOUT, Harness, in_loop
 
 

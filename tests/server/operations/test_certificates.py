@@ -18,8 +18,8 @@ import pytest
 from cluster.data.layout import free_port
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import TlsConfig
-from raftcoord.server.http.server import HttpServer
-from raftcoord.server.http.tls_listener import TlsListener
+from raftcoord.server.connections.server import HttpServer
+from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, CertificateFolder
 from tests.server.process.test_process import PROCESS_TIMEOUT, NodeProcess

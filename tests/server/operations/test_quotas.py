@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from raftcoord.errors import RateLimited
-from raftcoord.server.http.server import HttpServer
+from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations import quotas
 from raftcoord.server.operations.quotas import Quotas, is_vital, network
-from tests.server.api.test_access import ApiClient, identity, locked_down
+from tests.server.connections.test_stream import streaming
+from tests.server.handling.test_access import ApiClient, identity, locked_down
 from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
-from tests.server.http.test_stream import streaming
 
 ACQUIRE = ("POST", "/v1/locks/a/acquire", {"owner": "w", "ttl": 9})
 RELEASE = ("POST", "/v1/locks/a/release", {"owner": "w", "token": 1})
@@ -251,7 +251,7 @@ async def test_connections_per_address_are_limited() -> None:
 async def test_an_incomplete_request_head_times_out(
     before: bytes, each_path: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.http.connection.HEAD_TIMEOUT", 0.05)
+    monkeypatch.setattr("raftcoord.server.connections.connection.HEAD_TIMEOUT", 0.05)
     async with served() as server:
         connection = await server.connect()
         if before:

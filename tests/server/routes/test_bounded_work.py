@@ -14,11 +14,11 @@ from multidict import CIMultiDict
 from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
 from raftcoord.server import context
-from raftcoord.server.api import pacing, streaming
-from raftcoord.server.api.bodies import MAX_LIST, Body
-from raftcoord.server.api.encoded import Encoded
-from raftcoord.server.api.pacing import Pacer
-from raftcoord.server.api.request import Request
+from raftcoord.server.handling import pacing, streaming
+from raftcoord.server.handling.bodies import MAX_LIST, Body
+from raftcoord.server.handling.encoded import Encoded
+from raftcoord.server.handling.pacing import Pacer
+from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.steps import Steps
 from tests.server.harness import in_loop, raise_level, served, until

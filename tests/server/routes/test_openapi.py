@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
+from raftcoord.server.handling.router import Route
 from raftcoord.server.routes.openapi import document
 from tests.server.harness import in_loop, served
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from raftcoord.commands import KeepAlive, decode
-from tests.server.api.test_access import locked_down
+from tests.server.handling.test_access import locked_down
 from tests.server.harness import in_loop, raise_level, served
 
 

@@ -19,11 +19,11 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Malformed
 from raftcoord.machine.transactions.dtm import KEY_PREFIX
-from raftcoord.server.api import fields
-from raftcoord.server.api.bodies import Body
-from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.context import AppContext
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Body
 from raftcoord.server.routes.transactions import check_url
+from raftcoord.server.saga_callbacks.urls import AllowList
 
 MAX_REQUEST_TIMEOUT = 600_000
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")  # RFC 9110 §5.6.2

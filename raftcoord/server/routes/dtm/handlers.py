@@ -19,11 +19,11 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.transactions.dtm import DtmTransaction
 from raftcoord.machine.transactions.dtm_plan import OPS
-from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request
-from raftcoord.server.api.response import NO_STORE, Response
-from raftcoord.server.api.router import DTM_PREFIX, Route
 from raftcoord.server.context import AppContext, submit
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import DTM_PREFIX, Route
 from raftcoord.server.routes.dtm import bodies
 
 LEADER_TIMEOUT = 30.0

@@ -1,0 +1,100 @@
+"""One HTTP connection, served by aiohttp."""
+
+import asyncio
+import logging
+
+from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
+from multidict import CIMultiDict
+
+from raftcoord.errors import Malformed, RaftcoordError
+from raftcoord.server.addresses import peer_address
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.response import CLOSE, SerializedResponse, serialize
+
+_log = logging.getLogger("raftcoord.door")
+
+KEEP_ALIVE = 600.0
+"""Seconds that an idle connection stays open."""
+LINGER = 2.0
+"""Seconds to read and discard the rest of a body, so that the client can read the response."""
+HEAD_TIMEOUT = 10.0
+"""Seconds from the first byte of a request to the end of its head. This keeps a client that sends
+one byte at a time from occupying a connection for long."""
+
+
+class Connection(RequestHandler):
+    """aiohttp's connection, with a timeout for request heads and with errors as problems.
+
+    Attributes:
+        address: the client's IP address; empty if unknown.
+    """
+
+    __slots__ = ("_app", "_head_timer", "address")
+
+    def __init__(self, server: Server, app: HttpApp) -> None:
+        super().__init__(
+            server,
+            loop=asyncio.get_running_loop(),
+            access_log=None,  # type: ignore[arg-type]
+            keepalive_timeout=KEEP_ALIVE,
+            lingering_time=LINGER,
+            auto_decompress=False,
+        )
+        self._app = app
+        self._head_timer: asyncio.TimerHandle | None = None
+        self.address = ""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.address = peer_address(transport)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        # If aiohttp still waits for a request, the data was only part of a head.
+        if data and self._head_timer is None and self._awaits_request():
+            self._head_timer = self._loop.call_later(
+                HEAD_TIMEOUT, self._on_head_timeout, self._request_count
+            )
+
+    def _awaits_request(self) -> bool:
+        """Return whether aiohttp has responded to every request and waits for the next one."""
+        if self._waiter is not None:
+            return not self._waiter.done()
+        # The first bytes can arrive before aiohttp's task has started.
+        return not (self._request_count or self._close or self._force_close)
+
+    def _on_head_timeout(self, count: int) -> None:
+        self._head_timer = None
+        if self._request_count == count and self._awaits_request() and self.transport is not None:
+            detail = f"the request headers did not arrive within {HEAD_TIMEOUT:g} s"
+            error = Malformed(detail, field="request", allowed="complete headers")
+            self.transport.write(self.closing_response(error, 408))
+            self.force_close()
+
+    def closing_response(self, error: RaftcoordError, status: int, method: str = "") -> bytes:
+        """Serialize an error that precedes any request and ends the connection."""
+        response = problem(error, status=status)
+        response.status = status
+        return serialize(response, method, CIMultiDict(), self._app.revision(), CLOSE)[0]
+
+    def handle_error(
+        self,
+        request: BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> StreamResponse:
+        """Respond to an error outside the application, such as a request that cannot be parsed."""
+        if request.writer.output_size > 0:
+            raise ConnectionError("a response is already partly written")
+        if status >= 500:
+            _log.error("a connection failed", exc_info=exc)
+        detail = f"cannot parse the HTTP request: {(message or '')[:300]}"
+        error = Malformed(detail, field="request", allowed="HTTP/1.1")
+        return SerializedResponse(self.closing_response(error, status, request.method), False)

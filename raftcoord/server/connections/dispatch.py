@@ -1,0 +1,156 @@
+"""The path of every request: route, authorize, charge, handle, audit and measure it."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from raftcoord.errors import InternalError, RaftcoordError
+from raftcoord.server.connections.origins import Origins
+from raftcoord.server.context import AppContext
+from raftcoord.server.gateway.request_ids import given_id
+from raftcoord.server.handling.auth import SIMPLE_PATHS, is_public, is_read
+from raftcoord.server.handling.conditions import reject_conditions
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, SAFE_METHODS, Response, Rest, serialize
+from raftcoord.server.handling.router import Route, Router
+from raftcoord.server.operations.quotas import is_vital, network
+from raftcoord.server.operations.request_log import RequestLog
+
+_log = logging.getLogger("raftcoord.door")
+
+CANCELLED = 499
+"""Status recorded when the client cancels a request or disconnects."""
+
+
+class HttpApp:
+    """The application: routes, authorizes, handles and records requests.
+
+    Args:
+        context: the first argument of every handler.
+        revision: returns the current revision, for responses that have none of their own.
+        incident: returns a new id for an unexpected error, shown in the log and to the client.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        origins: Origins,
+        context: AppContext,
+        revision: Callable[[], int],
+        incident: Callable[[], str],
+    ) -> None:
+        self._router = router
+        self.origins = origins
+        self.context = context
+        self.revision = revision
+        self._incident = incident
+        self.request_log = RequestLog(
+            context.gateway, context.requests, context.slow, context.stalls_since
+        )
+        self._active = 0
+        self._idle: asyncio.Future[None] | None = None
+
+    def request_started(self) -> None:
+        """Count a request as active, so that `drained` waits for it."""
+        self._active += 1
+
+    def request_finished(self) -> None:
+        """Stop counting a request as active."""
+        self._active -= 1
+        if self._idle is not None and not self._active and not self._idle.done():
+            self._idle.set_result(None)
+
+    async def drained(self, seconds: float) -> None:
+        """Wait until no request is active, for at most `seconds`."""
+        if self._active:
+            self._idle = asyncio.get_running_loop().create_future()
+            await asyncio.wait([self._idle], timeout=seconds)
+
+    def resolve(self, request: Request) -> Route:
+        """Find the request's route and path parameters. Raises the errors of `Router.resolve`."""
+        if request.handler is None:
+            request.path, _, request.query_string = request.target.partition("?")
+            request.handler, request.names = self._router.resolve(request.method, request.path)
+        return self.context.requests.routes[request.handler]
+
+    async def handle(self, request: Request) -> Response:
+        """Run the request's handler, checking the caller's permissions before and after.
+
+        Every error becomes a response. If that does not reach the client, pass `request.sent` to
+        `Gateway.abandon`; cancelling this call does so.
+        """
+        context, route = self.context, None
+        gateway, traces = context.gateway, context.traces
+        request.id = request.mark = given_id(request.headers)
+        span = None if traces is None else traces.begin(request)
+        request.began, request.pacer = context.requests.now(), context.pacer
+        try:
+            try:
+                route = self.resolve(request)
+            except RaftcoordError:
+                self._charge(request)  # requests for unknown routes count too
+                raise
+            if gateway.machine.access.begun:
+                await context.auth.admit(gateway, request, route, partial(self._charge, request))
+            elif context.quotas is not None:
+                self._charge(request)
+            if request.method not in SAFE_METHODS and not route.conditional:
+                reject_conditions(request.headers)
+            response = await route.handler(context, request)
+            # A watch is always guarded, because access control can be enabled while it is open.
+            if gateway.machine.access.begun or response.messages is not None:
+                context.auth.check_response(gateway, request, route, response)
+        except asyncio.CancelledError:  # the client disconnected; the request is still audited
+            gateway.abandon(request.sent)
+            self._audit(route, request, Response(None, status=CANCELLED))
+            if span is not None:
+                span.end()
+            raise
+        except Exception as error:  # noqa: BLE001  # even a bug gets a response
+            response = self.error_response(error, request)
+        if context.audit is not None:
+            self._audit(route, request, response)
+        context.requests.answered(request, response)
+        if traces is not None and span is not None:
+            traces.end(span, request, route, response)
+        return response
+
+    def serialize(
+        self, request: Request, response: Response, connection: bytes = b""
+    ) -> tuple[bytes, Rest]:
+        """Return a response as HTTP, with its request id and revision; see `response.serialize`."""
+        response.headers += self.request_log.header(request)
+        revision = response.revision or self.revision()
+        try:
+            return serialize(response, request.method, request.headers, revision, connection)
+        except Exception as error:  # noqa: BLE001  # even a bug gets a response
+            return self.serialize(request, self.error_response(error, request), connection)
+
+    def _charge(self, request: Request) -> None:
+        """Count a request against the quota of its identity, or else of its client's network."""
+        quotas = self.context.quotas
+        if quotas is not None:
+            identity = "" if request.anonymous else request.caller.identity
+            vital = is_vital(request.method, request.target)
+            quotas.take(identity or network(request.address), vital=vital)
+
+    def _audit(self, route: Route | None, request: Request, response: Response) -> None:
+        audit = self.context.audit
+        if audit is not None and route is not None:
+            read = is_read(route) and not is_public(route)
+            audit.answered(route, request, response, self.request_log.name, read=read)
+
+    def error_response(self, error: Exception, request: Request) -> Response:
+        """Build the response for an error. An unexpected one is logged as an incident."""
+        if isinstance(error, RaftcoordError):
+            # The simple protocol must not be cached, even if its handler was never reached.
+            simple = request.target.partition("?")[0].endswith(SIMPLE_PATHS)
+            return problem(error, headers=NO_STORE if simple else b"")
+        incident = self._incident()
+        _log.error(
+            "incident %s: %s %.200s", incident, request.method, request.target, exc_info=error
+        )
+        detail = f"internal error; search this node's log for incident {incident}"
+        return problem(InternalError(detail, incident=incident))

@@ -1,0 +1,79 @@
+"""Protection against cross-site requests and DNS rebinding.
+
+Any web page can make a browser send requests to 127.0.0.1. Origin and Sec-Fetch-Site reveal such a
+request (W3C Fetch Metadata; RFC 6454). An unknown Host reveals a name that was rebound to this
+address to evade those checks. Rebinding needs a name, so an IP address is always accepted as Host,
+and probes, published ports and load balancers need no configuration.
+
+Over plain HTTP to another machine, browsers send no Sec-Fetch-Site, and no Origin with a GET. That
+leaves Referer, which a page can suppress. It is checked for the simple protocol, as its GET writes.
+"""
+
+from collections.abc import Iterable
+
+from aiohttp.web import BaseRequest
+
+from raftcoord.consensus.transport.peers import is_ip
+from raftcoord.errors import Forbidden
+from raftcoord.server.addresses import host_of
+from raftcoord.server.handling.auth import SIMPLE_PATHS
+
+_CACHE_SIZE = 1_000
+_TRUSTED_SITES = ("same-origin", "none")
+_PAGES = ("/", "/docs")
+"""Pages that any site may link to: they hold no data and change nothing."""
+
+
+class Origins:
+    """Validator of a request's host and origin.
+
+    Args:
+        hosts: host names of this node besides localhost, without ports.
+    """
+
+    def __init__(self, hosts: Iterable[str]) -> None:
+        self._hosts = {host_of(host) for host in hosts} | {"localhost"}
+        self._known: set[str] = set()
+
+    def check(self, request: BaseRequest) -> None:
+        """Raise Forbidden if the Host is unknown or the request is cross-site."""
+        headers = request.headers
+        host = headers.get("Host")
+        if host is not None and not self.is_known_host(host):
+            raise Forbidden(
+                f"{host[:200]!r} is not a host name of this node; add it to http.hosts",
+                reason="unknown-host",
+            )
+        site = headers.get("Sec-Fetch-Site")
+        if site is not None and site not in _TRUSTED_SITES and not _follows_link(request):
+            raise Forbidden("cross-site requests are not allowed", reason="cross-site")
+        origin = headers.get("Origin")
+        if origin is not None and origin not in (f"http://{host}", f"https://{host}"):
+            text = f"a page of {origin[:200]} may not send requests to {(host or '')[:200]!r}"
+            text += "; a proxy between them has to forward the Host header"
+            raise Forbidden(text, reason="cross-site")
+        page = headers.get("Referer")
+        ours = (f"http://{host}/", f"https://{host}/")
+        if page is not None and request.path in SIMPLE_PATHS and not page.startswith(ours):
+            raise Forbidden("cross-site requests are not allowed", reason="cross-site")
+
+    def is_known_host(self, authority: str) -> bool:
+        """Return whether a Host header is an IP address or a name of this node."""
+        if authority in self._known:
+            return True
+        host = host_of(authority)
+        is_known = host in self._hosts or is_ip(host)
+        if is_known and len(self._known) < _CACHE_SIZE:
+            self._known.add(authority)
+        return is_known
+
+
+def _follows_link(request: BaseRequest) -> bool:
+    """Return whether the request navigates a window, not a frame, to one of our pages."""
+    headers = request.headers
+    return (
+        request.method == "GET"
+        and request.raw_path in _PAGES
+        and headers.get("Sec-Fetch-Mode") == "navigate"
+        and headers.get("Sec-Fetch-Dest") == "document"
+    )

@@ -1,0 +1,214 @@
+"""A connection that reads simple requests itself (`heads`), and passes all others to aiohttp.
+
+The choice depends on the syntax, not on what the request does: `HttpApp.handle` serves both. A
+connection switches between the two only at request boundaries. It has one request in progress at a
+time, and buffers a bounded amount of further input.
+"""
+
+import asyncio
+import logging
+
+from aiohttp.http import StreamWriter
+from aiohttp.web import RequestHandler, Server
+
+from raftcoord.errors import RaftcoordError
+from raftcoord.server.connections.connection import Connection
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
+from raftcoord.server.handling.large import encode_ahead, is_large
+from raftcoord.server.handling.media import wants_msgpack
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import write_in_pieces
+
+_log = logging.getLogger("raftcoord.hot")
+
+BODY_WAIT = 0.1
+"""Seconds to wait for a body sent after its head, as by http.client, before aiohttp takes over."""
+MAX_BUFFERED_BYTES = 16_384
+MAX_BUFFERED_CHUNKS = 64
+"""Input that is buffered while a request is in progress. Beyond either limit, reading pauses."""
+
+_AIOHTTP_INTERNALS = (
+    *("_close", "_force_close", "_paused", "_request_count", "_waiter"),
+    *("_keepalive_timeout", "_next_keepalive_close_time", "_process_keepalive"),
+)
+
+
+def is_supported() -> bool:
+    """Return whether the installed aiohttp has the internals that `ReadingConnection` uses."""
+    missing = [name for name in _AIOHTTP_INTERNALS if not hasattr(RequestHandler, name)]
+    if missing:
+        _log.warning("requests are slower because aiohttp has no %s", ", ".join(missing))
+    return not missing
+
+
+class ReadingConnection(Connection):
+    """A connection that serves simple requests without aiohttp's request objects."""
+
+    __slots__ = (
+        "_body_timer",
+        "_boundaries",
+        "_buffer_full",
+        "_buffered",
+        "_heads",
+        "_incomplete",
+        "_is_serving",
+        "_next_request",
+        "_worker",
+    )
+
+    def __init__(self, server: Server, app: HttpApp, heads: HeadReader) -> None:
+        super().__init__(server, app)
+        self._heads = heads
+        self._boundaries = BoundaryTracker(heads)
+        self._worker: asyncio.Task[None] | None = None
+        self._next_request: asyncio.Future[Request] = self._loop.create_future()
+        self._is_serving = False
+        self._incomplete: list[bytes] = []  # a simple request with a partial body
+        self._body_timer: asyncio.TimerHandle | None = None
+        self._buffered: list[bytes] = []  # input that arrived while a request was in progress
+        self._buffer_full = False
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._pop_incomplete()
+        self._buffered.clear()
+        if self._worker is not None:
+            self._worker.cancel()
+            self._worker = None  # break the reference cycle
+        if self._is_serving:
+            self._finish()
+        super().connection_lost(exc)
+
+    def _process_keepalive(self) -> None:
+        """Keep aiohttp from closing the connection as idle while a request is in progress here."""
+        if self._is_serving:
+            self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
+        super()._process_keepalive()
+
+    # Input.
+
+    def data_received(self, data: bytes) -> None:
+        if not data:  # aiohttp calls this with no data to resume its parser
+            super().data_received(data)
+        elif self._is_serving:
+            self._buffer(data)
+        elif not self._incomplete:
+            if not self._try_to_read(data):
+                self._pass_to_aiohttp(data)
+        else:
+            self._incomplete.append(data)
+            if not self._try_to_read(b"".join(self._incomplete)):
+                self._flush_incomplete()
+
+    def _try_to_read(self, data: bytes) -> bool:
+        """Start a request if `data` is one simple request, possibly with an incomplete body."""
+        line, end = REQUEST_LINE.match(data), data.find(END)
+        if line is None or end < 0 or not self._is_idle():
+            return False
+        head, body = self._heads.read(data[line.end() : end]), data[end + len(END) :]
+        if head.headers is None or len(body) > head.length:
+            return False
+        request = Request(line[1].decode(), line[2].decode(), head.headers, self.transport, body)
+        try:
+            if self._app.resolve(request).response is None:
+                return False  # watches, downloads and WebSockets need aiohttp's request
+        except RaftcoordError:
+            return False
+        if len(body) < head.length:
+            if self._body_timer is None:
+                self._incomplete.append(data)
+                self._body_timer = self._loop.call_later(BODY_WAIT, self._flush_incomplete)
+            return True
+        if self._incomplete:
+            self._pop_incomplete()
+        self._heads.served += 1
+        self._app.request_started()
+        # Errors, too, are written by a task. libuv polls again, up to 48 times, while 1,024 or more
+        # sockets are readable, so that many clients that retry at once would starve the timers.
+        self._is_serving = True
+        self._next_request.set_result(request)
+        if self._worker is None:
+            self._worker = self._loop.create_task(self._work())
+        return True
+
+    def _is_idle(self) -> bool:
+        """Return whether aiohttp holds no part of a request, and the client reads its responses."""
+        return (
+            self._awaits_request()
+            and self._boundaries.at_boundary
+            and self._boundaries.request_count == self._request_count
+            and not self._paused
+        )
+
+    def _pass_to_aiohttp(self, data: bytes) -> None:
+        self._boundaries.feed(data)
+        super().data_received(data)
+
+    def _flush_incomplete(self) -> None:
+        for data in self._pop_incomplete():
+            self._pass_to_aiohttp(data)
+
+    def _pop_incomplete(self) -> list[bytes]:
+        chunks, self._incomplete = self._incomplete, []
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+            self._body_timer = None
+        return chunks
+
+    def _buffer(self, data: bytes) -> None:
+        # Chunks stay separate: aiohttp drops the valid requests of a chunk that has an invalid one.
+        chunks = self._buffered
+        chunks.append(data)
+        full = len(chunks) >= MAX_BUFFERED_CHUNKS or sum(map(len, chunks)) > MAX_BUFFERED_BYTES
+        if full and not self._buffer_full and self.transport is not None:
+            self._buffer_full = True
+            self.transport.pause_reading()
+
+    def _process_buffered(self) -> None:
+        while self._buffered and not self._is_serving:
+            data = self._buffered.pop(0)
+            if self._buffer_full and not self._buffered and self.transport is not None:
+                self._buffer_full = False
+                self.transport.resume_reading()
+            self.data_received(data)
+
+    # Output.
+
+    async def _work(self) -> None:
+        """Serve one request after the other. A task for each would cost 5 % more."""
+        while True:
+            await self._serve(await self._next_request)
+
+    async def _serve(self, request: Request) -> None:
+        """Handle a request and write its response, then process the buffered input."""
+        self._next_request = self._loop.create_future()
+        app, transport, is_written = self._app, self.transport, False
+        try:
+            response = await app.handle(request)
+            if is_large(response):
+                await encode_ahead(response, app.context.pacer, wants_msgpack(request.headers))
+            data, rest = app.serialize(request, response)
+            if transport is None or transport.is_closing():
+                return
+            if rest:
+                await write_in_pieces(StreamWriter(self, self._loop), data, rest)
+            else:
+                transport.write(data)
+            is_written = True
+        except ConnectionError:
+            return
+        finally:
+            if not is_written:
+                app.context.gateway.abandon(request.sent)
+                self.force_close()
+        self._finish()
+        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+        if self._close:
+            self._buffered.clear()
+            transport.close()
+        elif self._buffered:
+            self._process_buffered()
+
+    def _finish(self) -> None:
+        self._is_serving = False
+        self._app.request_finished()

@@ -1,0 +1,130 @@
+"""The HTTP server: connection limits, and ordinary requests.
+
+It uses aiohttp's low-level server without the application layer. We have our own routes, errors and
+responses, and that layer costs throughput (39,000 against 33,000 requests/s with empty handlers).
+"""
+
+import asyncio
+from collections import Counter
+from functools import partial
+
+from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
+
+from raftcoord.errors import LimitReached, RaftcoordError
+from raftcoord.server.connections.connection import Connection
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.heads import HeadReader
+from raftcoord.server.connections.reading import ReadingConnection, is_supported
+from raftcoord.server.connections.stream import StreamSocket
+from raftcoord.server.gateway.request_ids import given_id
+from raftcoord.server.handling.large import encode_ahead, is_large
+from raftcoord.server.handling.media import wants_msgpack
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import CLOSE, KEEP_ALIVE, SerializedResponse
+from raftcoord.server.handling.streaming import EventStream, FileStream
+from raftcoord.server.operations.quotas import network
+
+
+class HttpServer(Server):
+    """Protocol factory for the HTTP port.
+
+    Args:
+        limit: maximum number of open connections; further ones are closed immediately.
+        per_address: maximum number of connections from one address; 0 disables this limit.
+        read_heads: whether `ReadingConnection` is used. If not, aiohttp parses every request.
+    """
+
+    def __init__(
+        self, app: HttpApp, limit: int, *, per_address: int = 0, read_heads: bool = True
+    ) -> None:
+        # When a client disconnects, its handler is cancelled, which undoes its acquire.
+        super().__init__(self._serve, handler_cancellation=True)
+        self.heads = (
+            HeadReader(app.origins.is_known_host) if read_heads and is_supported() else None
+        )
+        self.app = app
+        self._limit = limit
+        self._per_address = per_address
+        self._open = 0
+        self._by_network: Counter[str] = Counter()
+
+    def __call__(self) -> RequestHandler:
+        if self.heads is None:
+            return Connection(self, self.app)
+        return ReadingConnection(self, self.app, self.heads)
+
+    @property
+    def free_connections(self) -> int:
+        """Number of further connections that the server would accept."""
+        return self._limit - self._open
+
+    def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
+        """Enforce the connection limits, which leave file descriptors for storage and peers."""
+        super().connection_made(handler, transport)
+        assert isinstance(handler, Connection)
+        self._open += 1
+        from_network = self._count(handler, 1) if self._per_address else 0
+        if self._open > self._limit:
+            transport.abort()
+        elif from_network > self._per_address:
+            detail = f"{self._per_address} connections from this address are open already"
+            error = LimitReached(detail, field="connections_per_address", limit=self._per_address)
+            transport.write(handler.closing_response(error, 429))
+            transport.close()
+
+    def connection_lost(self, handler: RequestHandler, exc: BaseException | None = None) -> None:
+        super().connection_lost(handler, exc)
+        assert isinstance(handler, Connection)
+        self._open -= 1
+        if self._per_address:
+            self._count(handler, -1)
+
+    def _count(self, connection: Connection, change: int) -> int:
+        """Update and return the number of connections from this client's network."""
+        key = network(connection.address)
+        count = self._by_network[key] = self._by_network[key] + change
+        if count <= 0:
+            del self._by_network[key]
+        return count
+
+    async def _serve(self, http: BaseRequest) -> StreamResponse:
+        self.app.request_started()
+        try:
+            return await self._respond(http)
+        finally:
+            self.app.request_finished()
+
+    async def _respond(self, http: BaseRequest) -> StreamResponse:
+        app = self.app
+        request = Request(http.method, _target(http), http.headers, http.transport, None, http)
+        try:
+            app.origins.check(http)
+        except RaftcoordError as error:
+            request.id = given_id(request.headers)
+            response = app.error_response(error, request)
+        else:
+            response = await app.handle(request)
+        if response.upgrade:
+            return StreamSocket(app)
+        if response.messages is not None or response.file is not None:
+            response.headers += app.request_log.header(request)
+            if response.file is not None:
+                return FileStream(response, response.file, response.revision)
+            return EventStream(response, response.messages, response.revision)
+        keep_alive = http.keep_alive and http.content.is_eof()
+        connection = CLOSE if not keep_alive else b"" if http.version.minor else KEEP_ALIVE
+        abandon = partial(app.context.gateway.abandon, request.sent)
+        try:
+            if is_large(response):
+                await encode_ahead(response, app.context.pacer, wants_msgpack(http.headers))
+        except asyncio.CancelledError:
+            abandon()
+            raise
+        data, rest = app.serialize(request, response, connection)
+        return SerializedResponse(data, keep_alive, rest, abandon)
+
+
+def _target(http: BaseRequest) -> str:
+    """Return the path and query as sent, without the host of an absolute URL (RFC 9112 §3.2.2)."""
+    target = http.raw_path
+    return target if target.startswith("/") else http.rel_url.raw_path_qs

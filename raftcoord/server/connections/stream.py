@@ -1,0 +1,339 @@
+"""GET /v1/stream: concurrent requests on one WebSocket, with responses in order of completion.
+
+Each frame is a MessagePack array of requests or of responses:
+
+    [id, method, target, body?, headers?]     a request, as over HTTP; the client chooses the id
+    [id, "CANCEL"]                            cancels a request
+    [id, status, revision, value, headers?]   a response; status 100 means that more will follow
+
+Requests go through `HttpApp.handle`, as over HTTP. All responses of one event loop iteration are
+sent in one frame. Closing the connection cancels its requests, as over HTTP.
+"""
+
+import asyncio
+from itertools import starmap
+from typing import Annotated, Any
+
+import msgspec
+from aiohttp import WSCloseCode, WSMsgType
+from aiohttp.abc import AbstractStreamWriter
+from aiohttp.web import BaseRequest, WebSocketResponse
+from multidict import CIMultiDict
+
+from raftcoord.errors import LimitReached, Malformed, RaftcoordError
+from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
+from raftcoord.server.handling import streaming
+from raftcoord.server.handling.auth import HEADER
+from raftcoord.server.handling.encoded import to_msgpack
+from raftcoord.server.handling.large import encode_ahead, is_large
+from raftcoord.server.handling.media import JSON, MSGPACK
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response, date
+from raftcoord.server.operations.quotas import is_vital
+from raftcoord.steps import Steps
+
+MAX_FRAME = 1 << 20
+FRAMES_PER_ITERATION = 64
+"""Frames read from one client before yielding to the event loop."""
+WORK_PER_ITERATION = 32 << 10
+"""Bytes of requests started before yielding to the event loop. A frame can hold 300,000."""
+REQUEST_WORK = 256
+"""Bytes that a request counts for besides its target and body."""
+MAX_IN_FLIGHT = 1_024
+HEARTBEAT = 15.0
+MORE = 100
+MAX_UNREAD = 1 << 16
+"""Bytes of unread responses above which the stream waits for its client."""
+DRAIN_INTERVAL = 0.01
+"""Seconds between checks whether the client has caught up."""
+
+
+class RequestFrame(msgspec.Struct, array_like=True, gc=False):
+    """A request as the client encodes it."""
+
+    id: int
+    method: str
+    target: str = ""
+    body: msgspec.Raw = msgspec.Raw(b"")
+    headers: dict[str, str] | None = None
+
+
+_decode = msgspec.msgpack.Decoder(Annotated[list[RequestFrame], msgspec.Meta(min_length=1)]).decode
+
+
+class Stream:
+    """The requests of one WebSocket.
+
+    Args:
+        authorization: the Authorization header of the handshake, or None.
+    """
+
+    def __init__(
+        self, app: HttpApp, transport: asyncio.Transport, authorization: str | None = None
+    ) -> None:
+        self._app = app
+        self._authorization = authorization
+        self._headers = self._with_defaults({})
+        self._transport = transport
+        self._loop = asyncio.get_running_loop()
+        self._open: dict[int, Request] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}  # of the requests without a response
+        self._ready: dict[int, Response] = {}
+        self._rows: list[tuple[Any, ...]] = []
+        self._flush_scheduled = False
+        self._bytes_written = self._work = 0
+        self._checking_reader = False
+
+    # Requests.
+
+    def receive(self, data: bytes) -> Steps[None]:
+        """Process a frame from the client. A step ends after each `WORK_PER_ITERATION`.
+
+        Raises:
+            Malformed: the frame is invalid, or reuses the id of a request in progress.
+        """
+        try:
+            frames = _decode(data)
+        except (ValueError, RecursionError) as error:
+            allowed = "an array of [id, method, target, body?, headers?]"
+            raise Malformed(f"invalid frame: {error}", field="frame", allowed=allowed) from None
+        for frame in frames:
+            if frame.method == "CANCEL":
+                self._cancel(frame.id)
+            elif frame.id in self._open:
+                detail = f"request id {frame.id} is still in use"
+                raise Malformed(detail, field="id", allowed="an unused id")
+            else:
+                self._start(frame)
+            self._work += REQUEST_WORK + len(frame.body) + len(frame.target)
+            if self._work >= WORK_PER_ITERATION:
+                self._work = 0
+                yield
+
+    def _start(self, frame: RequestFrame) -> None:
+        headers = self._with_defaults(frame.headers) if frame.headers else self._headers
+        request = self._open[frame.id] = Request(
+            frame.method,
+            frame.target,
+            headers,
+            self._transport,
+            bytes(frame.body),
+            None,
+            self.drain,
+        )
+        self._app.request_started()
+        try:
+            self._check_in_flight(frame)
+        except LimitReached as error:
+            self._respond_unhandled(frame.id, self._app.error_response(error, request))
+        else:
+            self._tasks[frame.id] = self._loop.create_task(self._serve(frame.id, request))
+
+    def _with_defaults(self, given: dict[str, str]) -> CIMultiDict[str]:
+        headers = CIMultiDict(given)
+        if self._authorization is not None:
+            headers.setdefault(HEADER, self._authorization)
+        headers["Content-Type"] = MSGPACK
+        # A stream has only one representation of a value, which uses the entity tags of JSON.
+        headers.setdefault("Accept", JSON)
+        return headers
+
+    def _check_in_flight(self, frame: RequestFrame) -> None:
+        if len(self._open) > MAX_IN_FLIGHT:
+            limit = 2 * MAX_IN_FLIGHT if is_vital(frame.method, frame.target) else MAX_IN_FLIGHT
+            if len(self._open) > limit:
+                detail = f"{limit} requests are in flight on this connection; wait for a response"
+                raise LimitReached(detail, field="in_flight", limit=limit)
+
+    async def _serve(self, number: int, request: Request) -> None:
+        app = self._app
+        response = await app.handle(request)
+        if request.mark:  # the client has supplied an id
+            response.headers += app.request_log.header(request)
+        if response.messages is not None:
+            response = await self._forward(number, request, response.messages)
+        elif response.file is not None:
+            response.file.close()
+            error = Malformed("a stream cannot carry a file; download it over HTTP", field="target")
+            response = app.error_response(error, request)
+        elif is_large(response):
+            await encode_ahead(response, app.context.pacer, msgpack=True)
+            response.value = msgspec.Raw(b"".join(response.value))
+        del self._tasks[number]
+        self._respond(number, response)
+
+    async def _forward(
+        self, number: int, request: Request, messages: streaming.Messages
+    ) -> Response:
+        """Forward the messages of a watch, and return the error response that ends it."""
+        try:
+            while True:
+                for kind, event_id, value in await messages.next():
+                    event = {"event": kind, "id": event_id, "data": value}
+                    self._rows.append((number, MORE, self._app.revision(), event))
+                self._flush()
+                await self.drain()
+        except RaftcoordError as error:
+            return self._app.error_response(error, request)
+        finally:
+            messages.close()
+
+    def _cancel(self, number: int) -> None:
+        if number in self._open:
+            response = Response(None, status=CANCELLED)
+            if self._stop(number):
+                self._respond_unhandled(number, response)
+            else:
+                self._respond(number, response)
+
+    def _stop(self, number: int) -> bool:
+        """Stop a request and undo its acquire. Return whether it had no response yet."""
+        task = self._tasks.pop(number, None)
+        self._app.context.gateway.abandon(self._open[number].sent)
+        return task is not None and task.cancel()
+
+    def close(self) -> None:
+        """Cancel all open requests, including those with an unwritten response."""
+        self._ready.clear()  # a flush may still be scheduled
+        for number in list(self._open):
+            self._stop(number)
+            self._finish(number)
+
+    def _finish(self, number: int) -> None:
+        del self._open[number]
+        self._app.request_finished()
+
+    # Responses.
+
+    def _respond_unhandled(self, number: int, response: Response) -> None:
+        """Record and schedule a response that does not come from `HttpApp.handle`."""
+        request, metrics = self._open[number], self._app.context.requests
+        request.began = request.began or metrics.now()
+        metrics.answered(request, response)
+        self._respond(number, response)
+
+    def _respond(self, number: int, response: Response) -> None:
+        """Schedule a response, to be written with the others of this loop iteration."""
+        self._ready[number] = response
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._flush_scheduled = False
+        if self._transport.is_closing():
+            return  # `close` cancels the open requests
+        ready, self._ready = self._ready, {}
+        rows, self._rows = self._rows, []
+        rows += starmap(self._row, ready.items())
+        if rows:
+            self._write_rows(rows)
+        for number in ready:
+            self._finish(number)
+
+    def _row(self, request_id: int, response: Response) -> tuple[Any, ...]:
+        revision = response.revision or self._app.revision()
+        row = (request_id, response.status, revision, response.value)
+        if not response.headers:
+            return row
+        lines = response.headers.decode().split("\r\n")[:-1]
+        return (*row, dict(line.split(": ", 1) for line in lines))
+
+    def _write_rows(self, rows: list[tuple[Any, ...]]) -> None:
+        try:
+            data = to_msgpack(rows)
+        except Exception as error:  # noqa: BLE001  # one bad response must not affect the others
+            if len(rows) == 1:
+                number = rows[0][0]
+                rows = [self._row(number, self._app.error_response(error, self._open[number]))]
+            for row in rows:
+                self._write_rows([row])
+            return
+        if len(data) > MAX_FRAME and len(rows) > 1:
+            self._write_rows(rows[: len(rows) // 2])
+            self._write_rows(rows[len(rows) // 2 :])
+        else:
+            self._transport.write(_frame_header(len(data)) + data)
+            self._bytes_written += len(data)
+            if not self._checking_reader:
+                self._check_reader()
+
+    # Slow readers.
+
+    async def drain(self) -> bool:
+        """Wait until the client has read most of the responses. Return whether that took time."""
+        waited = False
+        # aiohttp's own drain would wake only one of several waiters.
+        while self._transport.get_write_buffer_size() > MAX_UNREAD:
+            await asyncio.sleep(DRAIN_INTERVAL)
+            waited = True
+        return waited
+
+    def _check_reader(self, previous: int | None = None) -> None:
+        """Disconnect a client that lags and has read nothing since the previous check.
+
+        Args:
+            previous: the number of bytes that the client had read then.
+        """
+        unread = self._transport.get_write_buffer_size()
+        self._checking_reader = unread > MAX_UNREAD
+        if self._checking_reader:
+            read, timeout = self._bytes_written - unread, streaming.SLOW_READER_TIMEOUT
+            if read == previous:
+                self._disconnect(f"slow-reader: nothing was read for {timeout:g} s")
+            else:
+                self._loop.call_later(timeout, self._check_reader, read)
+
+    def _disconnect(self, reason: str) -> None:
+        payload = int(WSCloseCode.POLICY_VIOLATION).to_bytes(2) + reason.encode()
+        self._transport.write(bytes((0x88, len(payload))) + payload)
+        self._transport.close()
+        self._loop.call_later(streaming.LINGER, self._transport.abort)
+
+
+def _frame_header(size: int) -> bytes:
+    """Return the header of an unfragmented binary frame from a server (RFC 6455 §5.2)."""
+    if size < 126:
+        return bytes((0x82, size))
+    if size < 1 << 16:
+        return b"\x82\x7e" + size.to_bytes(2)
+    return b"\x82\x7f" + size.to_bytes(8)
+
+
+class StreamSocket(WebSocketResponse):
+    """The response that upgrades a connection to a stream."""
+
+    def __init__(self, app: HttpApp) -> None:
+        super().__init__(heartbeat=HEARTBEAT, max_msg_size=MAX_FRAME, compress=False)
+        # The default Server header reveals the versions of aiohttp and Python.
+        self.headers.update({"Date": date(), "Server": "raftcoord"})
+        self._app = app
+
+    async def prepare(self, request: BaseRequest) -> AbstractStreamWriter:
+        """Complete the handshake, then serve the client until the connection closes."""
+        writer = await super().prepare(request)
+        # aiohttp checked for the upgrade before this call and considers it declined. It would then
+        # close the connection as soon as more than 128 KiB wait to be read.
+        request.protocol._upgraded = True
+        transport = request.transport
+        if transport is None:
+            return writer
+        stream = Stream(self._app, transport, request.headers.get(HEADER))
+        try:
+            frames = 0
+            while (message := await self.receive()).type is WSMsgType.BINARY:
+                for _ in stream.receive(message.data):
+                    await asyncio.sleep(0)
+                    await stream.drain()
+                await stream.drain()
+                frames += 1
+                if not frames % FRAMES_PER_ITERATION:  # receiving a buffered frame never yields
+                    await asyncio.sleep(0)
+        except RaftcoordError as error:
+            stream.close()
+            asyncio.get_running_loop().call_later(streaming.LINGER, transport.abort)
+            reason = f"{error.slug}: {error.detail}".encode()[:120].decode(errors="ignore")
+            await self.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
+        finally:
+            stream.close()
+        return writer

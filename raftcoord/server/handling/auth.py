@@ -1,0 +1,257 @@
+"""Authentication, and authorization of reads. The state machine authorizes writes.
+
+If the local state rejects a request, the check is repeated after a read barrier, so a permission
+granted through another node takes effect immediately. A read is checked again before its response
+is sent: by then the local state includes everything committed before the request arrived, including
+revocations.
+"""
+
+import hmac
+import secrets
+from collections.abc import Callable
+from functools import cache, partial
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+from raftcoord.commands import Need
+from raftcoord.commands.access import OPERATOR, Caller
+from raftcoord.errors import Forbidden, Malformed, Unauthenticated
+from raftcoord.machine import COLLECTIONS
+from raftcoord.machine.access.access import Access
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.handling.client_certificates import identity_in, peer_certificate
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import DTM_PREFIX, Route
+from raftcoord.server.handling.streaming import Message, Messages
+
+HEADER: Final = "Authorization"
+_PUBLIC_PATHS: Final = (
+    *("/livez", "/readyz", "/openapi.json", "/v1/status"),
+    *("/", "/docs", "/console/{file}"),
+)
+"""Paths that need no credential: load balancer probes, leader discovery and static pages."""
+SIMPLE_PATHS: Final = ("/lock", "/transaction")
+_POSTED_READS: Final = ("/v1/locks/{name}/check", "/v1/rings/{name}/lookup")
+_PERMANENT_REASONS: Final = ("missing", "malformed", "ended")
+"""Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
+_EVERYTHING: Final = Need("admin", "*")
+
+
+class Credential(NamedTuple):
+    """A newly generated credential.
+
+    Attributes:
+        text: the secret that the client presents.
+        public: the part that identifies the credential.
+        digest: the hash that the cluster stores.
+    """
+
+    text: str
+    public: str
+    digest: bytes
+
+
+def new_credential() -> Credential:
+    """Generate a credential: a public part, which also serves as salt, and 32 random bytes."""
+    public = secrets.token_hex(8)
+    text = f"{public}.{secrets.token_urlsafe(32)}"
+    return Credential(text, public, _digest(text))
+
+
+def operator_credential(secret: bytes) -> str:
+    """Derive the operator's credential from the secret that the cluster members share."""
+    return f"operator.{hmac.digest(secret, b'raftcoord operator', 'sha256').hex()}"
+
+
+def _digest(text: str) -> bytes:
+    return sha256(text.encode("utf-8", "surrogateescape")).digest()
+
+
+class Auth:
+    """Access control for the requests of one node.
+
+    Args:
+        secret: shared secret of the cluster members; None disables the operator credential.
+        simple: identity of simple-protocol and dtm requests without a credential; empty for none.
+    """
+
+    def __init__(self, secret: bytes | None = None, simple: str = "") -> None:
+        self._operator = None if secret is None else _digest(operator_credential(secret))
+        self._simple = simple
+
+    async def admit(
+        self, gateway: Gateway, request: Request, route: Route, charge_quota: Callable[[], None]
+    ) -> None:
+        """Authenticate the caller and, if the request is a read, authorize it.
+
+        Args:
+            charge_quota: called once, after the local check and before any read barrier, so that
+                invented credentials cannot cause more barriers than the quota allows.
+
+        Raises:
+            Unauthenticated, Forbidden; the errors of `Gateway.read` and `charge_quota`.
+        """
+        try:
+            self.check(gateway, request, route)
+        except (Unauthenticated, Forbidden) as error:
+            charge_quota()
+            if error.fields["reason"] in _PERMANENT_REASONS:
+                raise
+            await gateway.read(lambda: self.check(gateway, request, route))
+        else:
+            charge_quota()
+
+    def check(self, gateway: Gateway, request: Request, route: Route) -> None:
+        """Run the checks of `admit` on the local state. Raises Unauthenticated, Forbidden."""
+        access = gateway.machine.access
+        if access.begun and not is_public(route):
+            self.identify(access, request)
+            need = _required_permission(route, request)
+            if need is not None:
+                access.require(request.caller.identity, need)
+
+    def check_response(
+        self, gateway: Gateway, request: Request, route: Route, response: Response
+    ) -> None:
+        """Authorize a read again before responding; for an event stream, before every message.
+
+        Raises:
+            Unauthenticated, Forbidden: the response must not be sent.
+        """
+        if response.messages is not None:
+            check = partial(self.check, gateway, request, route)
+            response.messages = AuthorizedMessages(response.messages, check)
+        elif is_read(route):
+            try:
+                self.check(gateway, request, route)
+            except (Unauthenticated, Forbidden):
+                if response.file is not None:
+                    response.file.close()
+                raise
+
+    def identify(self, access: Access, request: Request) -> None:
+        """Set `request.caller` from the credential or certificate. Raises Unauthenticated."""
+        headers = request.headers
+        if HEADER not in headers:
+            request.caller = self._without_credential(access, request)
+            return
+        if len(headers.getall(HEADER)) > 1:
+            raise Unauthenticated(f"{HEADER} is given twice", reason="malformed")
+        request.caller = self._from_credential(access, headers[HEADER])
+
+    def _from_credential(self, access: Access, authorization: str) -> Caller:
+        scheme, _, text = authorization.partition(" ")
+        if scheme.lower() != "bearer":
+            raise Unauthenticated(f"{HEADER} must use the Bearer scheme", reason="malformed")
+        credential = text.strip()
+        digest = _digest(credential)
+        if self._operator is not None and hmac.compare_digest(digest, self._operator):
+            return Caller(OPERATOR)
+        public = credential.partition(".")[0]
+        record = access.credentials.get(public)
+        if record is None or not hmac.compare_digest(digest, record.digest):
+            raise Unauthenticated("the credential is unknown or revoked", reason="unknown")
+        return Caller(record.identity, public)
+
+    def _from_certificate(self, access: Access, certificate: Any) -> Caller | None:
+        name = None if certificate is None else identity_in(certificate)
+        if name is None:
+            return None
+        if access.identities.get(name) is None:
+            text = f"the certificate names the identity {name}, which does not exist"
+            raise Unauthenticated(text, reason="unknown")
+        return Caller(name)
+
+    def _without_credential(self, access: Access, request: Request) -> Caller:
+        certificate = peer_certificate(request.transport)
+        caller = self._from_certificate(access, certificate)
+        if caller is not None:
+            return caller
+        if self._simple and (request.path in SIMPLE_PATHS or request.path.startswith(DTM_PREFIX)):
+            request.anonymous = True
+            return Caller(self._simple)
+        text = f"this cluster requires a credential: {HEADER}: Bearer …"
+        if certificate is not None:
+            text += "; the certificate is a host certificate or names no identity"
+        raise Unauthenticated(text, reason="missing")
+
+
+def _required_permission(route: Route, request: Request) -> Need | None:
+    """Return the permission that a request needs.
+
+    Returns None if any identity may send the request, or if its command determines the permission.
+    """
+    kind = _kind(route.path)
+    if kind in ("cluster", "metrics"):
+        return Need("read" if route.method == "GET" else "admin", "cluster")
+    if kind in ("stream", "lock", "transaction") or route.path == "/v1/access":
+        return None
+    if kind == "watch":
+        return _watch_permission(request)
+    collection = COLLECTIONS.get(kind)
+    if collection is None:
+        return _EVERYTHING
+    if route.method != "GET" and route.path not in _POSTED_READS:
+        return None
+    if not collection.has_names:
+        return Need("read", collection.name)
+    name = request.names[0] if request.names else _prefix(route, request)
+    return Need("read", collection.name, name)
+
+
+@cache
+def _kind(path: str) -> str:
+    """Return the collection that the path of a route belongs to."""
+    if path.startswith(DTM_PREFIX):
+        return "transactions"
+    return path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
+
+
+def _prefix(route: Route, request: Request) -> str:
+    """Return the name prefix that a list request is limited to; empty if there is none."""
+    if "prefix" not in route.query:
+        return ""
+    try:
+        return request.query(*route.query).get("prefix", "")
+    except Malformed:
+        return ""  # the handler rejects the request
+
+
+def _watch_permission(request: Request) -> Need:
+    try:
+        kind, slash, name = request.query("prefix", "since").get("prefix", "").partition("/")
+    except Malformed:
+        return _EVERYTHING
+    collection = COLLECTIONS.get(kind)
+    if not slash or collection is None:
+        return Need("read", "*")
+    return Need("read", collection.name, name if collection.has_names else "")
+
+
+def is_public(route: Route) -> bool:
+    """Return whether the route exposes no data and therefore needs no credential."""
+    return route.path in _PUBLIC_PATHS
+
+
+def is_read(route: Route) -> bool:
+    """Return whether the route is read-only."""
+    return (route.method == "GET" and route.path not in SIMPLE_PATHS) or route.path in _POSTED_READS
+
+
+class AuthorizedMessages:
+    """Message source that ends as soon as its reader loses the permission to read it."""
+
+    def __init__(self, messages: Messages, check: Callable[[], None]) -> None:
+        self._messages = messages
+        self._check = check
+
+    async def next(self) -> list[Message]:
+        """Return the next messages if the reader is still authorized."""
+        messages = await self._messages.next()
+        self._check()
+        return messages
+
+    def close(self) -> None:
+        """Close the underlying source."""
+        self._messages.close()

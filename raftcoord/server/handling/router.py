@@ -1,0 +1,157 @@
+"""Routing: finds the handler for a path in a tree of path segments.
+
+A segment in braces matches any text. Clients send a `/` within a name as %2F, so a path is split
+before it is decoded (RFC 3986 §2.4).
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from functools import lru_cache
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+from raftcoord.errors import Malformed, MethodNotAllowed, NotFound
+from raftcoord.server.handling.bodies import Body
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+
+Handler = Callable[[Any, Request], Awaitable[Response]]
+
+DTM_PREFIX = "/api/dtmsvr/"
+MAX_PATH = 8_192
+"""Characters in a path. HTTP allows no longer request line, but a stream would carry a megabyte."""
+_CACHED_LENGTH = 256
+"""Length of the longest segment whose decoding is cached. Decoding takes a tenth of the time of a
+short request.
+"""
+
+
+class Route(NamedTuple):
+    """One operation of the API.
+
+    Attributes:
+        path: a pattern such as "/v1/locks/{name}/acquire".
+        handler: its docstring describes the operation in /openapi.json.
+        response: type of the response body; None for a stream or file.
+        body: decoder of the request body, for /openapi.json; the handler applies it.
+        query: the query parameters, for /openapi.json; the handler parses them.
+        head: whether a GET route also serves HEAD.
+        conditional: whether the handler checks If-Match and If-None-Match. If not, a write with
+            either header is rejected.
+        id_prefix: first part of the OpenAPI operation id, if it is not the name of the handler's
+            module. Generated clients depend on these ids.
+    """
+
+    method: str
+    path: str
+    handler: Handler
+    response: Any = None
+    body: Body[Any] | None = None
+    query: tuple[str, ...] = ()
+    head: bool = True
+    conditional: bool = False
+    id_prefix: str = ""
+
+
+class _Node:
+    """Node of the routing tree. Its children are either literal segments or one wildcard."""
+
+    __slots__ = ("literals", "methods", "wildcard")
+
+    def __init__(self) -> None:
+        self.literals: dict[str, _Node] = {}
+        self.wildcard: _Node | None = None
+        self.methods: dict[str, Handler] = {}
+
+
+class Router:
+    """The routing table of a node."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        self._root = _Node()
+        for route in routes:
+            self._add(route)
+
+    def _add(self, route: Route) -> None:
+        node = self._root
+        for segment in route.path.split("/")[1:]:
+            if segment.startswith("{"):
+                assert not node.literals, f"{route.path}: a word and any text in one place"
+                node.wildcard = node.wildcard or _Node()
+                node = node.wildcard
+            else:
+                assert node.wildcard is None, f"{route.path}: a word and any text in one place"
+                node = node.literals.setdefault(segment, _Node())
+        assert route.method not in node.methods, f"{route.method} {route.path} twice"
+        node.methods[route.method] = route.handler
+        if route.method == "GET" and route.head:
+            node.methods["HEAD"] = route.handler
+
+    def resolve(self, method: str, path: str) -> tuple[Handler, list[str]]:
+        """Return the handler and the decoded path parameters.
+
+        Args:
+            path: the path as sent, without the query.
+
+        Raises:
+            NotFound: no route has this path.
+            MethodNotAllowed: the path does not support this method.
+            Malformed: the path is too long, or not percent-encoded UTF-8.
+        """
+        if len(path) > MAX_PATH:
+            text = f"the path has {len(path)} characters, at most {MAX_PATH} are allowed"
+            raise Malformed(text, field="path", limit=MAX_PATH, allowed="names of 1-256 bytes")
+        segments = path.split("/")
+        if "%" in path:
+            segments = [decode(segment) for segment in segments]
+        node = self._root
+        names = []
+        for segment in segments[1:]:
+            if node.wildcard is not None:
+                names.append(segment)
+                node = node.wildcard
+                continue
+            child = node.literals.get(segment)
+            if child is None:
+                raise _not_found(path)
+            node = child
+        handler = node.methods.get(method)
+        if handler is None:
+            if not node.methods:
+                raise _not_found(path)
+            allowed = sorted(node.methods)
+            raise MethodNotAllowed(
+                f"{path} does not support {method}; allowed: {', '.join(allowed)}",
+                method=method,
+                allowed=allowed,
+            )
+        return handler, names
+
+
+def decode(segment: str) -> str:
+    """Percent-decode a path segment. Raises Malformed if it is not UTF-8."""
+    if "%" not in segment:
+        return segment
+    return _unquote(segment) if len(segment) > _CACHED_LENGTH else _unquote_cached(segment)
+
+
+def _unquote(segment: str) -> str:
+    try:
+        return unquote(segment, errors="strict")
+    except UnicodeDecodeError:
+        raise Malformed(
+            "the path is not UTF-8", field="path", allowed="UTF-8 in percent encoding"
+        ) from None
+
+
+_unquote_cached = lru_cache(maxsize=4_096)(_unquote)
+
+
+def _not_found(path: str) -> NotFound:
+    shown = path if len(path) <= 200 else f"{path[:200]}…"
+    advice = "send a / within a name as %2F"
+    if path.startswith(DTM_PREFIX):
+        advice = (
+            "of dtm's routes, newGid, prepare, registerBranch, submit, abort and query are served"
+            " if http.dtm_protocol is true"
+        )
+    return NotFound(f"no route matches {shown!r}; {advice}", path=shown)

@@ -1,0 +1,148 @@
+"""Streaming responses: server-sent events (WHATWG HTML §9.2) and file downloads.
+
+Data is fetched from its source only as fast as the client reads it. A client that reads nothing for
+`SLOW_READER_TIMEOUT` seconds is disconnected; an event stream first tries to send it the reason.
+"""
+
+import asyncio
+from typing import Any, Final, NamedTuple, Protocol
+
+from aiohttp.abc import AbstractStreamWriter
+from aiohttp.web import BaseRequest
+
+from raftcoord.errors import RaftcoordError, SlowReader
+from raftcoord.server.handling.encoded import Encoded, to_json
+from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.response import Response, SerializedResponse, streaming_head
+
+SLOW_READER_TIMEOUT = 15.0
+LINGER = 2.0
+"""Seconds that a slow reader has to read the final error message."""
+
+UNBUFFERED = b"X-Accel-Buffering: no\r\n"
+"""Makes nginx, and proxies that follow its convention, forward each event immediately. By default
+nginx buffers 4 or 8 KB of a response.
+"""
+
+CHUNK: Final = 256 << 10
+
+
+class Message(NamedTuple):
+    """One server-sent event.
+
+    Attributes:
+        kind: the event type; empty for the default, `end` for the last message.
+        id: the position from which a client can resume after this message.
+        value: the payload; None if the message only updates the id.
+    """
+
+    kind: str
+    id: str
+    value: Any
+
+
+class Messages(Protocol):
+    """Source of the messages of an event stream."""
+
+    async def next(self) -> list[Message]:
+        """Wait for the next messages. Raises RaftcoordError when the stream ends."""
+
+    def close(self) -> None:
+        """Release the source."""
+
+
+class EventStream(SerializedResponse):
+    """Response that sends server-sent events until its connection closes."""
+
+    def __init__(self, response: Response, messages: Messages, revision: int) -> None:
+        response.headers += UNBUFFERED
+        super().__init__(streaming_head(response, b"text/event-stream", revision), keep_alive=False)
+        self._messages = messages
+
+    async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
+        """Write messages until the source ends or the client stops reading."""
+        try:
+            await super().prepare(request)
+            while True:
+                await _write(request, _pieces(await self._messages.next()))
+        except RaftcoordError as error:
+            _close_with_error(request, error)
+        finally:
+            self._messages.close()
+        return None
+
+
+def _pieces(messages: list[Message]) -> list[bytes | memoryview]:
+    """Serialize messages. A large encoded value is not copied: a ring can have 25 MB."""
+    value = messages[0].value if len(messages) == 1 else None
+    if isinstance(value, Encoded) and len(value.json) > CHUNK:
+        fields = _serialize(messages[0]._replace(value=None)).removesuffix(b"\n")
+        return [fields + b"data: ", memoryview(value.json), b"\n\n"]
+    return [b"".join(map(_serialize, messages))]
+
+
+async def _write(request: BaseRequest, pieces: list[bytes | memoryview]) -> None:
+    try:
+        async with asyncio.timeout(SLOW_READER_TIMEOUT):
+            for piece in pieces:  # without a wait in between, so that a timeout cuts no message
+                await request.writer.write(piece, drain=False)  # type: ignore[call-arg]
+            await request.writer.drain()
+    except TimeoutError:
+        raise SlowReader(
+            f"nothing was read for {SLOW_READER_TIMEOUT:g} s", seconds=SLOW_READER_TIMEOUT
+        ) from None
+
+
+def _close_with_error(request: BaseRequest, error: RaftcoordError) -> None:
+    transport = request.transport
+    if transport is not None and not transport.is_closing():
+        transport.write(_serialize(Message("end", "", problem(error).value)))
+        transport.close()
+        asyncio.get_running_loop().call_later(LINGER, transport.abort)
+
+
+def _serialize(message: Message) -> bytes:
+    kind = b"event: %b\n" % message.kind.encode() if message.kind else b""
+    event_id = b"id: %b\n" % message.id.encode() if message.id else b""
+    data = b"data: %b\n" % to_json(message.value) if message.value is not None else b""
+    return b"%b%b%b\n" % (kind, event_id, data)
+
+
+class Download(Protocol):
+    """An open file."""
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """Read up to `size` bytes at `offset`. Raises OSError."""
+
+    def close(self) -> None:
+        """Close the file."""
+
+
+class FileStream(SerializedResponse):
+    """Response that sends a file and closes the connection.
+
+    The client detects a failed download by comparing its size with Content-Length.
+    """
+
+    def __init__(self, response: Response, file: Download, revision: int) -> None:
+        super().__init__(
+            streaming_head(response, b"application/octet-stream", revision), keep_alive=False
+        )
+        self._file = file
+
+    async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
+        """Write the whole file, unless the client stops reading."""
+        offset = 0
+        try:
+            await super().prepare(request)
+            while request.method != "HEAD" and (data := await self._file.read(offset, CHUNK)):
+                offset += len(data)
+                async with asyncio.timeout(SLOW_READER_TIMEOUT):
+                    await request.writer.write(data)
+                    await request.writer.drain()
+        except (OSError, TimeoutError):
+            if request.transport is not None:
+                request.transport.abort()
+        finally:
+            self._file.close()
+        return None

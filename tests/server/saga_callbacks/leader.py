@@ -1,0 +1,161 @@
+"""Test harness: a leader with a `DecisionNotifier` and fake receivers, in virtual time."""
+
+import asyncio
+import selectors
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import Any
+
+import msgspec
+
+from raftcoord.commands import AnyCommand, BeginTransaction
+from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
+from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered
+from raftcoord.server.saga_callbacks.urls import AllowList
+from raftcoord.testing.node import LocalNode
+
+SECRET = b"known to the receivers"
+NOON = 1_800_000_000
+
+Handler = Callable[[dict[str, Any]], Awaitable[HttpResponse]]
+
+
+class _SkippingSelector(selectors.DefaultSelector):  # type: ignore[misc,valid-type]
+    """Selector that advances virtual time instead of blocking."""
+
+    skipped = 0.0
+
+    def select(self, timeout: float | None = None) -> Any:
+        ready = super().select(0)
+        if not ready and timeout:
+            self.skipped += timeout
+        return ready
+
+
+def in_skipped_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
+    """Run an async test on a loop that jumps to its next timer instead of sleeping."""
+
+    def run() -> None:
+        selector = _SkippingSelector()
+        loop = asyncio.SelectorEventLoop(selector)
+        loop.time = lambda: selector.skipped  # type: ignore[method-assign]
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(test())  # type: ignore[arg-type]
+
+    run.__name__ = test.__name__
+    run.__doc__ = test.__doc__
+    return run
+
+
+class LeaderNode(LocalNode):
+    """Node with test-controlled leadership that uses the loop's time as cluster time."""
+
+    leads = True
+
+    @property
+    def cluster_time(self) -> int:
+        return round(asyncio.get_running_loop().time() * 1000)
+
+    def append(self, payload: bytes, *callbacks: Any) -> None:
+        self.time = self.cluster_time
+        super().append(payload, *callbacks)
+
+
+class FakeSender:
+    """Fake `Sender` with scripted responses.
+
+    Attributes:
+        responses: maps a URL to a status, a delivery error message, a handler, or None to hang.
+        received: (start time, URL, message) of each request.
+        max_concurrent: highest number of concurrent requests.
+        cancelled: number of requests that the notifier cancelled.
+    """
+
+    def __init__(self) -> None:
+        self.responses: dict[str, int | str | Handler | None] = {}
+        self.received: list[tuple[float, str, dict[str, Any]]] = []
+        self.sent: list[tuple[dict[str, str], bytes]] = []
+        self.open: list[str] = []
+        self.max_concurrent = 0
+        self.cancelled = 0
+
+    def time(self) -> float:
+        return NOON + asyncio.get_running_loop().time()
+
+    async def send(self, request: HttpRequest) -> HttpResponse:
+        _, url, headers, body, _ = request
+        now = asyncio.get_running_loop().time()
+        self.received.append((now, url, msgspec.json.decode(body)))
+        self.sent.append((headers, body))
+        self.open.append(url)
+        self.max_concurrent = max(self.max_concurrent, len(self.open))
+        try:
+            answer = self.responses.get(url, 200)
+            if callable(answer):
+                return await answer(msgspec.json.decode(body))
+            if answer is None:
+                await asyncio.sleep(86_400)
+            if isinstance(answer, str):
+                raise NotDelivered(answer)
+            return HttpResponse(answer or 0)
+        except asyncio.CancelledError:
+            self.cancelled += 1
+            raise
+        finally:
+            self.open.remove(url)
+
+    async def close(self) -> None:
+        pass
+
+
+class Leader:
+    """State machine, node, gateway and notifier of one leader; may take over from `before`."""
+
+    def __init__(
+        self, before: "Leader | None" = None, allow: str = "http://r/", cluster: str = "test"
+    ) -> None:
+        self.machine = Machine() if before is None else before.machine
+        self.node = LeaderNode(self.machine)
+        if before is not None:
+            self.node.applied = before.node.applied
+        self.sender = FakeSender() if before is None else before.sender
+        self.gateway = Gateway(self.machine)
+        self.notifier = DecisionNotifier(
+            self.machine,
+            self.node,
+            self.gateway,
+            self.sender,
+            AllowList([allow]),
+            Random(1).random,
+            cluster=cluster,
+            secret=SECRET,
+        )
+        self.node.on_applied = self._applied
+        self.gateway.open(self.node, "n1" if before is None else "n2", 1)
+        self.notifier.open()
+
+    def _applied(self, index: int, applied: Applied) -> None:
+        self.gateway.on_applied(index, applied)
+        self.notifier.applied(applied.events)
+
+    async def submit(self, command: AnyCommand) -> Any:
+        """Execute a command and return its reply."""
+        return (await self.gateway.submit(command)).reply
+
+    async def decided(self, vote: Any = "commit", **urls: str) -> int:
+        """Create an immediately decided transaction with these participants and URLs."""
+        votes = dict.fromkeys(urls, vote)
+        command = BeginTransaction(
+            tuple(urls), 9_000, "auto", votes=votes, callbacks=urls, meta={"order": 7}
+        )
+        return int((await self.submit(command)).id)
+
+    def callback(self, number: int, name: str) -> Any:
+        """Return a callback's status as clients see it."""
+        return self.machine.transactions.get(number).participants[name].callback
+
+    def step_down(self) -> None:
+        self.node.leads = False
+        self.notifier.leader_changed()

@@ -1,0 +1,412 @@
+"""dtm's protocol, from the client's HTTP request to the requests to branches, in virtual time."""
+
+import asyncio
+import json
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+from yarl import URL
+
+from raftcoord.commands import LEVELS, RetryCallbacks, RollbackTransaction, bounds, level_of
+from raftcoord.machine.fork import Successor
+from raftcoord.server.app import build
+from raftcoord.server.config.config import HttpConfig
+from raftcoord.server.connections.server import HttpServer
+from raftcoord.server.context import AppContext
+from raftcoord.server.handling.auth import Auth
+from raftcoord.server.operations.leader_duties import features
+from raftcoord.server.saga_callbacks import limits, notifier
+from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse
+from raftcoord.server.saga_callbacks.urls import AllowList
+from tests.server.handling.test_access import ApiClient, identity
+from tests.server.harness import Connection, Reply
+from tests.server.saga_callbacks.leader import Leader, in_skipped_time
+
+DAY = 86_400
+CHECK = {"query_prepared": "http://r/check"}
+
+
+class Dtm(Leader):
+    """Leader that serves dtm's routes, with branches that respond as scripted in `responses`."""
+
+    def __init__(self, enabled: bool = True) -> None:
+        super().__init__()
+        self.node.append(features(LEVELS).raising(LEVELS.highest))
+        self.responses: dict[str, tuple[Any, ...]] = {}
+        self.sent: list[HttpRequest] = []
+        self.sender.send = self._branch
+        allowed, auth = AllowList(["http://r/"]), Auth(simple="legacy")
+        context = AppContext(self.gateway, self.node.status, allowed, auth=auth)
+        app = build(context, revision=int, incident=str, dtm_protocol=enabled)
+        self._http = HttpServer(app, limit=100)
+
+    async def _branch(self, request: HttpRequest) -> HttpResponse:
+        self.sent.append(request)
+        return HttpResponse(*self.responses.get(URL(request.url).name, (200,)))
+
+    async def request(self, *arguments: Any) -> Reply:
+        ours, theirs = socket.socketpair()
+        await asyncio.get_running_loop().connect_accepted_socket(self._http, theirs)
+        connection = Connection(*await asyncio.open_connection(sock=ours))
+        try:
+            return await connection.request(*arguments)
+        finally:
+            connection.close()
+
+    async def call(self, route: str, kind: str, steps: int = 0, **fields: Any) -> int:
+        """Send a request with this many steps and return its status. `text` is its body."""
+        urls = [{"action": f"http://r/do{n}", "compensate": f"http://r/undo{n}"} for n in range(99)]
+        payloads = [f"[{n + 1}]" for n in range(steps)]
+        body = {"gid": "g", "trans_type": kind, "steps": urls[1 : steps + 1], "payloads": payloads}
+        if "own" in fields:
+            body["steps"] = fields.pop("own")
+        reply = await self.request("POST", f"/api/dtmsvr/{route}", body | fields)
+        self.text = reply.body.decode()
+        for word, status in (("SUCCESS", 200), ("FAILURE", 409), ("ONGOING", 425)):
+            assert (word in self.text) == (reply.status == status), self.text
+        return reply.status
+
+    async def register(self, n: int, route: str = "registerBranch", data: str = "{}") -> int:
+        urls = {"confirm": f"http://r/do{n}", "cancel": f"http://r/undo{n}"}
+        return await self.call(route, "tcc", branch_id=f"{n:02}", data=data, **urls)
+
+    async def query(self) -> Any:
+        return (await self.request("GET", "/api/dtmsvr/query?gid=g")).json()
+
+    async def after(self, seconds: float = 0.1) -> str:
+        """Let time pass. Return the requests since the last call, followed by the status."""
+        await asyncio.sleep(seconds)
+        self.node.append(b"")
+        await asyncio.sleep(0.01)
+        sent, self.sent = self.sent, []
+        status = ((await self.query())["transaction"] or {}).get("status", "unknown")
+        return " ".join([*(URL(request.url).name for request in sent), status])
+
+    def restart(self, chunks: Any = None) -> None:
+        """Continue as a new leader that has loaded a snapshot."""
+        self.step_down()
+        self.machine.restore(list(chunks or self.machine.pack()))
+        self.node.leads = True
+        self.notifier.leader_changed()
+
+    async def operate(self, action: str) -> None:
+        assert (await self.request("POST", f"/v1/transactions/1/{action}")).status == 200
+
+
+def with_dtm(test: Callable[[Dtm], Awaitable[None]]) -> Callable[[], None]:
+    """Run a test, then check that its transactions leave nothing behind."""
+
+    async def run() -> None:
+        await test(dtm := Dtm())
+        await asyncio.sleep(2 * 3_600)
+        dtm.node.append(b"")
+        transactions = dtm.machine.transactions
+        assert not dtm.machine.alarms
+        assert not transactions.progress.plans.rows
+        assert not transactions.callbacks.table.rows
+        assert transactions.progress.bytes == 0
+
+    return in_skipped_time(run)
+
+
+@with_dtm
+async def test_request_format(dtm: Dtm) -> None:
+    steps = [{"action": "http://r/a?x=1", "data": '{"é": 1}'}, {"action": "http://r/b"}]
+    options = {"branch_headers": {"content-type": "text/xml"}, "request_timeout": 7}
+    assert await dtm.call("submit", "saga", gid="../a &+", own=steps, unused=1, **options) == 200
+    await asyncio.sleep(1)
+    query = "gid=..%2Fa+%26%2B&trans_type=saga&branch_id=0{}&op=action"
+    headers = {"Content-Type": "text/xml", "User-Agent": "raftcoord"}
+    assert dtm.sent == [
+        ("POST", f"http://r/a?x=1&{query.format(1)}", headers, '{"é": 1}'.encode(), 7),
+        ("GET", f"http://r/b?{query.format(2)}", headers, b"", 7),
+    ]
+
+
+@with_dtm
+async def test_saga_retries_a_step_and_ignores_repeated_submits(dtm: Dtm) -> None:
+    dtm.responses["do2"] = (204,)
+    assert await dtm.call("submit", "saga", 3) == await dtm.call("submit", "saga", 4) == 200
+    assert await dtm.after(50) == "do1 do2 do2 do2 submitted"  # at about 0, 10 and 30 s
+    dtm.responses.clear()
+    dtm.restart()
+    assert await dtm.after(50) == "do2 do3 succeed"
+    assert await dtm.call("submit", "saga", 3) == 200
+    assert await dtm.call("submit", "msg", 3) == 400
+    assert await dtm.after() == "succeed"
+
+
+@with_dtm
+async def test_a_failing_compensation_blocks_earlier_ones(dtm: Dtm) -> None:
+    dtm.responses = {"do3": (200, b'{"dtm_result": "FAILURE"}'), "undo2": (409,)}
+    await dtm.call("submit", "saga", 4, retry_interval=DAY)
+    assert await dtm.after(1.1 * DAY) == "do1 do2 do3 undo3 undo2 undo2 aborting"
+    found = await dtm.query()
+    assert found["transaction"]["rollback_reason"] == "branch 03 failed"
+    assert [row["op"] for row in found["branches"]] == ["compensate", "action"] * 4
+    statuses = " ".join(row["status"] for row in found["branches"])
+    assert statuses == "prepared succeed prepared succeed succeed failed prepared prepared"
+    assert await dtm.call("submit", "saga", 4) == 409
+    dtm.responses.clear()
+    await dtm.operate("retry")
+    assert await dtm.after() == "undo2 undo1 failed"
+
+
+@with_dtm
+async def test_ongoing_is_polled_until_the_timeout(dtm: Dtm) -> None:
+    dtm.responses["do1"] = (425,)
+    await dtm.call("submit", "saga", 2, retry_interval=2, timeout_to_fail=13)
+    assert await dtm.after(7) == "do1 " * 4 + "submitted"
+    dtm.responses["do1"] = (409, b"ONGOING")
+    assert await dtm.after(6.5) == "do1 " * 3 + "undo1 failed"
+
+
+@with_dtm
+async def test_empty_urls_succeed_in_their_turn(dtm: Dtm) -> None:
+    dtm.responses["b"] = (409,)
+    steps = [{"compensate": "http://r/a"}, {"action": "http://r/b"}, {"compensate": "http://r/c"}]
+    await dtm.call("submit", "saga", own=[*steps, {"action": "http://r/d"}])
+    assert await dtm.after() == "b a failed"
+    for kind in ("saga", "msg"):
+        assert await dtm.call("submit", kind, gid=kind, wait_result=True) == 200
+
+
+@with_dtm
+async def test_concurrent_saga_follows_its_orders(dtm: Dtm) -> None:
+    dtm.responses = {"do1": (500,), "undo3": (500,)}
+    custom = json.dumps({"concurrent": True, "orders": {2: [1], 3: [0, 2]}})
+    await dtm.call("submit", "saga", 4, custom_data=custom)
+    assert await dtm.after() == "do1 do2 do3 submitted"
+    await dtm.operate("rollback")
+    assert await dtm.after() == "undo1 undo3 aborting"
+    await dtm.operate("forget")
+    assert await dtm.after(60) == "failed"
+
+
+@with_dtm
+async def test_tcc_confirms_the_last_branch_first(dtm: Dtm) -> None:
+    assert await dtm.register(1) == 409
+    assert await dtm.call("prepare", "tcc") == await dtm.call("prepare", "tcc") == 200
+    assert await dtm.register(1) == await dtm.register(1, "registerXaBranch") == 200
+    assert await dtm.register(2, "registerTccBranch") == 200
+    assert await dtm.register(2, data="other") == 400
+    assert await dtm.after(30) == "prepared"
+    dtm.responses["do2"] = (409,)
+    assert await dtm.call("submit", "tcc") == 200
+    assert await dtm.after() == "do2 submitted"
+    assert await dtm.register(3) == await dtm.call("abort", "tcc") == 409
+    assert await dtm.call("prepare", "tcc") == 409
+    dtm.responses.clear()
+    assert await dtm.after(20) == "do2 do1 succeed"
+
+
+@with_dtm
+async def test_tcc_is_cancelled_by_timeout_or_abort(dtm: Dtm) -> None:
+    await dtm.call("prepare", "tcc")
+    assert await dtm.register(1) == await dtm.register(2) == 200
+    assert await dtm.after(35) == "undo2 undo1 failed"
+    assert await dtm.register(2) == await dtm.call("submit", "tcc") == 409
+    assert await dtm.after(3_600) == "unknown"
+    assert await dtm.call("submit", "tcc") == 404
+    assert await dtm.call("prepare", "tcc") == await dtm.register(1) == 200
+    assert await dtm.call("abort", "tcc", rollback_reason="sold out", wait_result=True) == 200
+    assert await dtm.after() == "undo1 failed"
+    assert (await dtm.query())["transaction"]["rollback_reason"] == "sold out"
+
+
+@with_dtm
+async def test_prepared_message_outlasts_every_timeout(dtm: Dtm) -> None:
+    dtm.responses["check"] = (500,)
+    await dtm.call("prepare", "msg", 2, retry_interval=DAY, **CHECK)
+    dtm.restart()
+    assert await dtm.after(34) == "prepared"
+    await asyncio.sleep(2)
+    assert dtm.sent[0][:2] == ("GET", "http://r/check?gid=g&trans_type=msg&branch_id=00&op=msg")
+    assert set((await dtm.after(40 * DAY)).split()) == {"check", "prepared"}
+    assert "expires_in" not in (await dtm.request("GET", "/v1/transactions/1")).json()
+    dtm.responses.clear()
+    await dtm.operate("retry")
+    assert await dtm.after() == "check do1 do2 succeed"
+
+
+@with_dtm
+async def test_prepared_message_is_discarded_by_its_sender(dtm: Dtm) -> None:
+    dtm.responses["check"] = (409,)
+    await dtm.call("prepare", "msg", 1, gid="other", **CHECK)
+    assert await dtm.call("abort", "msg", gid="other") == 200
+    await dtm.call("prepare", "msg", 1, **CHECK)
+    assert await dtm.after(60) == "check failed"
+    assert await dtm.call("submit", "msg", 1) == 409
+
+
+@with_dtm
+async def test_message_delay_and_order(dtm: Dtm) -> None:
+    dtm.responses["do1"] = (409,)
+    await dtm.call("prepare", "msg", 2, **CHECK)
+    await dtm.call("submit", "msg", 2, custom_data='{"Delay": 60}')
+    assert await dtm.after(59) == "submitted"
+    assert await dtm.after(5) == "do1 submitted"
+    await dtm.call("submit", "msg", 2, gid="other", concurrent=True)
+    assert await dtm.after() == "do1 do2 submitted"
+    await dtm.operate("forget")
+    assert await dtm.call("submit", "msg", 2) == 400
+    dtm.responses.clear()
+
+
+@with_dtm
+async def test_wait_result_reports_failure_only_after_an_abort(dtm: Dtm) -> None:
+    for status, expected in ((200, 200), (409, 409), (500, 425)):
+        dtm.responses["do2"] = (status,)
+        options = {"gid": str(status), "wait_result": True, "request_timeout": 8}
+        async with asyncio.timeout(8 if status == 500 else 1):
+            assert await dtm.call("submit", "saga", 2, **options) == expected
+    dtm.responses.clear()
+
+
+@with_dtm
+async def test_requests_wait_for_an_election(dtm: Dtm) -> None:
+    dtm.node.has_leader = False
+    assert await dtm.call("submit", "saga", 1) == 503
+    requests = asyncio.gather(dtm.call("submit", "saga", 1), dtm.query())
+    await asyncio.sleep(20)
+    dtm.node.has_leader = True
+    status, found = await requests
+    assert (status, "transaction" in found) == (200, True)
+    dtm.node.faults.append("silent")
+    assert await dtm.call("submit", "saga", 1, gid="other") == 503
+    assert "outcome-unknown" in dtm.text
+
+
+@with_dtm
+async def test_restore_stops_open_transactions_and_continues_decided_ones(dtm: Dtm) -> None:
+    await dtm.call("prepare", "msg", 1, gid="open", **CHECK)
+    await dtm.call("submit", "msg", 1, custom_data='{"delay": 9}')
+    successor = Successor()
+    successor.restore(dtm.machine.pack())
+    dtm.restart(successor.fork_cluster("old"))
+    assert await dtm.after(60) == "do1 succeed"
+    assert await dtm.call("submit", "msg", 1, gid="open") == 410
+    await dtm.operate("forget")
+
+
+@with_dtm
+async def test_unsupported_and_invalid_requests_name_the_cause(dtm: Dtm) -> None:
+    for cause, fields in {
+        "'xa'": {"trans_type": "xa"},
+        "'workflow'": {"trans_type": "workflow"},
+        "protocol": {"protocol": "grpc"},
+        "topic": {"own": [{"action": "topic://a"}]},
+        "not an http": {"own": [{"action": "r:9/busi.Busi/Do"}]},
+        "retry_limit": {"retry_limit": 3},
+        "passthrough_headers": {"passthrough_headers": ["a"]},
+        "'host'": {"branch_headers": {"host": "other"}},
+        "'a'": {"branch_headers": {"a": "b\r\nc: d"}},
+        "orders": {"custom_data": '{"orders": {"0": [0]}}'},
+        "custom_data": {"custom_data": "{"},
+        "each step": {"payloads": ["", ""]},
+        "131072": {"payloads": ["x" * bounds.DTM_BYTES]},
+        "gid is empty": {"gid": ""},
+        "timeout_to_fail": {"timeout_to_fail": -1},
+    }.items():
+        assert await dtm.call("submit", "saga", 1, **fields) == 400
+        assert cause in dtm.text
+    assert await dtm.call("prepare", "msg", 1) == await dtm.call("abort", "saga") == 400
+    assert await dtm.call("submit", "saga", own=[{"compensate": "http://other/"}]) == 403
+    assert await dtm.call("prepare", "msg", query_prepared="http://other/") == 403
+    assert await dtm.call("registerBranch", "tcc", branch_id="1", cancel="http://other/") == 403
+    assert await dtm.after() == "unknown"
+
+
+@with_dtm
+async def test_limits_reject_growth_but_no_decision(dtm: Dtm) -> None:
+    await dtm.call("prepare", "tcc")
+    assert await dtm.register(0, data="x" * 100_000) == 200
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(bounds, "TRACKED_BYTES", 100_000)
+        assert await dtm.register(1) == await dtm.call("submit", "msg", gid="other") == 429
+        patch.setattr(bounds, "DTM_BRANCHES", 1)
+        assert await dtm.register(1) == 400
+        assert await dtm.call("submit", "tcc") == 200
+    assert await dtm.after() == "do0 succeed"
+    assert dtm.machine.transactions.progress.bytes > 100_000
+
+
+@with_dtm
+async def test_access_control_and_hidden_headers(dtm: Dtm) -> None:
+    begun = await dtm.request("POST", "/v1/access:begin", {"identity": "root"})
+    admin = ApiClient(dtm, begun.json()["credential"])
+    assert (await dtm.query())["status"] == 403
+    await identity(admin, "legacy", "read transactions")
+    assert await dtm.call("submit", "saga", 1) == await dtm.call("abort", "tcc") == 403
+    assert await dtm.register(1) == 403
+    await identity(admin, "legacy", "write transactions")
+    dtm.responses["do1"] = (500, b"bad token hunter2")
+    assert await dtm.call("submit", "saga", 1, branch_headers={"Token": "hunter2"}) == 200
+    assert await dtm.after(2) == "do1 submitted"
+    listed = (await admin("GET", "/v1/transactions?prefix=dtm/")).json()
+    assert listed["transactions"][0]["key"] == "dtm/g"
+    assert "hunter2" not in f"{listed} {await dtm.query()}"
+    dtm.responses.clear()
+
+
+@in_skipped_time
+async def test_it_needs_the_configuration_key_and_feature_level() -> None:
+    default, dtm = Dtm(enabled=HttpConfig().dtm), Dtm()
+    assert await default.call("submit", "saga", 1) == 404
+    assert "http.dtm_protocol" in default.text
+    assert await dtm.call("prepare", "tcc") == await dtm.call("abort", "tcc") == 200
+    assert await dtm.register(1) == 409
+    assert [level_of(entry) for entry in dtm.node.entries[-3:]] == [3, 3, 3]
+
+
+@in_skipped_time
+async def test_ongoing_does_not_lengthen_the_backoff() -> None:
+    dtm = Dtm()
+    dtm.responses["do1"] = (425,)
+    await dtm.call("submit", "saga", 1)
+    await dtm.after(55)
+    dtm.responses["do1"] = (502,)
+    await dtm.after(7)
+    assert "502" in dtm.callback(1, "01").error
+    assert dtm.callback(1, "01").next_in <= 12_500
+
+
+@in_skipped_time
+async def test_a_retry_keeps_the_delay_of_a_message() -> None:
+    dtm = Dtm()
+    await dtm.call("submit", "msg", 1, custom_data='{"delay": 600}')
+    await dtm.submit(RetryCallbacks(1))
+    assert await dtm.after(590) == "submitted"
+    assert await dtm.after(20) == "do1 succeed"
+
+
+@in_skipped_time
+async def test_a_compensation_does_not_queue_behind_hanging_actions() -> None:
+    dtm, last = Dtm(), limits.MAX_PER_ENDPOINT + 1
+
+    async def send(request: HttpRequest) -> HttpResponse:
+        await asyncio.sleep(60 if "/do1" in request.url else 0)
+        return HttpResponse(200)
+
+    dtm.sender.send = send
+    for number in range(last):
+        await dtm.call("submit", "saga", 1, gid=f"g{number}")
+    await dtm.after(1)
+    await dtm.submit(RollbackTransaction(last))
+    await dtm.after(1)
+    assert dtm.machine.transactions.get(last).state == "finished"
+    await dtm.after(200)
+    assert dtm.notifier.attempts == {("vote", "ok"): last - 1, ("abort", "ok"): 1}
+
+
+@in_skipped_time
+async def test_the_check_backs_of_submitted_messages_do_not_pile_up() -> None:
+    dtm, options = Dtm(), {"timeout_to_fail": 86_400, "query_prepared": "http://r/check"}
+    for number in range(2 * notifier.SLACK):
+        for route in ("prepare", "submit"):
+            await dtm.call(route, "msg", 1, gid=f"g{number}", **options)
+    await dtm.after(1)
+    assert dtm.notifier.attempts == {("commit", "ok"): 2 * notifier.SLACK}
+    assert len(dtm.notifier._plans) <= len(dtm.notifier._due) < 1.5 * notifier.SLACK

@@ -1,0 +1,262 @@
+"""Sagas and TCC on a leader with fake participants, in virtual time."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from raftcoord.commands import (
+    DROPPED_RESULT,
+    LEVELS,
+    AdvanceClock,
+    BeginTransaction,
+    ForgetTransaction,
+    RaiseLevel,
+    RetryCallbacks,
+    RollbackTransaction,
+    VoteTransaction,
+)
+from raftcoord.machine.fork import Successor
+from raftcoord.machine.transactions import listing
+from raftcoord.machine.transactions.views import TransactionView
+from raftcoord.server.saga_callbacks import limits, notifier
+from raftcoord.server.saga_callbacks.sender import HttpResponse
+from tests.machine.helpers import check_indexes
+from tests.server.saga_callbacks.leader import Leader, in_skipped_time
+
+DAY = 86_400
+
+
+class SagaLeader(Leader):
+    """Leader whose participants have one-letter names."""
+
+    async def begin(self, names: str, ask: Any = "in_order", seconds: int = 3_600) -> int:
+        if self.machine.level < LEVELS.highest:
+            await self.submit(RaiseLevel(LEVELS.highest))
+        urls = {name: f"http://r/{name}" for name in names}
+        command = BeginTransaction(tuple(names), seconds * 1000, "auto", callbacks=urls, ask=ask)
+        return int((await self.submit(command)).id)
+
+    def respond(self, name: str, do: int = 200, body: bytes = b"", undo: int = 200) -> None:
+        async def handler(message: dict[str, Any]) -> HttpResponse:
+            await asyncio.sleep(0.01)
+            return HttpResponse(undo if message["decision"] else do, body)
+
+        self.sender.responses[f"http://r/{name}"] = handler
+
+    def requests(self) -> list[str]:
+        return [f"{m['decision'] or 'do'} {m['participant']}" for _, _, m in self.sender.received]
+
+    async def after(self, seconds: float, number: int = 1) -> TransactionView:
+        """Let time pass, also on the cluster's clock, and return the transaction."""
+        await asyncio.sleep(seconds)
+        await self.submit(AdvanceClock(1))
+        await asyncio.sleep(0.1)
+        check_indexes(self.machine)
+        assert self.machine.alarms == []
+        return self.machine.transactions.get(number)
+
+
+@in_skipped_time
+async def test_steps_run_in_order_and_receive_earlier_results() -> None:
+    leader = SagaLeader()
+    leader.respond("a", body=b'{ "shelf": 4 }\n')
+    leader.respond("b", 204)
+    await leader.begin("abc")
+    saga = await leader.after(1)
+    assert (saga.state, saga.decision, saga.step) == ("finished", "commit", None)
+    assert leader.requests() == ["do a", "do b", "do c"]
+    results = [message["results"] for _, _, message in leader.sender.received]
+    assert results == [{}, {"a": {"shelf": 4}}, {"a": {"shelf": 4}}]
+
+
+@in_skipped_time
+async def test_a_refusal_undoes_the_steps_last_first() -> None:
+    leader = SagaLeader()
+    leader.respond("b")
+    leader.respond("c", 409, b'"no credit"')
+    await leader.begin("abcd")
+    saga = await leader.after(1)
+    assert leader.requests() == ["do a", "do b", "do c", "abort c", "abort b", "abort a"]
+    assert leader.sender.max_concurrent == 1
+    assert (saga.state, saga.decision, saga.reason) == ("finished", "abort", "vote")
+    assert saga.participants["c"].result == b'"no credit"'
+
+
+@pytest.mark.parametrize(("status", "decision"), [(200, "commit"), (409, "abort")])
+def test_tcc_tries_all_at_once_and_sends_the_decision(status: int, decision: str) -> None:
+    @in_skipped_time
+    async def run() -> None:
+        leader = SagaLeader()
+        leader.respond("a", status)
+        leader.respond("b")
+        await leader.begin("ab", "at_once")
+        assert (await leader.after(1)).state == "finished"
+        assert leader.requests()[:2] == ["do a", "do b"]
+        assert sorted(leader.requests()[2:]) == [f"{decision} a", f"{decision} b"]
+
+    run()
+
+
+@in_skipped_time
+async def test_a_timeout_undoes_the_failing_step_without_its_backoff() -> None:
+    leader = SagaLeader()
+    leader.respond("b", 500)
+    await leader.begin("abc", seconds=1_000)
+    saga = await leader.after(990)
+    assert (saga.step, leader.callback(1, "b").error) == ("b", "the response status was 500")
+    assert [leader.callback(1, name).active for name in "abc"] == [False, True, False]
+    saga = await leader.after(10)
+    assert (saga.state, saga.reason) == ("finished", "timeout")
+    assert leader.requests()[-3:] == ["do b", "abort b", "abort a"]
+    assert leader.sender.received[-2][2]["vote"] is None
+
+
+@in_skipped_time
+async def test_an_undo_that_fails_for_two_days_is_kept_and_blocks_no_other() -> None:
+    leader = SagaLeader()
+    leader.respond("b", undo=500)
+    leader.respond("c", 409)
+    await leader.begin("abc")
+    assert (await leader.after(2)).participants["a"].acked
+    saga = await leader.after(2 * DAY)
+    transactions = leader.machine.transactions
+    assert (saga.undoing, saga.step, transactions.count_of("undoing")) == (True, "b", 1)
+    assert (
+        listing.page(transactions, "undoing")[0]
+        == listing.page(transactions, "aborted")[0]
+        == [saga]
+    )
+    assert leader.notifier.attempts["abort", "failed"] > 2 * DAY / 300
+    assert leader.callback(1, "b").attempts > 2 * DAY / 300
+    leader.respond("b")
+    assert (await leader.after(300)).state == "finished"
+
+
+@in_skipped_time
+async def test_an_operator_retries_rolls_back_and_forgets() -> None:
+    leader = SagaLeader()
+    leader.respond("a", 503, undo=503)
+    await leader.begin("ab")
+    await leader.after(1_000)
+    for command, expected in ((RetryCallbacks(1), "do a"), (RollbackTransaction(1), "abort a")):
+        leader.sender.received.clear()
+        await leader.submit(command)
+        await leader.after(0)
+        assert leader.requests() == [expected]
+    await leader.submit(ForgetTransaction(1))
+    assert not (await leader.after(1_000)).undoing
+    assert leader.requests() == ["abort a"]
+
+
+@in_skipped_time
+async def test_a_retry_during_a_failing_request_skips_the_next_backoff() -> None:
+    leader = SagaLeader()
+    leader.respond("a", 503)
+    await leader.begin("a")
+    await asyncio.sleep(0.005)
+    assert leader.sender.open
+    await leader.submit(RetryCallbacks(1))
+    await leader.after(0)
+    assert leader.requests() == ["do a", "do a"]
+
+
+@in_skipped_time
+async def test_a_slow_participant_responds_202_and_votes_itself() -> None:
+    leader = SagaLeader()
+    leader.respond("a", 202)
+    await leader.begin("ab")
+    assert (await leader.after(0, await leader.begin("c"))).state == "finished"
+    assert (await leader.after(60)).step == "a"
+    await leader.submit(VoteTransaction(1, {"a": "commit"}, {"a": b"7"}))
+    assert (await leader.after(0)).decision == "commit"
+    await leader.after(600)
+    assert leader.sender.received[-1][2]["results"] == {"a": 7}
+    assert leader.requests()[-1] == "do b"
+
+
+@in_skipped_time
+async def test_a_new_leader_continues_with_the_same_participant() -> None:
+    old = SagaLeader()
+    old.sender.responses["http://r/b"] = None
+    await old.begin("abc")
+    await old.after(1)
+    old.step_down()
+    old.respond("b")
+    new = SagaLeader(old)
+    assert (await new.after(1)).decision == "commit"
+    assert new.requests() == ["do a", "do b", "do b", "do c"]
+
+
+@in_skipped_time
+async def test_a_restored_cluster_lists_open_sagas_and_requests_no_vote() -> None:
+    old = SagaLeader()
+    old.respond("a", body=b"4")
+    old.respond("b", 503)
+    await old.begin("abc")
+    await old.after(5)
+    old.step_down()
+    restored = Successor()
+    restored.restore(old.machine.pack())
+    old.machine.restore(restored.fork_cluster("test"))
+    old.node.applied = old.machine.applied
+    old.sender.received.clear()
+    new = SagaLeader(old)
+    await asyncio.sleep(DAY)
+    assert new.requests() == []
+    transactions = new.machine.transactions
+    (lost,), _ = listing.page(transactions, "lost")
+    assert (lost.state, lost.step, lost.participants["a"].result) == ("lost", "b", b"4")
+    await new.submit(ForgetTransaction(1))
+    assert (transactions.count_of("lost"), transactions.progress.bytes) == (0, 0)
+
+
+@in_skipped_time
+async def test_a_vote_counts_even_if_its_body_cannot_be_kept() -> None:
+    full = b'"' + b"x" * 1_022 + b'"'
+    cases = [
+        (b"OK", None),
+        (b'"\xff"', None),
+        (b"[" + full + b"]", DROPPED_RESULT),
+        (b"[" * 400 + b"]" * 400, DROPPED_RESULT),
+        (b"9" * 30, DROPPED_RESULT),
+        *[(full, full)] * 16,
+        (b"1", DROPPED_RESULT),
+    ]
+    leader, names = SagaLeader(), "abcdefghijklmnopqrstuv"
+    for name, (body, _) in zip(names, cases, strict=True):
+        leader.respond(name, body=body)
+    await leader.begin(names)
+    saga = await leader.after(1)
+    assert saga.decision == "commit"
+    assert [one.result for one in saga.participants.values()] == [kept for _, kept in cases]
+    assert len(leader.requests()) == len(names)
+
+
+@in_skipped_time
+async def test_a_hanging_participant_delays_no_other_on_the_same_host() -> None:
+    leader = SagaLeader()
+    leader.sender.responses["http://r/a"] = None
+    for _ in range(limits.MAX_PER_RECEIVER + 1):
+        await leader.begin("a")
+    assert (await leader.after(0, await leader.begin("b"))).state == "finished"
+
+
+def test_every_queued_request_starts_within_the_limits() -> None:
+    running: list[str] = []
+    slots = limits.RequestSlots[None](lambda _, url: running.append(url))
+    urls = [f"http://h{host}/{path}" for host in range(9) for path in range(5)] * 20
+    for url in urls:
+        slots.acquire(None, url)
+    assert len(running) == limits.MAX_CONCURRENT
+    for _ in urls:
+        assert len(running) <= limits.MAX_CONCURRENT
+        assert running.count(running[-1]) <= limits.MAX_PER_ENDPOINT
+        assert sum(url[:9] == running[-1][:9] for url in running) <= limits.MAX_PER_RECEIVER
+        slots.release(running.pop(0))
+    assert (running, slots._used, slots._waiting) == ([], {}, {})
+
+
+def test_the_backoff_doubles_up_to_five_minutes() -> None:
+    assert [notifier.backoff(attempts, 0.5) for attempts in (1, 2, 3)] == [1, 2, 4]
+    assert 299 < max(notifier.backoff(attempts, 0.999) for attempts in range(1, 2_000)) <= 300
