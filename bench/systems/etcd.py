@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import secrets
 import shutil
 import subprocess
@@ -9,7 +10,6 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from bench.load.dialects import encoded
 from bench.systems.nodes import HOST, Node, System, View, fetch_json
 from bench.systems.processes import Child
 
@@ -90,7 +90,7 @@ class Etcd(System):
             send("/v3/auth/enable", {})
             self._administrator = send("/v3/auth/authenticate", root)["token"]
         login = add_user(name)
-        every_key = {"key": encoded("\0"), "range_end": encoded("\0")}
+        every_key = dict.fromkeys(("key", "range_end"), base64.b64encode(b"\0").decode())
         permission = {"permType": "READWRITE", **every_key}
         send("/v3/auth/role/grant", {"name": name, "perm": permission})
         return str(send("/v3/auth/authenticate", login)["token"])

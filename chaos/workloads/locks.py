@@ -76,7 +76,7 @@ class Locks(Workload):
 
 
 class OwnLock(Locks):
-    """An uncontended lock, which exercises the fast paths of server and state machine."""
+    """An uncontended lock, the most common use."""
 
     name = "own-lock"
 
