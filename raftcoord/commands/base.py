@@ -5,8 +5,8 @@ integer milliseconds of cluster time. The state machine assigns session ids, tra
 fencing tokens.
 """
 
-from collections.abc import Iterable
-from typing import Any, ClassVar, Literal, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Any, ClassVar, Literal
 
 from msgspec import Struct
 
@@ -17,12 +17,15 @@ Verb = Literal["read", "write", "admin"]
 Kind = Literal["locks", "elections", "once", "rings", "transactions", "sessions", "cluster", "*"]
 
 
-class Need(NamedTuple):
+class Need(Struct, frozen=True, gc=False):
     """Permission that a request needs. `name` is empty if the kind has no names, or for all."""
 
     verb: Verb
     kind: Kind
     name: str = ""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter((self.verb, self.kind, self.name))
 
 
 class Command(

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from functools import cache, reduce
 from hashlib import blake2b
 from operator import or_
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -150,11 +150,18 @@ class Envelope(
         )
 
 
-class EncodedPart(NamedTuple):
+class EncodedPart(msgspec.Struct, frozen=True, gc=False):
     """A command that is ready for a batch, and the feature level that it needs."""
 
     level: int
     data: bytes
+
+
+def _rejected(error: object) -> Rejected:
+    """Return the stored form of an error, wherever the encoder meets one in a reply."""
+    if not isinstance(error, RaftcoordError):
+        raise TypeError(f"a reply cannot contain a {type(error).__name__}")
+    return Rejected(error.slug, error.fields)
 
 
 _FIRST = [bytes((level,)) for level in range(0x80)]
@@ -163,6 +170,7 @@ _encoder = msgspec.msgpack.Encoder()
 _stable_encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(Envelope)
 _part_decoder = msgspec.msgpack.Decoder(Part)
+_reply_encoder = msgspec.msgpack.Encoder(enc_hook=_rejected)
 _reply_decoder: msgspec.msgpack.Decoder[AnyReply] = msgspec.msgpack.Decoder(AnyReply)
 
 
@@ -271,19 +279,9 @@ def encode_reply(reply: Reply | RaftcoordError, level: int = LEVELS.highest) -> 
     Args:
         level: feature level of the log, which decides how an error is stored.
     """
-    if isinstance(reply, RaftcoordError):
-        if level < SLUGS_ONLY:
-            reply = Refused(reply.slug, *level_1.refused(reply))
-        else:
-            reply = Rejected(reply.slug, reply.fields)
-    elif type(reply) is BatchDone:
-        replies: Iterable[Any] = reply.replies
-        stored = [
-            Rejected(one.slug, one.fields) if isinstance(one, RaftcoordError) else one
-            for one in replies
-        ]
-        reply = BatchDone(reply.first, tuple(stored))
-    return _encoder.encode(reply)
+    if level < SLUGS_ONLY and isinstance(reply, RaftcoordError):
+        reply = Refused(reply.slug, *level_1.refused(reply))
+    return _reply_encoder.encode(reply)
 
 
 def decode_reply(data: bytes) -> Reply | RaftcoordError:

@@ -33,6 +33,20 @@ class Change(NamedTuple):
     fields: tuple[str, ...] = ()
 
 
+class _ChangesByType(dict[type[Command], list[tuple[int, Change]]]):
+    """Cache of command type → its changes, each with its level."""
+
+    def __init__(self, levels: Sequence[Mapping[str, Change]]) -> None:
+        self._levels = levels
+
+    def __missing__(self, kind: type[Command]) -> list[tuple[int, Change]]:
+        tag = str(kind.__struct_config__.tag)
+        self[kind] = [
+            (level, changes[tag]) for level, changes in enumerate(self._levels, 1) if tag in changes
+        ]
+        return self[kind]
+
+
 class Levels:
     """Feature levels that a build supports.
 
@@ -43,10 +57,7 @@ class Levels:
     def __init__(self, *levels: Mapping[str, Change]) -> None:
         self.steps: Final = levels
         self.highest: Final = len(levels)
-        self._changes: dict[str, list[tuple[int, Change]]] = {}
-        for level, changes in enumerate(levels, 1):
-            for tag, change in changes.items():
-                self._changes.setdefault(tag, []).append((level, change))
+        self._changes = _ChangesByType(levels)
 
     def version(self, command: Command, level: int) -> int:
         """Return the version in which to send a command to a cluster at `level`.
@@ -54,24 +65,18 @@ class Levels:
         This is the newest version that the level allows, or a newer one if the command's fields
         require it.
         """
-        changes = self._of(command)
-        if not changes:
-            return 1
-        allowed = [change.version for since, change in changes if since <= level]
-        used = [change.version for _, change in changes if _uses(command, change)]
-        return max([1, *allowed, *used])
+        version = 1
+        for since, change in self._changes[type(command)]:
+            if since <= level or _uses(command, change):
+                version = max(version, change.version)
+        return version
 
     def since(self, command: Command, version: int) -> int:
         """Return the first level that allows this version; `highest` + 1 if it is unknown."""
-        for level, change in self._of(command):
+        for level, change in self._changes[type(command)]:
             if change.version == version:
                 return level
         return 1 if version == 1 else self.highest + 1
-
-    def _of(self, command: Command) -> Sequence[tuple[int, Change]]:
-        if not self._changes:
-            return ()
-        return self._changes.get(str(command.__struct_config__.tag), ())
 
 
 def _uses(command: Command, change: Change) -> bool:

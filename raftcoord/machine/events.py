@@ -7,7 +7,7 @@ control character are internal, such as the locks of elections, and their events
 The types below are the data of the events that the server acts on.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from msgspec import Raw, Struct, msgpack
@@ -15,13 +15,19 @@ from msgspec import Raw, Struct, msgpack
 from raftcoord.commands import AllGranted, Granted, Kind
 from raftcoord.errors import RaftcoordError
 
+FIRST_PUBLIC_KEY = " "
+"""Keys that sort before this begin with a control character, and are internal."""
 
-class Event(NamedTuple):
-    """One change of the state."""
+
+class Event(Struct, frozen=True, array_like=True, gc=False):
+    """One change of the state. It unpacks like a NamedTuple, but is cheaper to build."""
 
     kind: str
     key: str
     data: Any
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter((self.kind, self.key, self.data))
 
 
 class RequestId(Struct, frozen=True, array_like=True, gc=False):

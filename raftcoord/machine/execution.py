@@ -161,7 +161,7 @@ class Executor:
                     yield
                 if store.clock < store.time and not command.priority:
                     store.clock = store.time  # the priority commands, which come first, are done
-                if self._deadlines.may_be_due():
+                if self._deadlines.not_before <= store.clock:
                     yield from self.run_due(index)
                 reply = dedup.check_part(envelope, low)
             if reply is None:

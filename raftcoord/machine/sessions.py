@@ -100,7 +100,7 @@ class Sessions(Resource):
 
     def live(self, number: int) -> Session | None:
         """Return the session, or None if it is unknown or has ended."""
-        session = self.table.get(number)
+        session = self.table.rows.get(number)
         if session is None or session.expires <= self._store.clock:
             return None
         return session

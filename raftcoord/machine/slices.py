@@ -9,6 +9,8 @@ has no effect on its result, so each node may pause at other steps.
 from collections.abc import Callable
 from typing import Generic, NamedTuple, TypeVar, cast
 
+from msgspec import Struct
+
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 from raftcoord.steps import Steps
@@ -16,7 +18,7 @@ from raftcoord.steps import Steps
 _T = TypeVar("_T")
 
 
-class _Moment(NamedTuple):
+class _Moment(Struct, frozen=True, gc=False):
     """The parts of the state that the undo log does not cover."""
 
     clock: int
@@ -84,5 +86,5 @@ class Slices(Generic[_T]):
         """Install a moment, and return the one that it replaces."""
         store = self._store
         former = _Moment(store.clock, store.time, store.digest)
-        store.clock, store.time, store.digest = moment
+        store.clock, store.time, store.digest = moment.clock, moment.time, moment.digest
         return former

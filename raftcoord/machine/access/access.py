@@ -9,9 +9,10 @@
 from bisect import bisect_right
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import asdict
 
 from raftcoord.commands import Command, Need, Verb, bounds, lock_need
 from raftcoord.commands.access import OPERATOR, VERBS, Rule
@@ -59,7 +60,7 @@ class RoleView(Struct, frozen=True, gc=False):
     rules: tuple[Rule, ...]
 
 
-class RuleIndex(NamedTuple):
+class RuleIndex(Struct, frozen=True):
     """Rules of a role, indexed by prefix.
 
     A role may have hundreds of rules, and one entry may check 64 names.
@@ -75,9 +76,9 @@ class RuleIndex(NamedTuple):
 
     def covers(self, need: Need) -> bool:
         """Return whether one of the rules grants the permission."""
-        verb, kind, name = need
-        for key in ((verb, kind), (verb, "*")):
-            prefixes = self.prefixes.get(key)
+        name = need.name
+        for kind in (need.kind, "*"):
+            prefixes = self.prefixes.get((need.verb, kind))
             if prefixes and name.startswith(prefixes[bisect_right(prefixes, name) - 1]):
                 return True
         return False
@@ -152,7 +153,7 @@ class Access:
     def require(self, identity: str, need: Need) -> None:
         """Raise Forbidden unless the identity has the permission."""
         if not self.allows(identity, need):
-            raise refuse(Forbidden, reason="no-rule", identity=identity, **need._asdict())
+            raise refuse(Forbidden, reason="no-rule", identity=identity, **asdict(need))
 
     def check(self, command: Command, identity: str, credential: str = "") -> None:
         """Check that the caller may send the command.
@@ -163,9 +164,9 @@ class Access:
         """
         if not self.credentials.rows or command.internal:
             return
-        if isinstance(command, KeepAlive) and not identity:
-            return  # merged keepalives: the receiving nodes have checked each caller
         if not identity:
+            if isinstance(command, KeepAlive):
+                return  # merged keepalives: the receiving nodes have checked each caller
             raise refuse(Unauthenticated, reason="missing")
         if credential and credential not in self.credentials.rows:
             raise refuse(Unauthenticated, reason="unknown")

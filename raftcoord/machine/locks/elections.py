@@ -162,6 +162,8 @@ class Elections(Resource):
 
     def follow(self, before: int) -> None:
         """Update the elections affected by the entry's lock events, from index `before` on."""
+        if not self._store.has_internal_events:
+            return
         why: dict[str, str] = {}
         for event in self._store.events[before:]:
             if event.key[:1] == ELECTION_PREFIX and event.kind in _LOCK_CHANGES:

@@ -147,7 +147,7 @@ class Grants:
     def closed_until(self, grant: Grant, reason: str) -> int:
         """Return until when the grant stays closed if it ends now; 0 if it does not."""
         options = grant.terms
-        if grant.closed or reason in IMMEDIATE_REASONS or not (options.delay or options.at_least):
+        if not (options.delay or options.at_least) or grant.closed or reason in IMMEDIATE_REASONS:
             return 0
         now = self._store.time
         until = max(now, grant.since + options.at_least)
@@ -217,7 +217,7 @@ class Grants:
             self._deadlines.arm(("grant", token), expires)
         if holder.session is not None:
             self._sessions.add_holding(holder.session, token)
-        store.set(self.held, holder, (self.held.get(holder) or 0) + 1)
+        store.add(self.held, holder, 1)
         if options.permits != WHOLE:
             if not self._several.get(name):
                 store.set(self._several, name, ({}, {}))
@@ -261,11 +261,7 @@ class Grants:
 
     def _lose(self, token: int, grant: Grant, reason: str) -> None:
         holder = grant.holder
-        others = self.held[holder] - 1
-        if others:
-            self._store.set(self.held, holder, others)
-        else:
-            self._store.unset(self.held, holder)
+        self._store.add(self.held, holder, -1)
         if holder.session is not None:
             self._sessions.remove_holding(holder.session, token)
         if grant.terms.permits != WHOLE:

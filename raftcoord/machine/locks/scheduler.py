@@ -136,7 +136,10 @@ class LockScheduler:
         lock = self.table.rows[grant.name]
         taken = lock.taken - grant.terms.permits
         self.grants.end(token, grant, reason, last=not taken)
-        self.serve(grant.name, Lock(0, lock.head, lock.tail, lock.waiting, lock.limit, taken))
+        if taken or lock.head:
+            self.serve(grant.name, Lock(0, lock.head, lock.tail, lock.waiting, lock.limit, taken))
+        else:
+            self._store.delete(self.table, grant.name)
 
     def serve(self, name: str, lock: Lock) -> None:
         """Grant the lock to as many waiters as fit, in order, and store its record."""

@@ -136,7 +136,7 @@ class IdempotencyKeys(Resource):
         """Store the first reply under its key. If it is too large, roll back to the savepoint."""
         store = self._store
         answer, ends = b"", store.time + bounds.KEY_MEMORY
-        if isinstance(reply, Queued):
+        if type(reply) is Queued:
             ends = store.time + reply.ends_in
         else:
             answer = encode_reply(reply)
@@ -156,7 +156,7 @@ class IdempotencyKeys(Resource):
         attempts = (_request(envelope),) if type(reply) in _ACQUIRES else ()
         number = store.next("key")
         store.set(self._numbers, qualified, number)
-        store.set(self._counts, identity, self._count(identity) + 1)
+        store.add(self._counts, identity, 1)
         self._put(number, KeyRecord(identity, key.name, key.command, answer, ends, attempts), None)
         if answer:
             self._arm(number, ends)
@@ -264,7 +264,7 @@ class IdempotencyKeys(Resource):
                 store.set(self._attempts, request, number)
         grown = record.size() - (0 if former is None else former.size())
         if grown:
-            store.set(self._bytes, "all", self._size() + grown)
+            store.add(self._bytes, "all", grown)
 
     def _forget(self, number: int, record: KeyRecord) -> None:
         store = self._store
@@ -272,12 +272,8 @@ class IdempotencyKeys(Resource):
         store.unset(self._numbers, _qualified(record.identity, record.name))
         for request in record.attempts:
             store.unset(self._attempts, request)
-        others = self._count(record.identity) - 1
-        if others:
-            store.set(self._counts, record.identity, others)
-        else:
-            store.unset(self._counts, record.identity)
-        store.set(self._bytes, "all", self._size() - record.size())
+        store.add(self._counts, record.identity, -1)
+        store.add(self._bytes, "all", -record.size())
         self._deadlines.disarm(("key", number))
 
 

@@ -17,6 +17,7 @@ from raftcoord.steps import Steps
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]
 
+NEVER = 1 << 64
 SLACK = 1_024
 MOVED_PER_PUSH = 8
 
@@ -29,13 +30,18 @@ class Timer(NamedTuple):
 
 
 class Deadlines:
-    """The deadlines of all tables."""
+    """The deadlines of all tables.
+
+    Attributes:
+        not_before: lower bound of all deadlines, cluster time in ms. `first` makes it exact.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.timers: dict[str, Timer] = {}
         self.armed: dict[Key, Entry] = {}
         self.heap: list[Entry] = []
+        self.not_before = 0
         self._former: list[Entry] = []
         self._pushed = 0
         self._incomplete = False
@@ -58,6 +64,8 @@ class Deadlines:
         store.set(self.armed, key, entry)
         heappush(self.heap, entry)
         self._pushed += 1
+        if deadline < self.not_before:  # noqa: PLR1730 - calling `min` is slower
+            self.not_before = deadline
 
     def arm_by(self, key: Key, deadline: int) -> None:
         """Set the deadline of a key, unless it already has one that is no later."""
@@ -73,25 +81,18 @@ class Deadlines:
         """Return whether this heap entry is still current."""
         return self.armed.get(entry[2]) is entry
 
-    def may_be_due(self) -> bool:
-        """Return whether a deadline may have passed. Unlike `first`, this counts stale entries."""
-        heap, former, clock = self.heap, self._former, self._store.clock
-        return bool((heap and heap[0][0] <= clock) or (former and former[0][0] <= clock))
-
     def first(self) -> Entry | None:
         """Return the earliest entry.
 
         Do not call this under a savepoint: a rollback cannot restore the heap entries that it
         drops.
         """
-        heap = self.heap
-        if heap and not self._former and self.armed.get(heap[0][2]) is heap[0]:
-            return heap[0]
-        best = self._first_of(heap)
+        best = self._first_of(self.heap)
         if self._former:
             other = self._first_of(self._former)
             if best is None or (other is not None and other < best):
-                return other
+                best = other
+        self.not_before = NEVER if best is None else best[0]
         return best
 
     def _first_of(self, heap: list[Entry]) -> Entry | None:
@@ -124,6 +125,7 @@ class Deadlines:
     def load_in_steps(self, armed: dict[Key, Entry]) -> Iterator[None]:
         """Replace all deadlines, in steps."""
         self.armed, self.heap, self._former = armed, [], []
+        self.not_before = 0
         for at, entry in enumerate(armed.values()):
             heappush(self.heap, entry)
             if not at % STEP:
@@ -142,6 +144,7 @@ class Deadlines:
         self.heap = list(self.armed.values())
         self._former = []
         self._incomplete = False
+        self.not_before = 0
         heapify(self.heap)
 
     def rebuild_soon(self) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from raftcoord.commands import bounds
-from raftcoord.machine.events import SHOWN, Event
+from raftcoord.machine.events import FIRST_PUBLIC_KEY, SHOWN, Event
 
 READ_AT_ONCE = 64
 LOOKED_AT_ONCE = 512
@@ -53,7 +53,11 @@ class Feed:
             ends: for a batch, the cumulative event count after each command.
         """
         # The condition is that of `path`, without a call for each event.
-        shown = [_encode(event) for event in events if SHOWN.get(event[0]) and event[1] >= " "]
+        shown = [
+            _encode(event)
+            for event in events
+            if SHOWN.get(event.kind) and event.key >= FIRST_PUBLIC_KEY
+        ]
         if len(ends) < 2:
             self._revisions += [revision] * len(shown)
         elif len(shown) == len(events) and ends == tuple(range(1, len(events) + 1)):
@@ -135,8 +139,7 @@ def _change(event: Event, at: str, data: dict[str, Any]) -> dict[str, Any]:
 def path(event: Event) -> str | None:
     """Return the path that watchers filter by, or None if the event is hidden."""
     row = SHOWN.get(event.kind)
-    # Keys that begin with a control character are internal.
-    return None if row is None or event.key < " " else f"{row.collection}/{event.key}"
+    return None if row is None or event.key < FIRST_PUBLIC_KEY else f"{row.collection}/{event.key}"
 
 
 def _read(data: bytes, prefix: str) -> Event | None:

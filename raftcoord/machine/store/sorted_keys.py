@@ -9,7 +9,7 @@ the order is read or the buffer is full.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
@@ -70,9 +70,10 @@ class SortedKeys(Generic[K]):
             self._chunks.pop()
             yield
 
-    def update(self, key: Any, present: bool) -> None:
-        """Add or remove a key."""
-        self._buffered[key] = present
+    def update(self, keys: Iterable[K], present: Container[K]) -> None:
+        """Add the keys that are in `present`, and remove the others."""
+        for key in keys:
+            self._buffered[key] = key in present
         if len(self._buffered) > MAX_BUFFERED:
             self._flush()
 

@@ -8,6 +8,7 @@ The digest is a running CRC-32 over the table name, key and record of every chan
 no record. Machines that applied the same log have the same digest.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Generic, Literal, TypeVar
@@ -16,7 +17,7 @@ from zlib import crc32
 import msgspec
 from msgspec import Raw
 
-from raftcoord.machine.events import Event
+from raftcoord.machine.events import FIRST_PUBLIC_KEY, Event
 from raftcoord.machine.store.sorted_keys import SortedKeys
 
 K = TypeVar("K", bound=Hashable)
@@ -42,7 +43,6 @@ Survival = bool | Literal["committed"]
 
 MISSING: Any = object()
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
-_new_tuple = tuple.__new__  # skips the constructor of a NamedTuple, which is a Python function
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -208,6 +208,9 @@ class PackedTable(Table[K, R]):
         return [(key, bytes(row)) for key, row in self._decode(data)]
 
 
+_Undo = tuple[dict[Any, Any], Any, Any]
+"""Rows, a key, and its value before a change."""
+
 Savepoint = tuple[int, int, int, int]
 """Length of the undo log, event count, digest and clock. A plain tuple: each command makes one."""
 
@@ -219,6 +222,8 @@ class Store:
         clock: cluster time in ms for expiry: a deadline at or before it has passed.
         time: time of the current entry, never below the clock. New leases count from it.
         digest: the digest of all changes so far.
+        has_internal_events: the current entry has emitted an event with an internal key, such as
+            that of an election's lock. A rollback does not reset this.
     """
 
     def __init__(self) -> None:
@@ -228,10 +233,11 @@ class Store:
         self._large_indexes: list[dict[Any, Any]] = []
         self.counters: dict[str, int] = {}
         self.events: list[Event] = []
+        self.has_internal_events = False
         self.digest = 0
-        self._undo_log: list[tuple[dict[Any, Any], Any, Any]] = []
-        self._tombstones: list[tuple[dict[Any, Any], Any]] = []
-        self._reordered: list[tuple[Rows[Any, Any], Any]] = []
+        self._undo_log: list[_Undo] = []
+        self._tombstones: list[_Undo] = []
+        self._reordered: defaultdict[Rows[Any, Any], list[Any]] = defaultdict(list)
 
     @property
     def level(self) -> int:
@@ -267,17 +273,18 @@ class Store:
         self._undo_log.append((rows, key, old))
         rows[key] = row
         if table.order is not None and (old is MISSING or old is None):
-            self._reordered.append((table, key))
+            self._reordered[table].append(key)
 
     def delete(self, table: Table[K, Any], key: K) -> None:
         """Delete an existing row."""
         rows = table.rows
-        self._undo_log.append((rows, key, rows[key]))
-        self._tombstones.append((rows, key))
+        undo = (rows, key, rows[key])
+        self._undo_log.append(undo)
+        self._tombstones.append(undo)
         rows[key] = None
         self.digest = crc32(_encode((table.name, key)), self.digest)
         if table.order is not None:
-            self._reordered.append((table, key))
+            self._reordered[table].append(key)
 
     def set(self, rows: dict[K, Any], key: K, value: Any) -> None:
         """Set a key in an index: a dict that is derived from the tables and not in the digest.
@@ -291,9 +298,20 @@ class Store:
         """Remove a key from an index, if it is present."""
         old = rows.get(key)
         if old is not None:
-            self._undo_log.append((rows, key, old))
-            self._tombstones.append((rows, key))
+            undo = (rows, key, old)
+            self._undo_log.append(undo)
+            self._tombstones.append(undo)
             rows[key] = None
+
+    def add(self, counts: dict[K, Any], key: K, amount: int) -> None:
+        """Add to a count in an index. A count of 0 is removed."""
+        old = counts.get(key, MISSING)
+        count = amount if old is MISSING or old is None else old + amount
+        undo = (counts, key, old)
+        self._undo_log.append(undo)
+        if not count:
+            self._tombstones.append(undo)
+        counts[key] = count or None
 
     def set_ordered(self, index: Rows[K, bool], key: K, present: bool) -> None:
         """Add a key to an ordered index, or remove it."""
@@ -301,7 +319,7 @@ class Store:
             self.set(index.rows, key, True)
         else:
             self.unset(index.rows, key)
-        self._reordered.append((index, key))
+        self._reordered[index].append(key)
 
     def next(self, counter: str) -> int:
         """Increment a counter and return it, starting at 1."""
@@ -313,7 +331,9 @@ class Store:
 
     def emit(self, kind: str, key: str, data: Any) -> None:
         """Add an event to the current entry."""
-        self.events.append(_new_tuple(Event, (kind, key, data)))
+        self.events.append(Event(kind, key, data))
+        if key < FIRST_PUBLIC_KEY:
+            self.has_internal_events = True
 
     def savepoint(self) -> Savepoint:
         """Return a savepoint that is valid until the next commit."""
@@ -357,14 +377,15 @@ class Store:
     def commit(self) -> tuple[Event, ...]:
         """Make the entry's changes final and return its events."""
         self._undo_log.clear()
-        for rows, key in self._tombstones:
+        for rows, key, _ in self._tombstones:
             if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]
         self._tombstones.clear()
-        for table, key in self._reordered:
+        for table, keys in self._reordered.items():
             if table.order is not None:
-                table.order.update(key, key in table.rows)
+                table.order.update(keys, table.rows)
         self._reordered.clear()
         events = tuple(self.events)
         self.events.clear()
+        self.has_internal_events = False
         return events

@@ -28,7 +28,7 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
         key = random.randrange(150)
         growing = step // 200 % 2 == 0
         present = random.randrange(10) < (8 if growing else 2)
-        keys.update(key, present)
+        keys.update([key], [key] if present else [])
         (reference.add if present else reference.discard)(key)
         if step % 5 == 0:
             assert list(keys.after(None)) == sorted(reference)
@@ -83,6 +83,7 @@ def test_deadlines_come_in_order_however_often_they_moved(seed: int) -> None:
                 store.rollback(savepoint)
             store.commit()
             deadlines.compact()
+            assert all(at >= deadlines.not_before for at, _, _ in deadlines.armed.values())
             assert deadlines.first() == min(deadlines.armed.values(), default=None)
         expected = sorted((at, number) for at, number, _ in deadlines.armed.values())
         assert drained(deadlines, store) == expected
@@ -103,6 +104,20 @@ def test_deadlines_that_move_for_ever_do_not_pile_up() -> None:
     assert len(deadlines.armed) == 10
     expected = sorted((at, number) for at, number, _ in deadlines.armed.values())
     assert drained(deadlines, store) == expected
+
+
+def test_count_is_removed_at_zero_and_restored_by_a_rollback() -> None:
+    store, counts = Store(), {"a": 1, "b": 1}
+    savepoint = store.savepoint()
+    for key, amount in [("a", -1), ("a", 5), ("b", -1), ("c", 2)]:
+        store.add(counts, key, amount)
+    store.rollback(savepoint)
+    store.commit()
+    assert counts == {"a": 1, "b": 1}
+    for key, amount in [("a", -1), ("a", 5), ("b", -1), ("c", 2)]:
+        store.add(counts, key, amount)
+    store.commit()
+    assert counts == {"a": 5, "c": 2}
 
 
 def test_equal_deadlines_come_in_the_order_of_arming() -> None:
