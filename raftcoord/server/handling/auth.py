@@ -32,7 +32,6 @@ _PUBLIC_PATHS: Final = (
 )
 """Paths that need no credential: load balancer probes, leader discovery and static pages."""
 SIMPLE_PATHS: Final = ("/lock", "/transaction")
-_POSTED_READS: Final = ("/v1/locks/{name}/check", "/v1/rings/{name}/lookup")
 _PERMANENT_REASONS: Final = ("missing", "malformed", "ended")
 """Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
 _EVERYTHING: Final = Need("admin", "*")
@@ -192,7 +191,7 @@ def _required_permission(route: Route, request: Request) -> Need | None:
     collection = COLLECTIONS.get(kind)
     if collection is None:
         return _EVERYTHING
-    if route.method != "GET" and route.path not in _POSTED_READS:
+    if route.method != "GET" and not route.is_query:
         return None
     if not collection.has_names:
         return Need("read", collection.name)
@@ -236,7 +235,7 @@ def is_public(route: Route) -> bool:
 
 def is_read(route: Route) -> bool:
     """Return whether the route is read-only."""
-    return (route.method == "GET" and route.path not in SIMPLE_PATHS) or route.path in _POSTED_READS
+    return (route.method == "GET" and route.path not in SIMPLE_PATHS) or route.is_query
 
 
 class AuthorizedMessages:

@@ -39,6 +39,8 @@ class Route(NamedTuple):
             either header is rejected.
         id_prefix: first part of the OpenAPI operation id, if it is not the name of the handler's
             module. Generated clients depend on these ids.
+        is_query: whether the route only reads, and so needs the permission to read. A GET route
+            does in any case; for any other, only the command that it submits is authorized.
     """
 
     method: str
@@ -50,6 +52,7 @@ class Route(NamedTuple):
     head: bool = True
     conditional: bool = False
     id_prefix: str = ""
+    is_query: bool = False
 
 
 class _Node:

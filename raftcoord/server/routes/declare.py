@@ -83,7 +83,8 @@ def query(method: str, path: str, to_query: Callable[..., Callable[[], Any]], sc
         value, revision, headers = await read(context, params, evaluate)
         return Response(value, revision, 200, headers)
 
-    return Route(method, path, update_wrapper(handler, to_query), schema, body, READ_PARAMS)
+    update_wrapper(handler, to_query)
+    return Route(method, path, handler, schema, body, READ_PARAMS, is_query=True)
 
 
 def _body(function: Callable[..., Any]) -> Body[Any] | None:

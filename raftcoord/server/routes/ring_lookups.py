@@ -244,7 +244,13 @@ ROUTES = (
         "GET", "/v1/rings/{name}/lookup", look_up, schemas.Place, query=("key", "n", *READ_PARAMS)
     ),
     Route(
-        "POST", "/v1/rings/{name}/lookup", look_up_many, schemas.Places, _LOOKUP, query=READ_PARAMS
+        "POST",
+        "/v1/rings/{name}/lookup",
+        look_up_many,
+        schemas.Places,
+        _LOOKUP,
+        READ_PARAMS,
+        is_query=True,
     ),
     Route(
         "GET",
