@@ -81,6 +81,10 @@ class Connection:
 class Harness(InMemoryServer):
     """An in-memory server with methods that send requests to it."""
 
+    def __init__(self, **gateway: Any) -> None:
+        # On a busy machine, the default target would make the server reject bursts of requests.
+        super().__init__(**{"target_latency": TIMEOUT, **gateway})
+
     def allow(self, *urls: str) -> None:
         """Set the permitted callback URLs."""
         object.__setattr__(self.context, "callbacks", AllowList(urls))

@@ -105,6 +105,9 @@ class HttpApp:
         except asyncio.CancelledError:  # the client disconnected; the request is still audited
             gateway.abandon(request.sent)
             self._audit(route, request, Response(None, status=CANCELLED))
+            context.requests.timings[request.handler, CANCELLED].add(
+                context.requests.now() - request.began
+            )
             if span is not None:
                 span.end()
             raise

@@ -1,6 +1,6 @@
 """A connection that reads simple requests itself (`heads`), and passes all others to aiohttp.
 
-The choice depends on the syntax, not on what the request does: `HttpApp.handle` serves both. A
+The syntax decides, and `HttpApp.handle` serves both kinds in the same way. A
 connection switches between the two only at request boundaries. It has one request in progress at a
 time, and buffers a bounded amount of further input.
 """

@@ -125,7 +125,10 @@ class Stream:
         try:
             self._check_in_flight(frame)
         except LimitReached as error:
-            self._respond_unhandled(frame.id, self._app.error_response(error, request))
+            response, metrics = self._app.error_response(error, request), self._app.context.requests
+            request.began = metrics.now()
+            metrics.answered(request, response)
+            self._respond(frame.id, response)
         else:
             self._tasks[frame.id] = self._loop.create_task(self._serve(frame.id, request))
 
@@ -159,8 +162,8 @@ class Stream:
         elif is_large(response):
             await encode_ahead(response, app.context.pacer, msgpack=True)
             response.value = msgspec.Raw(b"".join(response.value))
-        del self._tasks[number]
-        self._respond(number, response)
+        if self._tasks.pop(number, None) is not None:  # not stopped before its start
+            self._respond(number, response)
 
     async def _forward(
         self, number: int, request: Request, messages: streaming.Messages
@@ -180,17 +183,20 @@ class Stream:
 
     def _cancel(self, number: int) -> None:
         if number in self._open:
-            response = Response(None, status=CANCELLED)
-            if self._stop(number):
-                self._respond_unhandled(number, response)
-            else:
-                self._respond(number, response)
+            self._stop(number)
+            self._respond(number, Response(None, status=CANCELLED))
 
-    def _stop(self, number: int) -> bool:
-        """Stop a request and undo its acquire. Return whether it had no response yet."""
-        task = self._tasks.pop(number, None)
-        self._app.context.gateway.abandon(self._open[number].sent)
-        return task is not None and task.cancel()
+    def _stop(self, number: int) -> None:
+        """Stop a request and undo its acquire."""
+        request, task = self._open[number], self._tasks.pop(number, None)
+        self._app.context.gateway.abandon(request.sent)
+        if task is None:
+            return
+        if request.pacer is None:
+            # The task has not started. A release that is followed by a close must still be sent.
+            self._loop.call_soon(task.cancel)
+        else:
+            task.cancel()
 
     def close(self) -> None:
         """Cancel all open requests, including those with an unwritten response."""
@@ -204,13 +210,6 @@ class Stream:
         self._app.request_finished()
 
     # Responses.
-
-    def _respond_unhandled(self, number: int, response: Response) -> None:
-        """Record and schedule a response that does not come from `HttpApp.handle`."""
-        request, metrics = self._open[number], self._app.context.requests
-        request.began = request.began or metrics.now()
-        metrics.answered(request, response)
-        self._respond(number, response)
 
     def _respond(self, number: int, response: Response) -> None:
         """Schedule a response, to be written with the others of this loop iteration."""

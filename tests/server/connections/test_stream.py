@@ -12,7 +12,8 @@ from bench.stream_client import Reply, StreamClient
 from raftcoord.server.connections import stream
 from raftcoord.server.routes import sessions
 from raftcoord.steps import finish
-from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
+from tests.server.connections.wire import Wire
+from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, sent, served, until
 
 pytestmark = pytest.mark.usefixtures("each_level")
 
@@ -39,7 +40,7 @@ async def acquire(client: StreamClient, name: str, owner: str = "w", **fields: A
 
 @in_loop
 async def test_each_request_is_answered_as_over_http() -> None:
-    """Compare status, revision and value for handlers, direct requests and the errors of both."""
+    """Compare status, revision and value of successes and errors."""
     requests: list[tuple[Any, ...]] = [
         ("POST", "/v1/sessions", {"ttl": 5}),
         ("POST", "/v1/sessions/1/keepalive"),
@@ -77,6 +78,28 @@ async def test_each_request_is_answered_as_over_http() -> None:
             revision = int(response.headers["raftcoord-revision"])
             assert (reply.status, reply.revision) == (response.status, revision), request
             assert reply.value == response.json(), request
+
+
+@pytest.mark.parametrize("end", ["cancel", "close"])
+@in_loop
+async def test_a_release_takes_effect_even_if_it_is_given_up_at_once(end: str) -> None:
+    async with served() as server:
+        await server.acquire("a", "w")
+        requests = stream.Stream(server.http_server.app, Wire(server))
+        rows = [
+            (1, "POST", "/v1/locks/a/release", {"owner": "w", "token": 1}),
+            (2, "POST", "/v1/locks/b/acquire", {"owner": "w", **TTL}),
+        ]
+        if end == "cancel":
+            finish(requests.receive(msgspec.msgpack.encode([*rows, (1, "CANCEL"), (2, "CANCEL")])))
+        else:
+            finish(requests.receive(msgspec.msgpack.encode(rows)))
+            requests.close()
+        await until(lambda: len(sent(server.node.entries)) == 4)  # with the acquire's cancellation
+        assert not held(server, "a")
+        assert not held(server, "b")
+        assert not server.http_server.app._active
+        assert [one.status for one in server.context.requests.counted()] == [200, 499, 499]
 
 
 @in_loop
