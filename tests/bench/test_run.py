@@ -233,7 +233,7 @@ def test_list_prints_the_scenarios(capsys: pytest.CaptureFixture[str]) -> None:
     assert all(f"{name} " in said for name in NAMES)
     with pytest.raises(SystemExit):
         main(["--only", "locks,nothing"])
-    assert "'nothing' is not one of locks, " in capsys.readouterr().err
+    assert "'nothing' is not one of production, locks, " in capsys.readouterr().err
 
 
 class Counting(Scenario):

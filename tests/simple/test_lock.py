@@ -122,12 +122,12 @@ def test_an_election_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_cluster_without_a_leader_is_an_error_in_the_end() -> None:
     with MemoryCluster() as cluster:
-        cluster.do(lambda server: setattr(server.gateway, "acquire", _refuse))
+        cluster.do(lambda server: setattr(server.gateway, "send", _refuse))
         with pytest.raises(NoLeader):
             lock(cluster, timeout=1.0).acquire()
 
 
-async def _refuse(*_: object, **__: object) -> None:
+def _refuse(*_: object, **__: object) -> None:
     raise NoLeader("none", retry_after=1)
 
 

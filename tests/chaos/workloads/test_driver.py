@@ -189,6 +189,7 @@ def test_workload_is_deterministic_and_uses_known_operations(
         # No server listens, so only the seed determines the requests.
         agent = Agent("c1.x", {"n1": closed_port}, Writer(tmp_path / name, HEADER), Random(5))
         agent.stopping.set()
+        agent.seconds = lambda: 0.0  # on a busy machine, a skipped pause could seem complete
         load = kind(agent)
         for _ in range(60):
             drive(load.step())
