@@ -15,6 +15,7 @@ from multidict import CIMultiDict
 
 from raftcoord.errors import RaftcoordError
 from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 
@@ -23,7 +24,6 @@ MANY_REVISIONS = -1
 """Placeholder revision for a watch response, which covers many revisions."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode_answer = msgspec.msgpack.Decoder(tuple[int, int, bytes]).decode
-_to_json = msgspec.json.Encoder().encode
 _NO_BODY = frozenset((204, 304))
 
 
@@ -89,7 +89,7 @@ class DirectServer(asyncio.Protocol):
         finally:
             app.request_finished()
             self._task = None
-        data = b"" if response.status in _NO_BODY else _to_json(response.value)
+        data = b"" if response.status in _NO_BODY else to_json(response.value)
         if self._transport is not None:
             revision = response.revision or app.revision()
             self._transport.write(frame((response.status, revision, data)))

@@ -140,17 +140,19 @@ class Locks(Resource):
         """Return a page of held or awaited locks with this prefix, sorted by name."""
         return list(islice(self.scan(prefix, after), limit))
 
-    def scan(self, prefix: str, after: str | None) -> Iterator[LockView]:
+    def scan(
+        self, prefix: str, after: str | None, *, packed_meta: bool = False
+    ) -> Iterator[LockView]:
         """Yield the locks of `page` one by one, without a limit."""
         assert self.table.order is not None
         if prefix and (after is None or after < prefix):
             if prefix in self.table.rows:
-                yield self.get(prefix, MAX_LISTED)
+                yield self.get(prefix, MAX_LISTED, packed_meta=packed_meta)
             after = prefix
         for name in self.table.order.after(after or RESERVED_NAMES_END):
             if not name.startswith(prefix):
                 return
-            yield self.get(name, MAX_LISTED)
+            yield self.get(name, MAX_LISTED, packed_meta=packed_meta)
 
     def require_holder(self, command: ReleaseLock, envelope: Envelope) -> None:
         """Raise the error that this release would fail with, without executing it."""

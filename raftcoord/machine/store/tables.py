@@ -32,6 +32,10 @@ AHEAD = "ahead"
 STEP = 256
 """Records per step of an operation that must not block the event loop."""
 
+FREED, MAX_UNFREED = 2_048, 65_536
+"""Replaced rows that a commit or pause frees, and that it may leave to later ones. Freeing those of
+the largest entry at once takes 55 ms."""
+
 ARRAY = b"\xdc"
 """First byte of a MessagePack array with a 2-byte length."""
 
@@ -236,6 +240,7 @@ class Store:
         self.has_internal_events = False
         self.digest = 0
         self._undo_log: list[_Undo] = []
+        self._unfreed: list[tuple[dict[Any, Any], Any, Any]] = []
         self._tombstones: list[_Undo] = []
         self._reordered: defaultdict[Rows[Any, Any], list[Any]] = defaultdict(list)
 
@@ -356,6 +361,7 @@ class Store:
 
         Both directions keep the order of the rows. Nothing else may be changed in between.
         """
+        self._free_some()
         undo_log, values = self._undo_log, []
         for rows, key, old in reversed(undo_log):
             values.append(rows[key])
@@ -370,13 +376,20 @@ class Store:
 
         return redo
 
+    def _free_some(self) -> None:
+        del self._unfreed[: max(FREED, len(self._unfreed) - MAX_UNFREED)]
+
     def change_count(self) -> int:
         """Return the number of changes that the current entry has made."""
         return len(self._undo_log)
 
     def commit(self) -> tuple[Event, ...]:
         """Make the entry's changes final and return its events."""
+        if len(self._undo_log) > FREED:
+            self._unfreed += self._undo_log
         self._undo_log.clear()
+        if self._unfreed:
+            self._free_some()
         for rows, key, _ in self._tombstones:
             if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]

@@ -40,6 +40,8 @@ WORK_PER_ITERATION = 32 << 10
 REQUEST_WORK = 256
 """Bytes that a request counts for besides its target and body."""
 MAX_IN_FLIGHT = 1_024
+MAX_HEADERS = 128
+"""Headers of one request, as over HTTP. A frame can hold 100,000."""
 HEARTBEAT = 15.0
 MORE = 100
 MAX_UNREAD = 1 << 16
@@ -111,11 +113,10 @@ class Stream:
                 yield
 
     def _start(self, frame: RequestFrame) -> None:
-        headers = self._with_defaults(frame.headers) if frame.headers else self._headers
         request = self._open[frame.id] = Request(
             frame.method,
             frame.target,
-            headers,
+            self._headers,
             self._transport,
             bytes(frame.body),
             None,
@@ -124,7 +125,9 @@ class Stream:
         self._app.request_started()
         try:
             self._check_in_flight(frame)
-        except LimitReached as error:
+            if frame.headers:
+                request.headers = self._with_defaults(frame.headers)
+        except (LimitReached, Malformed) as error:
             response, metrics = self._app.error_response(error, request), self._app.context.requests
             request.began = metrics.now()
             metrics.answered(request, response)
@@ -133,6 +136,9 @@ class Stream:
             self._tasks[frame.id] = self._loop.create_task(self._serve(frame.id, request))
 
     def _with_defaults(self, given: dict[str, str]) -> CIMultiDict[str]:
+        if len(given) > MAX_HEADERS:
+            text = f"the request has {len(given)} headers, at most {MAX_HEADERS} are allowed"
+            raise Malformed(text, field="headers", limit=MAX_HEADERS, allowed="fewer headers")
         headers = CIMultiDict(given)
         if self._authorization is not None:
             headers.setdefault(HEADER, self._authorization)

@@ -6,10 +6,12 @@ Only the owed handoffs and the failing callbacks are counted by a scan; see `bac
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import pairwise
 from math import inf
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
@@ -18,6 +20,7 @@ from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.aliases import aliases_of
+from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, Surveyor, backup_age
 from raftcoord.server.operations.expiry import FILES, Expiry
@@ -31,6 +34,7 @@ from raftcoord.server.operations.health import (
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
+from raftcoord.steps import Steps
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
@@ -50,6 +54,8 @@ class MetricSources(HealthSources, Protocol):
     @property
     def surveyor(self) -> Surveyor: ...
     @property
+    def pacer(self) -> Pacer: ...
+    @property
     def expiries(self) -> Callable[[], list[Expiry]]: ...
     @property
     def requests(self) -> RequestMetrics: ...
@@ -63,11 +69,30 @@ class MetricSources(HealthSources, Protocol):
 
 async def render(context: MetricSources) -> bytes:
     """Return all metrics in the Prometheus text format."""
-    registry = CollectorRegistry(auto_describe=False)
     backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
-    registry.register(_NodeCollector(context, backlog))
-    registry.register(_PROCESS)
-    return generate_latest(registry)
+    metrics = [*_NodeCollector(context, backlog).collect(), *_PROCESS.collect()]
+    return await context.pacer.run(_as_text(metrics))
+
+
+def _as_text(metrics: list[Any]) -> Steps[bytes]:
+    """Format metrics in steps: the histograms of all routes together take 70 ms."""
+    parts = []
+    for before, metric in pairwise([None, *metrics]):
+        text = generate_latest(_Collected(metric))
+        is_continued = before is not None and before.name == metric.name
+        parts.append(text.split(b"\n", 2)[2] if is_continued else text)  # HELP and TYPE only once
+        yield
+    return b"".join(parts)
+
+
+class _Collected(Collector):
+    """Collector of one metric that has been collected already."""
+
+    def __init__(self, metric: Metric) -> None:
+        self._metric = metric
+
+    def collect(self) -> Iterable[Metric]:
+        return [self._metric]
 
 
 class _NodeCollector(Collector):
@@ -87,7 +112,7 @@ class _NodeCollector(Collector):
 
     def _metrics(self) -> Iterator[Metric]:
         status = self._context.status()
-        yield _requests(self._context)
+        yield from _requests(self._context)
         yield from _consensus(status)
         yield from _members(status)
         yield from _waiting(self._context, status)
@@ -101,16 +126,19 @@ class _NodeCollector(Collector):
         yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
 
 
-def _requests(context: MetricSources) -> Metric:
-    found = HistogramMetricFamily(
+def _requests(context: MetricSources) -> Iterator[Metric]:
+    """Yield the request histogram in parts, one for each route and status."""
+    empty = partial(
+        HistogramMetricFamily,
         "raftcoord_request_seconds",
         "Request latency in seconds, including any wait that the client requested",
         labels=("method", "route", "status"),
     )
+    yield empty()
     for route, status, timing in context.requests.counted():
-        place = ("", "") if route is None else (route.method, route.path)
-        _add(found, (*place, str(status)), timing)
-    return found
+        part, place = empty(), ("", "") if route is None else (route.method, route.path)
+        _add(part, (*place, str(status)), timing)
+        yield part
 
 
 def _consensus(status: NodeStatus) -> Iterator[Metric]:

@@ -41,7 +41,7 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
-from raftcoord.steps import Steps
+from raftcoord.steps import Steps, finish
 
 FEW_HOLDERS = 8
 SMALL_META = 128
@@ -203,12 +203,17 @@ async def list_locks(context: AppContext, request: Request) -> Response:
     """List locks."""
 
     def rows(prefix: str, after: str | None, limit: int) -> Iterator[LockView]:
-        return context.machine.locks.scan(prefix, after)
+        return context.machine.locks.scan(prefix, after, packed_meta=True)
+
+    def entry(context: AppContext, lock: LockView) -> schemas.Lock:
+        shown = view(context, lock)
+        finish(_unpack_meta(shown["holders"]))
+        return shown
 
     def surcharge(lock: LockView) -> int:
         return HOLDER_BYTES * len(lock.holders[1:])
 
-    return await list_by_name(context, request, "locks", rows, view, surcharge)
+    return await list_by_name(context, request, "locks", rows, entry, surcharge)
 
 
 def owner_of(holder: Granted | Holder) -> schemas.Owner:

@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 from random import Random
+from weakref import WeakSet
 
 import pytest
 from hypothesis import given
@@ -11,7 +12,7 @@ from raftcoord.machine.store import deadlines as deadlines_module
 from raftcoord.machine.store import sorted_keys
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.sorted_keys import SortedKeys
-from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.store.tables import FREED, Record, Store, Table
 
 
 class Item(Record, frozen=True):
@@ -199,3 +200,19 @@ def test_the_digest_sees_every_change() -> None:
                 store.put(table, key, Item(value))
         seen.add(store.digest)
     assert len(seen) == 7
+
+
+def test_the_rows_that_a_large_entry_replaces_are_freed_over_several_commits() -> None:
+    class Row:
+        pass
+
+    store, index = Store(), {}
+    alive: WeakSet[Row] = WeakSet()
+    for _ in range(3 * FREED + 1):
+        store.set(index, "key", Row())
+        alive.add(index["key"])
+    counts = []
+    for _ in range(4):
+        store.commit()
+        counts.append(len(alive))
+    assert counts == [2 * FREED + 2, FREED + 2, 2, 1]

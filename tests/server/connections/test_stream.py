@@ -363,3 +363,11 @@ async def test_a_grant_with_an_unwritten_response_is_released(
         if not closing:
             (frame,) = wire.written
             assert msgspec.msgpack.decode(frame[2:])[0][:2] == [1, 499]
+
+
+@in_loop
+async def test_a_request_has_the_header_limit_of_http() -> None:
+    async with served() as server, streaming(server) as client:
+        for count, status in ((stream.MAX_HEADERS + 1, 400), (stream.MAX_HEADERS, 200)):
+            headers = {f"X-{number}": "" for number in range(count)}
+            assert (await client.ask("GET", "/livez", None, headers)).status == status

@@ -181,3 +181,13 @@ def test_ages_of_finished_transactions_are_discarded() -> None:
         ages.record(str(number))
     assert len(ages._since) <= AGES_SLACK + 1
     assert 7 in ages._since
+
+
+@in_loop
+async def test_the_request_histogram_is_declared_once() -> None:
+    async with served() as server:
+        for path in ("/livez", "/v1/status", "/metrics"):
+            text = (await server.get(path)).body
+    assert text.count(b"\nraftcoord_request_seconds_count{") == 2
+    for line in (b"HELP", b"TYPE"):
+        assert text.count(b"# %b raftcoord_request_seconds " % line) == 1
