@@ -25,6 +25,8 @@ from bench.systems import KINDS
 from bench.systems.processes import BenchError
 from bench.versus import CASES, commit_of, comparison, versus
 
+ONLY_IF_SELECTED = ("crowds",)
+"""Scenarios that would take half the time of a complete run."""
 QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200)
 
 NAMES = {**ALL, "stages": STAGES}
@@ -90,7 +92,7 @@ def _plan(options: argparse.Namespace) -> Plan:
 
 
 def _measure(options: argparse.Namespace) -> Results:
-    only = options.only or list(NAMES)
+    only = options.only or [name for name in NAMES if name not in ONLY_IF_SELECTED]
     with data_folder(options.data) as folder:
         against = (OURS, *(name for name in options.against if name != OURS))
         scenarios = [ALL[name] for name in only if name in ALL]
