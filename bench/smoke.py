@@ -126,7 +126,7 @@ def served(system: System, operation: str, production: bool = False) -> float:
     return (system.cpu_seconds() - before) / outcome.total
 
 
-# 9.3 to 10.7 units on Python 3.11, 12.2 to 13.3 on 3.12, 10.2 to 12.1 on 3.13 to 3.15.
+# 12 units on Python 3.11; other versions take up to a third more.
 MACHINE = Check("a lock+unlock in the state machine", 20, applied)
 LOOKUP = Check("a lookup in a client's ring", 0.25, looked_up)
 STALL_LIMIT = 25_000.0  # 0.1 s on a machine on which a unit takes 4 µs
@@ -134,17 +134,17 @@ STALL_LIMIT = 25_000.0  # 0.1 s on a machine on which a unit takes 4 µs
 
 def http_checks(nodes: System) -> list[Check]:
     """Return the checks of three nodes, in the order in which they must run."""
-    # Measured on a busy machine with Python 3.11: 27, 4, 158 and 127 units.
+    # Measured on a busy machine with Python 3.11: 42, 7.6, 96 and 72 units.
     return [
-        Check("a lock+unlock over HTTP, three nodes", 54, partial(served, nodes, "lock")),
-        Check("a linearizable read over HTTP", 12, partial(served, nodes, "read")),
+        Check("a lock+unlock over HTTP, three nodes", 80, partial(served, nodes, "lock")),
+        Check("a linearizable read over HTTP", 15, partial(served, nodes, "read")),
         Check(
-            "a transaction of four requests over HTTP", 300, partial(served, nodes, "transaction")
+            "a transaction of four requests over HTTP", 190, partial(served, nodes, "transaction")
         ),
         # Last, because it enables access control.
         Check(
             "a lock+unlock with a credential, idempotency keys and proxy headers",
-            250,
+            145,
             partial(served, nodes, "lock", production=True),
         ),
     ]
