@@ -2,7 +2,7 @@
 
 - `process` wires one node together, `config` reads its settings, and `app` lists its routes.
 - `connections` accepts connections and dispatches requests.
-- `routes` declares what each request does, and `schemas` the types of the responses.
+- `routes` declares the operations of the API, and `schemas` the types of their responses.
 - `handling` and `context` have the parts that handlers are built from.
 - `gateway` submits commands to the log and reads the state machine.
 - `saga_callbacks` runs and retries the steps of sagas, and sends decisions to participants.

@@ -1,8 +1,8 @@
 """A connection that reads simple requests itself (`heads`), and passes all others to aiohttp.
 
-The syntax decides, and `HttpApp.handle` serves both kinds in the same way. A
-connection switches between the two only at request boundaries. It has one request in progress at a
-time, and buffers a bounded amount of further input.
+`HttpApp.handle` serves both kinds in the same way. A connection switches between them only at
+request boundaries. It has one request in progress at a time, and buffers a bounded amount of
+further input.
 """
 
 import asyncio

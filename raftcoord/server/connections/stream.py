@@ -198,7 +198,7 @@ class Stream:
         self._app.context.gateway.abandon(request.sent)
         if task is None:
             return
-        if request.pacer is None:
+        if request.pacer is None:  # `HttpApp.handle` sets it first
             # The task has not started. A release that is followed by a close must still be sent.
             self._loop.call_soon(task.cancel)
         else:

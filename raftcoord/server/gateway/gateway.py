@@ -179,7 +179,7 @@ class Gateway:
             raise
 
     def abandon(self, sent: Sent | None) -> None:
-        """Undo an acquire whose client will not see the response. Other commands stay in effect."""
+        """Undo an acquire after its client has disconnected. Other commands stay in effect."""
         if isinstance(sent, AcquireWait):
             self.acquires.abandon(sent)
 
