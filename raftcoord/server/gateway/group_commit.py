@@ -6,12 +6,12 @@ An entry has a fixed cost of about 20 commands, so a busy node proposes few larg
 2. After it has its outcome, they linger until as many commands are pending as before. Clients often
    send their next request as soon as they have a response, and then all share the next entry.
 
-Both waits have a time limit. If lingering reaches it, the clients are not of that kind, and the
-following batches do not linger. With few pending commands nothing waits.
+Both waits have a time limit. The clients are not of that kind if commands are still missing after
+lingering, or if the batches keep growing. The following batches then do not linger. With few
+pending commands nothing waits.
 """
 
 import asyncio
-import sys
 from collections.abc import Callable
 from typing import Final
 
@@ -19,14 +19,16 @@ BUSY: Final = 4
 """Minimum number of pending commands for batches to be delayed."""
 MAX_WAIT: Final = 0.005
 """Seconds to wait for the previous batch: a slow disk or network must not double the latency."""
-LINGER: Final = 0.002
-LINGER_PER_COMMAND: Final = 0.000_04
-"""Lingering time in seconds: a base for the next requests to arrive after the responses were
-written, plus the time to read each request. The total is capped at `MAX_WAIT`.
+LINGER, LINGER_PER_COMMAND, MAX_LINGER = 0.002, 0.000_3, 0.02
+"""Time limit of lingering in seconds: a base, the time for each command, and a cap. On a slow
+machine, writing a response and the Python client's next request take 0.2 ms.
 """
-MAX_BACKOFF: Final = 64
+MAX_GROWTHS: Final = 2
+"""Limit on the batches that grew, less those that did not. Clients that wait for their responses
+are all in one batch by then, but independent ones would add to every batch.
+"""
+MAX_BACKOFF: Final = 128
 """Largest number of batches between two attempts to linger."""
-_NOT_LINGERING: Final = sys.maxsize
 
 
 class GroupCommit:
@@ -34,16 +36,14 @@ class GroupCommit:
 
     Args:
         wake: schedules a turn of consensus, which calls `delays` again.
-
-    Attributes:
-        target: number of pending commands at which lingering ends.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
-        self.target = _NOT_LINGERING
         self._loop = loop
         self._wake = wake
         self._previous: object | None = None
+        self._expected = 0  # pending commands at which lingering ends; 0 if this batch does not
+        self._last_size = self._growths = 0
         self._timer: asyncio.Handle | None = None
         self._backoff = 0
         self._batches_to_skip = 0
@@ -54,20 +54,36 @@ class GroupCommit:
         Args:
             pending: commands without an outcome, including the collected ones.
         """
-        if self.target != _NOT_LINGERING:
-            return pending < self.target
-        if self._previous is None or pending < BUSY:
+        if self._previous is None:
+            return pending < self._expected and self._timer is not None
+        if pending < BUSY:
             return False
         if self._timer is None:
             self._timer = self._loop.call_later(MAX_WAIT, self._stop_waiting)
         return True
 
-    def proposed(self, batch: object) -> None:
-        """Record that the collected commands were proposed."""
-        if self.target != _NOT_LINGERING:
-            self._backoff = max(self._backoff - 1, 0)
+    def proposed(self, batch: object, pending: int) -> None:
+        """Record that the collected commands were proposed; `pending` is as in `delays`."""
+        if self._expected:
+            self._adjust_backoff(pending)
         self.reset()
-        self._previous = batch
+        self._previous, self._last_size, self._expected = batch, pending, 0
+
+    def _adjust_backoff(self, pending: int) -> None:
+        """Judge the lingering of a batch.
+
+        The timer cannot do that: a node that was not scheduled for some milliseconds finds it
+        expired before it reads the requests that arrived in time.
+        """
+        if self._expected > self._last_size:
+            self._growths += 1
+        elif self._growths:
+            self._growths -= 1
+        else:
+            self._backoff //= 2
+        if pending < self._expected or self._growths > MAX_GROWTHS:
+            self._batches_to_skip = self._backoff = min(2 * self._backoff + 4, MAX_BACKOFF)
+            self._growths = 0
 
     def completed(self, batch: object, pending: int) -> None:
         """Record that a proposal has its outcome.
@@ -79,10 +95,10 @@ class GroupCommit:
             return
         has_waiters = self._timer is not None
         self.reset()
-        # Both callbacks run after the responses of this turn were written.
         if pending >= BUSY and not self._batches_to_skip:
-            self.target = pending
-            self._timer = self._loop.call_soon(self._start_lingering)
+            self._expected = pending
+            limit = min(LINGER + pending * LINGER_PER_COMMAND, MAX_LINGER)
+            self._timer = self._loop.call_later(limit, self._stop_waiting)
             return
         self._batches_to_skip = max(self._batches_to_skip - 1, 0)
         if has_waiters:
@@ -90,18 +106,10 @@ class GroupCommit:
 
     def reset(self) -> None:
         """Stop waiting, without calling `wake`."""
-        self._previous, self.target = None, _NOT_LINGERING
+        self._previous = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-
-    def _start_lingering(self) -> None:
-        limit = min(LINGER + self.target * LINGER_PER_COMMAND, MAX_WAIT)
-        self._timer = self._loop.call_later(limit, self._back_off)
-
-    def _back_off(self) -> None:
-        self._batches_to_skip = self._backoff = min(2 * self._backoff + 4, MAX_BACKOFF)
-        self._stop_waiting()
 
     def _stop_waiting(self) -> None:
         self.reset()

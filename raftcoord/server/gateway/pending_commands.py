@@ -274,7 +274,7 @@ class PendingCommands:
             size += more
         if batch:
             self._last_batch, entry = self._next, self.entry_of(batch)
-            self._group_commit.proposed(entry)
+            self._group_commit.proposed(entry, len(self._open))
             entry.propose()
 
     def entry_of(self, batch: list[Submission]) -> SentEntry:

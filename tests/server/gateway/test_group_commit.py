@@ -13,7 +13,7 @@ from chaos.simulation.runtime.loop import VirtualLoop
 from raftcoord.commands import AcquireLock, KeepAlive, OpenSession
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.gateway.group_commit import BUSY, MAX_WAIT
+from raftcoord.server.gateway.group_commit import BUSY, MAX_LINGER, MAX_WAIT, GroupCommit
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
 from raftcoord.server.gateway.pending_commands import BATCH
 from raftcoord.testing.node import LocalNode
@@ -65,6 +65,33 @@ async def test_clients_that_send_request_after_request_share_each_entry() -> Non
 
 
 @in_virtual_time
+async def test_clients_in_one_slow_process_share_each_entry() -> None:
+    gateway, node = committing_in(COMMIT)
+    process = asyncio.Lock()
+
+    async def client() -> None:
+        for _ in range(20):
+            await gateway.submit(OpenSession(60_000))
+            async with process:
+                await asyncio.sleep(0.000_2)
+
+    await asyncio.gather(*(client() for _ in range(64)))
+    assert [len(sent([entry])) for entry in node.entries].count(64) == 20
+
+
+@in_virtual_time
+async def test_node_that_is_not_scheduled_in_time_keeps_lingering() -> None:
+    """It finds its timer expired, and reads the waiting requests in the same turn."""
+    group_commit = GroupCommit(asyncio.get_running_loop(), lambda: None)
+    for batch in (object() for _ in range(3)):
+        group_commit.proposed(batch, 16)
+        group_commit.completed(batch, 16)
+        assert group_commit.delays(1)
+        await asyncio.sleep(2 * MAX_LINGER)
+        assert not group_commit.delays(1)
+
+
+@in_virtual_time
 async def test_few_clients_never_wait() -> None:
     gateway, _ = committing_in(COMMIT)
     for _ in range(5):
@@ -86,6 +113,14 @@ async def test_independent_clients_pay_little_for_lingering() -> None:
     random = Random(1)
     took = await asyncio.gather(*(latency(gateway, random.random()) for _ in range(4_000)))
     assert mean(took) < 1.6 * COMMIT
+
+
+@in_virtual_time
+async def test_independent_clients_at_a_high_rate_do_not_make_batches_grow() -> None:
+    gateway, _ = committing_in(COMMIT)
+    random = Random(1)
+    took = await asyncio.gather(*(latency(gateway, random.random() / 4) for _ in range(4_000)))
+    assert mean(took) < 2 * COMMIT
 
 
 @in_virtual_time
