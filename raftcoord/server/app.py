@@ -66,5 +66,4 @@ def build(
     routes = ALL if simple_protocol else openapi.with_openapi(*_WITHOUT_SIMPLE)
     if dtm_protocol:
         routes += dtm.ROUTES
-    context.requests.routes = {route.handler: route for route in routes}
     return HttpApp(Router(routes), Origins(hosts), context, revision, incident)

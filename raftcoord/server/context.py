@@ -5,7 +5,9 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
+
+from msgspec import Struct
 
 from raftcoord.commands import AnyCommand
 from raftcoord.commands.access import NOBODY
@@ -115,7 +117,7 @@ class AppContext:
         return Pacer(self.requests.now)
 
 
-class ReadResult(NamedTuple):
+class ReadResult(Struct, frozen=True):
     """The value of a read, with the revision and headers for its response."""
 
     value: Any
@@ -248,8 +250,8 @@ def to_response(
     result: CommandResult, render: Callable[[Any], Any], headers: bytes = b""
 ) -> Response:
     """Build the response to a command: `render` applied to its reply, or a problem."""
-    reply, revision, replayed = result
-    if replayed:
+    reply, revision = result.reply, result.revision
+    if result.replayed:
         headers += REPLAYED
     if isinstance(reply, RaftcoordError):
         return problem(reply, revision, headers=headers)

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from tests.server.harness import Reply
 
 _ROUTER = Router(ALL)
-_ROUTES = {route.handler: route for route in ALL}
 
 
 def check(method: str, target: str, reply: Reply) -> None:
@@ -31,11 +30,11 @@ def check(method: str, target: str, reply: Reply) -> None:
         _assert_matches(Problem, {key: value.get(key) for key in Problem.__annotations__})
         return
     try:
-        handler, _ = _ROUTER.resolve(method, target.partition("?")[0])
+        route, _ = _ROUTER.resolve(method, target.partition("?")[0])
     except RaftcoordError:  # the target is not a plain path, for example an absolute URL
         return
-    if _ROUTES[handler].response is not None:
-        _assert_matches(_ROUTES[handler].response, value)
+    if route.response is not None:
+        _assert_matches(route.response, value)
 
 
 def _assert_matches(schema: Any, value: Any) -> None:

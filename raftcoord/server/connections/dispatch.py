@@ -70,10 +70,10 @@ class HttpApp:
 
     def resolve(self, request: Request) -> Route:
         """Find the request's route and path parameters. Raises the errors of `Router.resolve`."""
-        if request.handler is None:
-            request.path, _, request.query_string = request.target.partition("?")
-            request.handler, request.names = self._router.resolve(request.method, request.path)
-        return self.context.requests.routes[request.handler]
+        request.path, _, request.query_string = request.target.partition("?")
+        route, request.names = self._router.resolve(request.method, request.path)
+        request.route = route
+        return route
 
     async def handle(self, request: Request) -> Response:
         """Run the request's handler, checking the caller's permissions before and after.
@@ -81,14 +81,14 @@ class HttpApp:
         Every error becomes a response. If that does not reach the client, pass `request.sent` to
         `Gateway.abandon`; cancelling this call does so.
         """
-        context, route = self.context, None
+        context, route = self.context, request.route
         gateway, traces = context.gateway, context.traces
         request.id = request.mark = given_id(request.headers)
         span = None if traces is None else traces.begin(request)
         request.began, request.pacer = context.requests.now(), context.pacer
         try:
             try:
-                route = self.resolve(request)
+                route = route or self.resolve(request)
             except RaftcoordError:
                 self._charge(request)  # requests for unknown routes count too
                 raise
@@ -105,9 +105,7 @@ class HttpApp:
         except asyncio.CancelledError:  # the client disconnected; the request is still audited
             gateway.abandon(request.sent)
             self._audit(route, request, Response(None, status=CANCELLED))
-            context.requests.timings[request.handler, CANCELLED].add(
-                context.requests.now() - request.began
-            )
+            context.requests.timings[route, CANCELLED].add(context.requests.now() - request.began)
             if span is not None:
                 span.end()
             raise

@@ -2,14 +2,15 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from raftcoord.commands import Replayed, Reply, decode_reply
 from raftcoord.errors import OutcomeUnknown, Overloaded, RaftcoordError, Stale
 from raftcoord.server.gateway.concurrency_limit import RETRY_AFTER
 
 
-class CommandResult(NamedTuple):
+class CommandResult(Struct, frozen=True):
     """Reply of the machine, which may be an error.
 
     Args:
@@ -37,11 +38,11 @@ def to_outcome(
         unsure: whether an earlier attempt may have been executed.
         key: idempotency key of the request.
     """
-    if isinstance(reply, Stale) and unsure:
+    if unsure and isinstance(reply, Stale):
         # An earlier attempt was executed, and its stored reply has been discarded.
         message = "an earlier attempt has completed, but its reply was discarded"
         return outcome_unknown(message, "stale", key)
-    if isinstance(reply, Replayed):
+    if type(reply) is Replayed:
         return CommandResult(decode_reply(reply.answer), revision, replayed=True)
     return CommandResult(reply, revision)
 

@@ -240,7 +240,7 @@ class LockWaiters:
         if wait.timer is not None:
             wait.timer.cancel()
         if wait.replayed and isinstance(outcome, CommandResult):
-            outcome = outcome._replace(replayed=True)
+            outcome = CommandResult(outcome.reply, outcome.revision, replayed=True)
         wait.outcome = outcome
         if wait.abandoned:
             self._release_abandoned(wait, outcome)

@@ -37,7 +37,7 @@ class Request(msgspec.Struct, eq=False):
         http: aiohttp's request, if aiohttp has parsed it.
         drain: on a stream, waits until the client has read the earlier responses.
         path: the path as sent, still percent-encoded.
-        handler: the handler of its route; None until the route is known.
+        route: its `router.Route`; None until that is known.
         names: the decoded path parameters, in order.
         id: the request id; "" until one is assigned.
         mark: request id and trace context that accompany the command to the leader.
@@ -59,7 +59,7 @@ class Request(msgspec.Struct, eq=False):
     drain: Callable[[], Awaitable[bool]] | None = None
     path: str = ""
     query_string: str = ""
-    handler: Any = None
+    route: Any = None
     names: Sequence[str] = ()
     id: str = ""
     mark: str = ""
@@ -104,7 +104,9 @@ class Request(msgspec.Struct, eq=False):
         Raises:
             Malformed, UnsupportedMedia, BodyTooLarge.
         """
-        data = await self.read()
+        data = self.data
+        if data is None or "Content-Encoding" in self.headers:
+            data = await self.read()
         if len(data) > PACED_BODY:
             await self.next_turn()
         media = self.headers.get("Content-Type", JSON)

@@ -1,4 +1,4 @@
-"""Routing: finds the handler for a path in a tree of path segments.
+"""Routing: finds the route for a path in a tree of path segments.
 
 A segment in braces matches any text. Clients send a `/` within a name as %2F, so a path is split
 before it is decoded (RFC 3986 §2.4).
@@ -6,8 +6,10 @@ before it is decoded (RFC 3986 §2.4).
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import unquote
+
+from msgspec import Struct
 
 from raftcoord.errors import Malformed, MethodNotAllowed, NotFound
 from raftcoord.server.handling.bodies import Body
@@ -19,13 +21,14 @@ Handler = Callable[[Any, Request], Awaitable[Response]]
 DTM_PREFIX = "/api/dtmsvr/"
 MAX_PATH = 8_192
 """Characters in a path. HTTP allows no longer request line, but a stream would carry a megabyte."""
+CACHE_SIZE = 4_096
 _CACHED_LENGTH = 256
-"""Length of the longest segment whose decoding is cached. Decoding takes a tenth of the time of a
-short request.
+"""Number and length of the paths whose routes are cached. Decoding a name takes a tenth of the time
+of a short request.
 """
 
 
-class Route(NamedTuple):
+class Route(Struct, frozen=True, eq=False):
     """One operation of the API.
 
     Attributes:
@@ -63,7 +66,7 @@ class _Node:
     def __init__(self) -> None:
         self.literals: dict[str, _Node] = {}
         self.wildcard: _Node | None = None
-        self.methods: dict[str, Handler] = {}
+        self.methods: dict[str, Route] = {}
 
 
 class Router:
@@ -73,6 +76,7 @@ class Router:
         self._root = _Node()
         for route in routes:
             self._add(route)
+        self._find_cached = lru_cache(maxsize=CACHE_SIZE)(self._find)
 
     def _add(self, route: Route) -> None:
         node = self._root
@@ -85,12 +89,12 @@ class Router:
                 assert node.wildcard is None, f"{route.path}: a word and any text in one place"
                 node = node.literals.setdefault(segment, _Node())
         assert route.method not in node.methods, f"{route.method} {route.path} twice"
-        node.methods[route.method] = route.handler
+        node.methods[route.method] = route
         if route.method == "GET" and route.head:
-            node.methods["HEAD"] = route.handler
+            node.methods["HEAD"] = route
 
-    def resolve(self, method: str, path: str) -> tuple[Handler, list[str]]:
-        """Return the handler and the decoded path parameters.
+    def resolve(self, method: str, path: str) -> tuple[Route, tuple[str, ...]]:
+        """Return the route and the decoded path parameters.
 
         Args:
             path: the path as sent, without the query.
@@ -100,12 +104,15 @@ class Router:
             MethodNotAllowed: the path does not support this method.
             Malformed: the path is too long, or not percent-encoded UTF-8.
         """
+        return (self._find if len(path) > _CACHED_LENGTH else self._find_cached)(method, path)
+
+    def _find(self, method: str, path: str) -> tuple[Route, tuple[str, ...]]:
         if len(path) > MAX_PATH:
             text = f"the path has {len(path)} characters, at most {MAX_PATH} are allowed"
             raise Malformed(text, field="path", limit=MAX_PATH, allowed="names of 1-256 bytes")
         segments = path.split("/")
         if "%" in path:
-            segments = [decode(segment) for segment in segments]
+            segments = [_unquote(segment) for segment in segments]
         node = self._root
         names = []
         for segment in segments[1:]:
@@ -117,8 +124,8 @@ class Router:
             if child is None:
                 raise _not_found(path)
             node = child
-        handler = node.methods.get(method)
-        if handler is None:
+        route = node.methods.get(method)
+        if route is None:
             if not node.methods:
                 raise _not_found(path)
             allowed = sorted(node.methods)
@@ -127,26 +134,19 @@ class Router:
                 method=method,
                 allowed=allowed,
             )
-        return handler, names
-
-
-def decode(segment: str) -> str:
-    """Percent-decode a path segment. Raises Malformed if it is not UTF-8."""
-    if "%" not in segment:
-        return segment
-    return _unquote(segment) if len(segment) > _CACHED_LENGTH else _unquote_cached(segment)
+        return route, tuple(names)
 
 
 def _unquote(segment: str) -> str:
+    """Percent-decode a path segment. Raises Malformed if it is not UTF-8."""
+    if "%" not in segment:
+        return segment
     try:
         return unquote(segment, errors="strict")
     except UnicodeDecodeError:
         raise Malformed(
             "the path is not UTF-8", field="path", allowed="UTF-8 in percent encoding"
         ) from None
-
-
-_unquote_cached = lru_cache(maxsize=4_096)(_unquote)
 
 
 def _not_found(path: str) -> NotFound:

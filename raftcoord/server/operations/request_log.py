@@ -81,8 +81,7 @@ class RequestLog:
             self._late.say(logging.WARNING, "slow request", about)
 
     def _log_failed(self, request: Request, response: Response, took: float) -> None:
-        route = self._requests.routes.get(request.handler)
-        if route is not None and route.path in _PROBES:
+        if request.path in _PROBES:
             return
         problem = response.value
         problem["request_id"] = self.name(request)

@@ -2,14 +2,14 @@
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from raftcoord.consensus.timing import Timing
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Handler, Route
+from raftcoord.server.handling.router import Route
 
 
 class RouteTiming(NamedTuple):
@@ -33,15 +33,13 @@ class RequestMetrics:
         now: monotonic clock in seconds.
 
     Attributes:
-        routes: routes by handler.
-        timings: histograms by handler and status.
+        timings: histograms by route and status.
         unusual: called for requests that exceed `slow` seconds or fail with 5xx; see `request_log`.
     """
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self.now = now
-        self.routes: Mapping[Handler, Route] = {}
-        self.timings: defaultdict[tuple[Any, int], Timing] = defaultdict(Timing)
+        self.timings: defaultdict[tuple[Route | None, int], Timing] = defaultdict(Timing)
         self.slow = inf
         self.unusual: OnUnusual = lambda *_: None
 
@@ -49,11 +47,11 @@ class RequestMetrics:
         """Record a completed request."""
         status = response.status
         took = self.now() - request.began
-        self.timings[request.handler, status].add(took)
+        self.timings[request.route, status].add(took)
         if took > self.slow or status >= 500:
             self.unusual(request, response, took)
 
     def counted(self) -> Iterator[RouteTiming]:
         """Yield the histogram of each route and status."""
-        for (handler, status), timing in self.timings.items():
-            yield RouteTiming(self.routes.get(handler), status, timing)
+        for (route, status), timing in self.timings.items():
+            yield RouteTiming(route, status, timing)

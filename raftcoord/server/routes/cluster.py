@@ -12,7 +12,7 @@ from raftcoord.server.handling.bodies import Body, Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Handler, Route
+from raftcoord.server.handling.router import Route
 from raftcoord.server.operations.health import is_cut_off, problems_of, tolerated_failures
 from raftcoord.server.operations.members import Members, members_of
 from raftcoord.server.routes import declare
@@ -77,7 +77,7 @@ def _role(status: NodeStatus, name: str, member: PeerStatus) -> Role | None:
 async def remove_member(context: AppContext, request: Request) -> Response:
     """Remove a member from the cluster."""
     request.query()
-    members = _members(context, request, remove_member)
+    members = _members(context, request)
     name = fields.name("id", request.names[0])
     return Response({"id": name}, await members.remove(name))
 
@@ -86,11 +86,11 @@ async def transfer(context: AppContext, request: Request) -> Response:
     """Transfer leadership to another member."""
     request.query()
     body = await request.body(_TRANSFER)
-    status = await _members(context, request, transfer).transfer(body.to)
+    status = await _members(context, request).transfer(body.to)
     return Response({"leader": status.leader, "term": status.term}, status.revision)
 
 
-def _members(context: AppContext, request: Request, handler: Handler) -> Members:
+def _members(context: AppContext, request: Request) -> Members:
     if IDEMPOTENCY_KEY in request.headers:
         # These requests bypass the state machine, which stores the responses for idempotency keys.
         raise Malformed(
@@ -105,7 +105,7 @@ def _members(context: AppContext, request: Request, handler: Handler) -> Members
     status = context.status()
     if status.role == "leader" and not status.ready:
         raise NotReady(f"{status.id} has just become leader; retry shortly", reason="not-now")
-    context.auth.check(context.gateway, request, context.requests.routes[handler])
+    context.auth.check(context.gateway, request, request.route)
     return context.members
 
 

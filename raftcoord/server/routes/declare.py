@@ -17,11 +17,14 @@ from raftcoord.server.handling.bodies import Body, body_of
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.router import Handler, Route
 
 Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
 Respond = Callable[[AppContext, Request, CommandResult], Response]
 _NAMES = ("name", "slot")
+
+LISTS: dict[str, tuple[Handler, bool]] = {}
+"""The arguments of `lists`: collection → its handler, and whether that takes a prefix."""
 
 
 def write(
@@ -80,11 +83,25 @@ def query(method: str, path: str, to_query: Callable[..., Callable[[], Any]], sc
             evaluate = to_query(context, request)
         else:
             evaluate = to_query(context, request, await request.body(body))
-        value, revision, headers = await read(context, params, evaluate)
-        return Response(value, revision, 200, headers)
+        result = await read(context, params, evaluate)
+        return Response(result.value, result.revision, 200, result.headers)
 
     update_wrapper(handler, to_query)
     return Route(method, path, handler, schema, body, READ_PARAMS, is_query=True)
+
+
+def lists(collection: str, *, by_prefix: bool) -> Callable[[Handler], Handler]:
+    """Declare the handler that lists a collection for a watcher that has missed events.
+
+    Args:
+        by_prefix: its query parameter `prefix` selects entries by name.
+    """
+
+    def declare(handler: Handler) -> Handler:
+        LISTS[collection] = handler, by_prefix
+        return handler
+
+    return declare
 
 
 def _body(function: Callable[..., Any]) -> Body[Any] | None:

@@ -105,6 +105,7 @@ def get_election(context: AppContext, request: Request) -> Callable[[], schemas.
     return lambda: _view(context, context.machine.elections.get(request.names[0]))
 
 
+@declare.lists("elections", by_prefix=True)
 async def list_elections(context: AppContext, request: Request) -> Response:
     """List elections."""
 

@@ -199,6 +199,7 @@ def _unpack_meta(holders: list[Any]) -> Steps[None]:
         yield
 
 
+@declare.lists("locks", by_prefix=True)
 async def list_locks(context: AppContext, request: Request) -> Response:
     """List locks."""
 

@@ -95,6 +95,7 @@ async def list_slots(context: AppContext, request: Request) -> Response:
     return Response(result.value, result.revision, headers=result.headers)
 
 
+@declare.lists("once", by_prefix=True)
 async def list_under(context: AppContext, request: Request) -> Response:
     """List the slots of all names with a prefix. Not a route: watches use it to resync."""
     params = request.query("prefix", "limit", *READ_PARAMS)

@@ -205,6 +205,7 @@ def _read_ring(context: AppContext, name: str, version: int | None, only: str | 
     return history.view(name, history.RingVersion(ring.version, ring.settings, members))
 
 
+@declare.lists("rings", by_prefix=False)
 async def list_rings(context: AppContext, request: Request) -> Response:
     """List rings."""
     params = request.query("limit", "after", *READ_PARAMS)

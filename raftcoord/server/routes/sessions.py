@@ -66,6 +66,7 @@ def get_session(context: AppContext, request: Request) -> Callable[[], schemas.S
     return lambda: _view(context, context.machine.sessions.get(session))
 
 
+@declare.lists("sessions", by_prefix=False)
 async def list_sessions(context: AppContext, request: Request) -> Response:
     """List sessions."""
     params = request.query("limit", "after", *READ_PARAMS)

@@ -269,6 +269,7 @@ async def _read(
         return await read(context, {**params, "consistency": "linearizable"}, query)
 
 
+@declare.lists("transactions", by_prefix=False)
 async def list_transactions(context: AppContext, request: Request) -> Response:
     """List transactions."""
     params = request.query("state", "key", "prefix", "limit", "after", *READ_PARAMS)
@@ -329,7 +330,7 @@ def _respond(context: AppContext, request: Request, result: CommandResult) -> Re
     if isinstance(result.reply, Forgotten):
         number = result.reply.fields["id"]
         if context.machine.founding.skipped_transaction(number):
-            result = result._replace(reply=errors.unknown(number))
+            result = structs.replace(result, reply=errors.unknown(number))
     response = to_response(result, _decided)
     guard = response.value.get("guard")
     if guard is not None and not _may_read(context, request.caller, guard):
@@ -342,7 +343,7 @@ def _respond_to_commit(context: AppContext, request: Request, result: CommandRes
         # A client that checks only the status code must not mistake this for a commit.
         details = _decided(result.reply)
         error = TransactionDecided(f"a guard of transaction {result.reply.id} failed", **details)
-        result = result._replace(reply=error)
+        result = structs.replace(result, reply=error)
     return _respond(context, request, result)
 
 

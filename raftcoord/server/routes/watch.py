@@ -11,34 +11,21 @@ from multidict import CIMultiDict
 
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import Malformed, NotReady, RevisionForgotten
+from raftcoord.machine import COLLECTIONS
 from raftcoord.server.context import MAX_PAGE_SIZE, MAX_REVISION, AppContext
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.watches import Watch
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Handler, Route
+from raftcoord.server.handling.router import Route
 from raftcoord.server.handling.streaming import Message
-from raftcoord.server.routes import elections, locks, once, rings, sessions, transactions
+from raftcoord.server.routes.declare import LISTS
 
 HEARTBEAT = 15.0
 MAX_AHEAD = 1 << 20
 """Revisions by which a position may exceed the current one. No cluster advances this far while a
 watch waits for its position, so a higher one comes from another cluster."""
-
-LISTS: dict[str, tuple[Handler, str]] = {
-    "locks": (locks.list_locks, "name"),
-    "elections": (elections.list_elections, "name"),
-    "once": (once.list_under, "name"),
-    "rings": (rings.list_rings, "name"),
-    "sessions": (sessions.list_sessions, "id"),
-    "transactions": (transactions.list_transactions, "id"),
-}
-"""The list handler and key field of each collection, used to resync a watcher that missed
-events."""
-
-_BY_PREFIX = ("locks", "elections", "once")
-"""Collections that can be listed by prefix."""
 
 
 async def watch(context: AppContext, request: Request) -> Response:
@@ -159,15 +146,16 @@ async def current_state(
     """
     state: dict[str, Any] = {}
     revision, complete = context.gateway.watches.revision, True
-    for collection, (handler, key) in LISTS.items():
+    for collection, (handler, by_prefix) in LISTS.items():
         if not f"{collection}/".startswith(prefix) and not prefix.startswith(f"{collection}/"):
             continue
         query = f"limit={MAX_PAGE_SIZE}&consistency=stale"
-        if collection in _BY_PREFIX:
+        if by_prefix:
             query += f"&prefix={quote(prefix.partition('/')[2], safe='')}"
         request = Request("GET", "", CIMultiDict(), query_string=query, caller=caller)
         response = await handler(context, request)
         revision, complete = response.revision, complete and response.value["next"] is None
+        key = "name" if COLLECTIONS[collection].has_names else "id"
         state[collection] = [
             entry
             for entry in response.value[collection]

@@ -12,7 +12,7 @@ from raftcoord.machine.events import COLLECTIONS, LockReleased
 from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
 from raftcoord.server.gateway import read_batcher, watches
 from raftcoord.server.routes import watch
-from raftcoord.server.routes.watch import LISTS
+from raftcoord.server.routes.declare import LISTS
 from tests.server.harness import TIMEOUT, Connection, Harness, in_loop, served, until
 
 

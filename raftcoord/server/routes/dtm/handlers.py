@@ -66,7 +66,8 @@ async def abort(context: AppContext, request: Request) -> Response:
 
 
 async def _execute(context: AppContext, request: Request, command: AnyCommand) -> Response:
-    reply, revision, _ = await submit(context, request, command, LEADER_TIMEOUT)
+    result = await submit(context, request, command, LEADER_TIMEOUT)
+    reply, revision = result.reply, result.revision
     if isinstance(reply, TransactionAnswer):
         return _result("SUCCESS", revision)
     assert isinstance(reply, RaftcoordError)
