@@ -77,18 +77,19 @@ def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list
     import psycopg
 
     from raftcoord.contrib import postgres
-    from raftcoord.contrib.postgres import outbox
+    from raftcoord.contrib.postgres import recovery, relay
 
     if follow_every is not None:
         dsn = psycopg.conninfo.make_conninfo(
             "", **TIMEOUTS | psycopg.conninfo.conninfo_to_dict(dsn)
         )
+    options = {} if follow_every is None else {"wait": POLL}  # a slow receiver must delay no others
     with psycopg.connect(dsn) as connection:
         reported: set[Part] = set()
         while True:
-            found = postgres.recover(client, connection)
+            found = postgres.recover(client, connection, **options)
             news = [part for part in found if part not in reported]
-            reported, reasons = set(found), outbox.rejections(connection)
+            reported, reasons = set(found), relay.rejections(connection)
             for part in news:
                 if part.gid in reasons:
                     warn(f"{part.gid} is rejected: {reasons[part.gid]}")
@@ -97,8 +98,8 @@ def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list
                 return
             end = time.monotonic() + follow_every
             while time.monotonic() < end:
-                if sent := outbox.deliver(client, connection):
-                    yield [postgres.Part(*message, "sent") for message in sent]
+                if sent := recovery.deliver(client, connection, POLL):
+                    yield sent
                 else:
                     time.sleep(POLL)
 

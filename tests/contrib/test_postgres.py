@@ -282,7 +282,7 @@ def test_the_documented_examples_run(
     run: dict[str, Any] = {}
     exec(compile(code, "docs/postgresql.md", "exec"), run)
     assert run["stock"].execute("select pieces from parts").fetchall() == [(2,)]
-    assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,), (44,)]
+    assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,), (44,), (45,)]
     for name in ("orders", "stock", "client"):
         run[name].close()
     for engine in run["engines"]:

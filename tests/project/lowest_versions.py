@@ -19,7 +19,10 @@ from cluster.environment import ROOT, Environment
 
 TOOL_EXTRAS = ("bench", "docs")
 """Extras that the product does not import."""
-TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "SQLAlchemy", "greenlet")
+TEST_TOOLS = (
+    *("pytest", "pytest-timeout", "pytest-xdist", "hypothesis"),
+    *("SQLAlchemy", "greenlet", "asyncpg", "psycopg2-binary"),
+)
 QUICK_TESTS = (
     *(f"tests/{name}" for name in ("machine", "consensus", "server", "client", "simple", "cli")),
     "tests/testing",

@@ -33,8 +33,10 @@ TOOLS = {
 UNUSED_BY_TABLES = {"markdown_it_py", "mdurl", "pygments"}
 BROWSER = {"playwright"}
 INTEGRATIONS = {
+    "asyncpg",
     "psycopg",
     "psycopg-binary",
+    "psycopg2-binary",
     "SQLAlchemy",
     "opentelemetry-sdk",
     "opentelemetry-exporter-otlp-proto-http",

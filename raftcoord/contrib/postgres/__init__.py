@@ -8,24 +8,44 @@ Each database prepares its part (`PREPARE TRANSACTION`), the cluster decides, an
 commits or rolls back. If a client dies in between, `recover` finishes the prepared parts.
 
 `participant` and `step` apply the requests of a saga exactly once, in a web service and in a
-`Saga`. `send` ties a message to a local commit.
+`Saga`. `send` and `saga` tie a message or a saga to a local commit.
 
 - `transactions`, `participants`, `steps`, `outbox`, `recovery`: the public functions.
 - `branches`: one database's part of a transaction.
+- `relay`, `queue`: delivery of the outbox.
 - `responses`: a step's HTTP response.
-- `orms`: SQLAlchemy's and Django's state in these transactions.
+- `drivers`: psycopg, psycopg2 and asyncpg behind one interface, for steps and the outbox.
+- `wrappers`, `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
 - `databases`, `schema`: connection checks and the tables.
 - `identity`: the cluster id in the names of prepared parts.
 """
 
-from raftcoord.contrib.postgres.branches import Damaged
-from raftcoord.contrib.postgres.outbox import async_send, send
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from raftcoord.contrib.postgres.outbox import async_saga, async_send, saga, send
 from raftcoord.contrib.postgres.participants import Participant, participant
-from raftcoord.contrib.postgres.recovery import Part, recover
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.schema import SETUP
 from raftcoord.contrib.postgres.steps import Step, async_step, step
-from raftcoord.contrib.postgres.transactions import Begun, branch, transaction
+
+if TYPE_CHECKING:
+    from raftcoord.contrib.postgres.branches import Damaged
+    from raftcoord.contrib.postgres.recovery import Part, recover
+    from raftcoord.contrib.postgres.transactions import Begun, branch, transaction
+else:
+    _NEED_PSYCOPG = {
+        "Damaged": "branches",
+        **dict.fromkeys(("Part", "recover"), "recovery"),
+        **dict.fromkeys(("Begun", "branch", "transaction"), "transactions"),
+    }
+
+    def __getattr__(name: str) -> object:
+        """Import psycopg 3 only for the names that need it: a service may have another driver."""
+        if name not in _NEED_PSYCOPG:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{_NEED_PSYCOPG[name]}"), name)
+
 
 __all__ = [
     "SETUP",
@@ -35,11 +55,13 @@ __all__ = [
     "Participant",
     "Step",
     "StepResponse",
+    "async_saga",
     "async_send",
     "async_step",
     "branch",
     "participant",
     "recover",
+    "saga",
     "send",
     "step",
     "transaction",

@@ -14,13 +14,8 @@ import psycopg
 from psycopg import errors, sql
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres.databases import (
-    Connection,
-    read_only,
-    replicated,
-    run,
-    run_alone,
-)
+from raftcoord.contrib.postgres.databases import read_only, run_alone
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated, run
 from raftcoord.errors import Malformed, TransactionDecided
 
 MAX_GID_BYTES: Final = 199

@@ -19,11 +19,12 @@ from importlib import import_module
 from typing import Any, Self
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres.databases import driver_of, is_django
+from raftcoord.contrib.postgres.drivers.base import Driver
+from raftcoord.contrib.postgres.wrappers import is_django, unwrap
 
 
 class Sessions:
-    """The SQLAlchemy sessions that use some psycopg connections, during one transaction.
+    """The SQLAlchemy sessions that use some connections, during one transaction.
 
     Enter it around the transaction, and `block` around the user's code inside the transaction.
     """
@@ -141,11 +142,11 @@ def _hooks(session: Any) -> tuple[Any, Any]:
     return session.dispatch.before_commit.listeners, session.dispatch.after_commit.listeners
 
 
-def atomic(connection: Any) -> AbstractContextManager[object]:
+def atomic(connection: Any, db: Driver) -> AbstractContextManager[object]:
     """Return a transaction or a savepoint. Django's ORM needs one that Django knows of."""
     if is_django(connection):
         return _django_atomic(connection)
-    return driver_of(connection).transaction()
+    return db.transaction()
 
 
 @contextmanager
@@ -169,7 +170,7 @@ def two_phase(connections: Iterable[Any]) -> Iterator[AbstractContextManager[Non
             with sessions.block():
                 yield
 
-    with Sessions(*map(driver_of, connections)) as sessions, ExitStack() as stack:
+    with Sessions(*map(unwrap, connections)) as sessions, ExitStack() as stack:
         for each in of_django:
             stack.enter_context(_django_two_phase(each))
         yield block()

@@ -4,8 +4,8 @@ import asyncio
 import inspect
 import json
 import math
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from importlib import import_module
 from typing import Any
 
@@ -15,9 +15,9 @@ from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.adapters import resolve
 from raftcoord.client.sagas.messages import signing_keys
-from raftcoord.contrib.postgres.databases import is_django
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.steps import Step, async_step, step
+from raftcoord.contrib.postgres.wrappers import is_django
 
 Work = Callable[[Any, Step], Any]
 View = Callable[..., Any]
@@ -144,10 +144,10 @@ class Participant:
         message = self._verify(headers, body)
         if isinstance(message, StepResponse):
             return message
-        opening = self._connect()
-        if not hasattr(opening, "__aenter__"):  # psycopg.AsyncConnection.connect() is a coroutine
-            opening = await resolve(opening)
-        async with opening as connection, async_step(connection, message) as current:
+        async with (
+            _opened(self._connect()) as connection,
+            async_step(connection, message) as current,
+        ):
             with _refusing(current):
                 self._check_returned(await self._work(connection, current))
         return current.response
@@ -167,6 +167,21 @@ class Participant:
                 " set step.result, or call step.refuse()"
             )
             raise Misused(text, reason="step")
+
+
+@asynccontextmanager
+async def _opened(opening: Any) -> AsyncIterator[Any]:
+    """Yield the connection from a context manager, or from a driver's `connect` coroutine."""
+    if not hasattr(opening, "__aenter__"):
+        opening = await resolve(opening)
+    if hasattr(opening, "__aenter__"):
+        async with opening as connection:
+            yield connection
+        return
+    try:  # an asyncpg connection is no context manager
+        yield opening
+    finally:
+        await opening.close()
 
 
 @contextmanager

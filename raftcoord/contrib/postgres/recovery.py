@@ -11,8 +11,10 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import errors
 
+from raftcoord import arguments
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres import outbox, schema
+from raftcoord.client.options import Duration
+from raftcoord.contrib.postgres import queue, relay, schema
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
     Damaged,
@@ -21,14 +23,8 @@ from raftcoord.contrib.postgres.branches import (
     prepared,
     roll_back,
 )
-from raftcoord.contrib.postgres.databases import (
-    Connection,
-    driver_of,
-    has_table,
-    make_ready,
-    replicated,
-    run_alone,
-)
+from raftcoord.contrib.postgres.databases import driver_of, has_table, make_ready, run_alone
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated
 from raftcoord.contrib.postgres.identity import PREFIX, is_of_cluster, prefix_of
 from raftcoord.contrib.postgres.transactions import acknowledge, acknowledge_abort
 from raftcoord.errors import Forgotten, OutcomeLost, UnknownTransaction
@@ -62,7 +58,7 @@ class Part(NamedTuple):
     The outcome is one of:
 
     - `committed`, `rolled back`: the part is finished.
-    - `sent`: the cluster has accepted the message, and delivers it.
+    - `sent`: the cluster has accepted the message or saga.
     - `open`: the transaction is undecided. A later recovery finishes the part.
     - `busy`: another session is finishing the part. A later recovery checks it again.
 
@@ -74,7 +70,7 @@ class Part(NamedTuple):
     - `lost`: the cluster was restored from a backup without the decision.
     - `damaged`: the decision was commit, but the part was rolled back manually or lost in a
       database failover.
-    - `rejected`: the cluster rejects the message; `error` in `raftcoord.outbox` has the reason.
+    - `rejected`: the message or saga cannot be passed on; the column `error` has the reason.
 
     Attributes:
         gid: name of the part in `pg_prepared_xacts`, or key of the message.
@@ -94,7 +90,7 @@ class Part(NamedTuple):
         return self.outcome in ("forbidden", "unknown", "lost", "damaged", "rejected")
 
 
-def recover(client: Client, connection: Any) -> list[Part]:
+def recover(client: Client, connection: Any, *, wait: Duration = 10.0) -> list[Part]:
     """Finish a database's decided parts, deliver its outbox, and return the parts and messages.
 
     Only parts prepared by this cluster's clients are finished. It creates no tables. Run it
@@ -106,18 +102,26 @@ def recover(client: Client, connection: Any) -> list[Part]:
     Args:
         client: client of the cluster that decides.
         connection: as for `transaction`. Its role must have prepared the parts or be a superuser.
+        wait: seconds to wait, in all, for messages and sagas that others of their order follow.
 
     Raises psycopg.Error, Misused, and as `Client.transaction_state`.
     """
-    connection = driver_of(connection)
+    connection, seconds = driver_of(connection), arguments.seconds("wait", wait)
     found = _recover_parts(client, connection)
     run_alone(connection, schema.REPAIR)
-    for rejected in (True, False):
-        messages = outbox.deliver(client, connection, rejected=rejected)
-        found += [Part(*message, "sent") for message in messages]
+    found += [
+        Part(*message, "sent") for message in relay.deliver(client, connection, rejected=True)
+    ]
+    found += deliver(client, connection, seconds)
     if has_table(connection, "steps"):
         _delete_old_steps(client, connection)
-    return found + [Part(key, 0, "", "rejected") for key in outbox.rejections(connection)]
+    return found + [Part(key, 0, "", "rejected") for key in relay.rejections(connection)]
+
+
+def deliver(client: Client, connection: Connection, wait: float) -> list[Part]:
+    """Pass the new messages and sagas of the outbox to the cluster; `wait` is as in `recover`."""
+    sent = relay.deliver(client, connection) + queue.deliver(client, connection, wait)
+    return [Part(*message, "sent") for message in sent]
 
 
 def _delete_old_steps(client: Client, connection: Connection) -> None:

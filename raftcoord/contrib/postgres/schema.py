@@ -7,15 +7,15 @@ no rights on steps and the outbox: a row in the outbox becomes a request that th
 The statements contain no percent sign, which some drivers would take for a placeholder.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any, Final, LiteralString
+from typing import Final, LiteralString
 
-from psycopg import BaseConnection, errors
+DURABLE: Final = (
+    "set_config('synchronous_commit',"
+    " replace(current_setting('synchronous_commit'), 'off', 'on'), true)"
+)
+"""SQL expression that overrides `synchronous_commit = off` for the current transaction."""
 
-from raftcoord.client import Misused
-
-_USE: Final = "select, insert, update, delete"
+USE: Final = "select, insert, update, delete"
 _LOCK_KEY: Final = "hashtext('raftcoord')"
 _LOCK: Final = f"""
     perform pg_advisory_xact_lock({_LOCK_KEY});
@@ -52,7 +52,7 @@ _SHARE_SCHEMA: Final = f"""
 def _share_table(table: LiteralString) -> LiteralString:
     return f"""
     for creator in {_creators(_SCHEMA_ACL)} loop
-        execute 'grant {_USE} on raftcoord.{table} to ' || creator;
+        execute 'grant {USE} on raftcoord.{table} to ' || creator;
     end loop;"""
 
 
@@ -115,18 +115,32 @@ OUTBOX: Final = _if_missing(
 )
 """Messages that the cluster has not accepted yet. `error` is its reason for a rejection."""
 
+QUEUE: Final = _if_missing(
+    "queue",
+    """
+        key text primary key, name text, place bigint generated always as identity,
+        kind text not null, arguments json not null, error text,
+        transaction bigint, began timestamptz, at timestamptz not null default clock_timestamp(),
+        due timestamptz not null default clock_timestamp()""",
+    f"""create index on raftcoord.queue (due);
+    create index on raftcoord.queue (name, place);
+    create index on raftcoord.queue (at) where error is not null;{_share_table("queue")}""",
+)
+"""Sagas and ordered messages. `name` is the order, and `began` the first attempt to pass it on."""
+
 
 def _if_grantable(table: LiteralString) -> LiteralString:
     condition = f"has_table_privilege('raftcoord.{table}', 'insert with grant option')"
     return f"if {condition} then{_share_table(table)}\n    end if;"
 
 
-SETUP: Final = f"""{BRANCHES}{STEPS}{OUTBOX}
+SETUP: Final = f"""{BRANCHES}{STEPS}{OUTBOX}{QUEUE}
 do $$ declare creator text; begin{_LOCK}
     if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
     end if;
     {_if_grantable("steps")}
     {_if_grantable("outbox")}
+    {_if_grantable("queue")}
 end $$;
 """
 """SQL that creates the missing tables, and adds missing rights on objects that the role owns."""
@@ -139,6 +153,7 @@ do $$ declare creator text; begin
     then
         if to_regclass('raftcoord.database') is not null
             and coalesce(to_regclass('raftcoord.steps'), to_regclass('raftcoord.outbox')) is null
+            and to_regclass('raftcoord.queue') is null
             and pg_try_advisory_xact_lock({_LOCK_KEY})
         then{_SHARE_SCHEMA}
         end if;
@@ -150,20 +165,3 @@ end $$;
 It leaves a schema alone that has steps, an outbox, or a grant of CREATE: an operator may have
 chosen its rights.
 """
-
-
-@contextmanager
-def explain_rights(connection: BaseConnection[Any], table: str) -> Iterator[None]:
-    """Raise Misused, with advice, if the role may not create or use the table in the block."""
-    try:
-        yield
-    except errors.InsufficientPrivilege as error:
-        role = '"' + connection.info.user.replace('"', '""') + '"'
-        # The server's message names the database, schema or table.
-        text = (
-            f"{error.diag.message_primary}: let its owner or a superuser execute, in"
-            f" {connection.info.dbname}, raftcoord.contrib.postgres.SETUP and `grant usage on"
-            f" schema raftcoord to {role}; grant {_USE} on raftcoord.{table} to {role}`."
-            " If the connection sets another role, grant to that role"
-        )
-        raise Misused(text, reason="setup") from error

@@ -7,32 +7,23 @@ serializes concurrent requests, and its state determines which work remains.
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, NoReturn
 
 import msgspec
-import psycopg
-from psycopg import errors
 
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
 from raftcoord.client.sagas import refusals
 from raftcoord.commands import bounds
-from raftcoord.contrib.postgres import schema
-from raftcoord.contrib.postgres.databases import (
-    DURABLE,
-    async_driver_of,
-    check_idle,
-    driver_of,
-    is_django,
-    replicated,
-    run,
-    run_async,
-)
+from raftcoord.contrib.postgres import drivers, schema
+from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
 from raftcoord.contrib.postgres.outbox import KEY_PREFIX, to_json_value
 from raftcoord.contrib.postgres.responses import StepResponse
+from raftcoord.contrib.postgres.wrappers import is_django
 from raftcoord.errors import Malformed
 
 _TRANSITIONS: Final = {
@@ -62,7 +53,7 @@ returning state, result, unfinished
 _RECORD: Final = f"""
 insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
 on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
-returning {DURABLE}
+returning {schema.DURABLE}
 """
 
 
@@ -141,9 +132,10 @@ class Step:
     @contextmanager
     def _block(self) -> Iterator[None]:
         """Raise if the savepoint around the block must not be released."""
+        rollback: Any = getattr(sys.modules.get("psycopg"), "Rollback", ())
         try:
             yield
-        except psycopg.Rollback as error:  # the savepoint would swallow it
+        except rollback as error:  # the savepoint would swallow it
             raise Misused("call step.refuse() to roll a step back", reason="ended") from error
         finally:
             self._has_ended = True
@@ -175,6 +167,15 @@ def _identify(message: object) -> tuple[object, ...]:
 
 
 @contextmanager
+def _suppress_serialization_failure() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if sqlstate(error) != SERIALIZATION_FAILURE:
+            raise
+
+
+@contextmanager
 def step(connection: Any, message: Message) -> Iterator[Step]:
     """Run the block in a database transaction that applies the request exactly once.
 
@@ -193,30 +194,31 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         return step.response
 
     Args:
-        connection: an idle psycopg, SQLAlchemy or Django connection, or a SQLAlchemy session.
+        connection: an idle psycopg, psycopg2, SQLAlchemy or Django connection, or a session.
         message: the request, from a `Saga` or from `raftcoord.client.receive`.
 
     Raises:
         Misused: the connection or the block is unsuitable; the message says what to change.
         Malformed: the result is not JSON, or too large.
-        psycopg.Error: the database failed. Respond with 500, so that the leader retries.
+        The driver's error: the database failed. Respond with 500, so that the leader retries.
     """
-    db = driver_of(connection)
+    db = drivers.blocking(connection)
     if is_django(connection) and not connection.get_autocommit():
         text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
         raise Misused(text, reason="in-transaction")
-    check_idle(db)
+    db.check_idle()
     current = None
     while current is None:
-        with Sessions(db) as sessions, replicated(db), atomic(connection):
-            with suppress(errors.SerializationFailure), schema.explain_rights(db, "steps"):
-                run(db, schema.STEPS)
-                current = Step(message, *run(db, _LOCK, *_identify(message)).fetchall()[0])
+        with Sessions(db.connection) as sessions, db.replicated(), atomic(connection, db):
+            with _suppress_serialization_failure(), db.explain_rights("steps"):
+                db.run(schema.STEPS)
+                current = Step(message, *db.run(_LOCK, *_identify(message))[0])
             if current is not None:
-                with suppress(_Discard), atomic(connection), sessions.block(), current._block():
+                with suppress(_Discard), atomic(connection, db), sessions.block(), current._block():
                     yield current
-                run(db, _RECORD, *current._record())
-    check_idle(db)  # psycopg skips the commit without an error if the connection was closed
+                db.run(_RECORD, *current._record())
+                db.before_commit()
+    db.check_idle()  # psycopg skips the commit without an error if the connection was closed
     current._is_durable = True
 
 
@@ -225,23 +227,23 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
     """Run the block like `step`, on an asynchronous connection.
 
     Args:
-        connection: an idle asynchronous psycopg or SQLAlchemy connection, or an `AsyncSession`.
+        connection: an idle asynchronous psycopg, asyncpg or SQLAlchemy connection, or a session.
         message: as for `step`.
     """
-    db = await async_driver_of(connection)
-    check_idle(db)
+    db = await drivers.asynchronous(connection)
+    db.check_idle()
     current = None
     while current is None:
-        with Sessions(db) as sessions, replicated(db):
+        with Sessions(db.connection) as sessions, db.replicated():
             async with db.transaction():
-                with suppress(errors.SerializationFailure), schema.explain_rights(db, "steps"):
-                    await run_async(db, schema.STEPS)
-                    current = Step(message, *(await run_async(db, _LOCK, *_identify(message)))[0])
+                with _suppress_serialization_failure(), db.explain_rights("steps"):
+                    await db.run(schema.STEPS)
+                    current = Step(message, *(await db.run(_LOCK, *_identify(message)))[0])
                 if current is not None:
                     with suppress(_Discard):
                         async with db.transaction(), sessions.async_block():
                             with current._block():
                                 yield current
-                    await run_async(db, _RECORD, *current._record())
-    check_idle(db)
+                    await db.run(_RECORD, *current._record())
+    db.check_idle()
     current._is_durable = True

@@ -14,7 +14,8 @@ from raftcoord.client.options import TTL, Duration
 from raftcoord.client.transactions import Guard
 from raftcoord.contrib.postgres import orms
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
-from raftcoord.contrib.postgres.databases import Connection, driver_of, make_ready
+from raftcoord.contrib.postgres.databases import driver_of, make_ready
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.errors import (
     OutcomeUnknown,

@@ -2,8 +2,9 @@
 
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 
 import psycopg
 
@@ -35,14 +36,21 @@ def effects(server: Server) -> dict[tuple[int, str], str]:
     return {(number, name): done for number, name, done in server.do(f"{query} group by 1, 2")}
 
 
-@contextmanager
-def serving(secret: bytes, handle: Callable[[Message], postgres.StepResponse]) -> Iterator[str]:
+def serving(
+    secret: bytes, handle: Callable[[Message], postgres.StepResponse]
+) -> AbstractContextManager[str]:
     """Serve signed requests, and yield the URL."""
+    return listening(lambda headers, body: handle(receive(headers, body, secret)))
+
+
+@contextmanager
+def listening(respond: Callable[[Any, bytes], postgres.StepResponse]) -> Iterator[str]:
+    """Pass the headers and body of each request to a function, and yield the URL."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            response = handle(receive(self.headers, body, secret))
+            response = respond(self.headers, body)
             with suppress(ConnectionError):  # the leader was killed
                 self.send_response_only(response.status)
                 self.end_headers()

@@ -11,7 +11,7 @@ from sqlalchemy import NullPool, create_engine
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Malformed, Message, Misused, Unavailable
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import outbox
+from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
@@ -104,7 +104,7 @@ def test_rejected_messages_are_reported_and_block_no_others(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(outbox, "BATCH", 2)
+    monkeypatch.setattr(relay, "BATCH", 2)
     forbidden = {"mail": urls["mail"].replace("http:", "https:")}
     for number, receivers in enumerate([forbidden] * 3 + [urls]):
         with db.transaction():

@@ -11,7 +11,7 @@ from psycopg import Connection
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import outbox, recovery
+from raftcoord.contrib.postgres import recovery, relay
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.servers import Server
@@ -58,7 +58,9 @@ def record_plans(db: Connection) -> list[Plan]:
 
 def scans(node: Plan) -> Iterator[Plan]:
     """Yield the nodes of a plan that read a table."""
-    if node.get("Relation Name") in ("branches", "steps", "outbox") and "Scan" in node["Node Type"]:
+    if node.get("Relation Name") in ("branches", "steps", "outbox", "queue") and (
+        "Scan" in node["Node Type"]
+    ):
         yield node
     for child in node.get("Plans", []):
         yield from scans(child)
@@ -86,11 +88,11 @@ def test_every_statement_reads_one_batch(
     monkeypatch: pytest.MonkeyPatch,
     statistics: str,
 ) -> None:
-    client, submit = raftcoord_client, outbox._submit
-    for module, name in (outbox, "BATCH"), (outbox, "REJECTIONS_READ"), (recovery, "STEPS_PER_RUN"):
+    client, submit = raftcoord_client, relay._submit
+    for module, name in (relay, "BATCH"), (relay, "REJECTIONS_READ"), (recovery, "STEPS_PER_RUN"):
         monkeypatch.setattr(module, name, BATCH)
     # Shorten the batch, so that `deliver` ends after one.
-    monkeypatch.setattr(outbox, "_submit", lambda *values: [values[2].pop(), submit(*values)][1])
+    monkeypatch.setattr(relay, "_submit", lambda *values: [values[2].pop(), submit(*values)][1])
     if statistics == "of empty tables":
         fill(db, client)
         db.execute(";".join(f"delete from {table}" for table in TABLES))
@@ -124,7 +126,7 @@ def test_a_drain_does_not_revisit_deleted_rows(
     with psycopg.connect(dsn) as backup:
         backup.execute("set transaction isolation level repeatable read; select 1")
         plans = record_plans(db)
-        assert len(outbox.deliver(raftcoord_client, db)) == ROWS // 2
+        assert len(relay.deliver(raftcoord_client, db)) == ROWS // 2
     blocks = [
         scan["Shared Hit Blocks"] + scan["Shared Read Blocks"]
         for plan in plans
@@ -132,3 +134,31 @@ def test_a_drain_does_not_revisit_deleted_rows(
         if "due" in scan.get("Index Cond", "")
     ]
     assert max(blocks) <= 2 * blocks[0] + 10, blocks
+
+
+@pytest.mark.parametrize("analyze", [False, True])
+def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
+    db: Connection, raftcoord_client: Client, analyze: bool
+) -> None:
+    with db.transaction():
+        postgres.saga(db, {"approval": None}, order="a")
+    db.execute(
+        "insert into raftcoord.queue (key, name, kind, arguments)"
+        f" select n, name, kind, arguments from raftcoord.queue, generate_series(1, {ROWS // 4}) n"
+    )
+    if analyze:
+        db.execute("analyze raftcoord.queue")
+    plans = record_plans(db)
+
+    def rows_read() -> list[int]:
+        plans.clear()
+        recovery.deliver(raftcoord_client, db, 0)
+        return [
+            scan["Actual Loops"] * (scan["Actual Rows"] + scan.get("Rows Removed by Filter", 0))
+            for plan in plans
+            for scan in scans(plan["Plan"])
+        ]
+
+    assert max(rows_read()) == relay.BATCH
+    query = "select count(*) from raftcoord.queue where due < at + interval '10 s'"
+    assert db.execute(query).fetchall() == [(1,)]

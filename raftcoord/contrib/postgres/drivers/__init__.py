@@ -1,0 +1,44 @@
+"""The database drivers that steps and the outbox support. Only the one in use is imported."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from raftcoord.contrib.postgres.drivers.base import AsyncDriver, Driver
+from raftcoord.contrib.postgres.wrappers import async_unwrap, kind_of, unwrap
+from raftcoord.errors import Malformed
+
+
+def blocking(connection: Any) -> Driver:
+    """Return the driver for a connection or an ORM's wrapper of one. Raises Malformed."""
+    found = unwrap(connection)
+    if _is_instance(found, "psycopg", "Connection"):
+        from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
+
+        return Psycopg(found)
+    if _is_instance(found, "psycopg2.extensions", "connection") and not found.async_:
+        from raftcoord.contrib.postgres.drivers.psycopg2 import Psycopg2
+
+        return Psycopg2(found)
+    allowed = "a connection of psycopg or psycopg2, or a SQLAlchemy or Django wrapper of one"
+    raise Malformed(f"{kind_of(connection)} is not {allowed}", field="databases", allowed=allowed)
+
+
+async def asynchronous(connection: Any) -> AsyncDriver:
+    """Do the same as `blocking` for an asynchronous connection."""
+    found, wrapper = await async_unwrap(connection)
+    if _is_instance(found, "psycopg", "AsyncConnection"):
+        from raftcoord.contrib.postgres.drivers.psycopg3 import AsyncPsycopg
+
+        return AsyncPsycopg(found)
+    if _is_instance(found, "asyncpg", "Connection"):
+        from raftcoord.contrib.postgres.drivers.asyncpg import Asyncpg
+
+        return Asyncpg(found, wrapper)
+    allowed = "a psycopg.AsyncConnection, an asyncpg.Connection or a SQLAlchemy wrapper of one"
+    raise Malformed(f"{kind_of(connection)} is not {allowed}", field="connection", allowed=allowed)
+
+
+def _is_instance(connection: object, module: str, name: str) -> bool:
+    return isinstance(connection, getattr(sys.modules.get(module), name, ()))

@@ -1,0 +1,104 @@
+"""What steps and the outbox need from a database driver. Their SQL is the same for all."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from typing import Any, Final, LiteralString
+
+from raftcoord.client import Misused
+from raftcoord.contrib.postgres.schema import USE
+
+Rows = list[tuple[Any, ...]]
+
+SERIALIZATION_FAILURE, INSUFFICIENT_PRIVILEGE = "40001", "42501"
+REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
+"""The server function that warns of a cancelled wait for a standby, in any language of messages."""
+PROBLEMS: Final = {
+    "closed": "the connection is closed",
+    "read-only": "the connection is read-only: set read_only to False",
+    "pipeline": "the connection is in a pipeline, which delays errors: use it after the pipeline",
+    "in-transaction": "the connection has a transaction already: commit it, or roll it back",
+}
+"""Reasons why a connection cannot begin a transaction that writes, and their messages."""
+
+
+def sqlstate(error: BaseException) -> str | None:
+    """Return the code of a driver's error, or None for any other exception."""
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+class BaseDriver(ABC):
+    """One connection, blocking or asynchronous.
+
+    Attributes:
+        connection: the driver's own connection object.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    @abstractmethod
+    def in_transaction(self) -> bool:
+        """Return whether the server has an open transaction on the connection."""
+
+    @abstractmethod
+    def problem(self) -> str | None:
+        """Return the key in `PROBLEMS` of a problem besides an open transaction, or None."""
+
+    @abstractmethod
+    def names(self) -> tuple[str, str]:
+        """Return the role and the database, for messages."""
+
+    @abstractmethod
+    def replicated(self) -> AbstractContextManager[None]:
+        """Enclose a transaction, and raise if its commit stopped waiting for a standby."""
+
+    def check_idle(self) -> None:
+        """Raise Misused, with advice, unless the connection can begin a transaction that writes."""
+        reason = self.problem() or ("in-transaction" if self.in_transaction() else None)
+        if reason is not None:
+            raise Misused(PROBLEMS[reason], reason=reason)
+
+    @contextmanager
+    def explain_rights(self, table: str) -> Iterator[None]:
+        """Raise Misused, with advice, if the role may not create or use the table in the block."""
+        try:
+            yield
+        except Exception as error:
+            if sqlstate(error) != INSUFFICIENT_PRIVILEGE:
+                raise
+            user, database = self.names()
+            role = '"' + user.replace('"', '""') + '"'
+            # The first line of the server's message names the database, schema or table.
+            text = (
+                f"{str(error).splitlines()[0]}: let its owner or a superuser execute, in"
+                f" {database}, raftcoord.contrib.postgres.SETUP and `grant usage on"
+                f" schema raftcoord to {role}; grant {USE} on raftcoord.{table} to {role}`."
+                " If the connection sets another role, grant to that role"
+            )
+            raise Misused(text, reason="setup") from error
+
+
+class Driver(BaseDriver):
+    """A blocking connection."""
+
+    @abstractmethod
+    def run(self, query: LiteralString, *values: object) -> Rows:
+        """Execute a statement with `%s` for each value, and return its rows as tuples."""
+
+    @abstractmethod
+    def transaction(self) -> AbstractContextManager[object]:
+        """Return a transaction, or a savepoint if the connection has one."""
+
+    def before_commit(self) -> None:
+        """Prepare the check of `replicated`, as the last statement of the transaction."""
+
+
+class AsyncDriver(BaseDriver):
+    """An asynchronous connection. The methods are those of `Driver`."""
+
+    @abstractmethod
+    async def run(self, query: LiteralString, *values: object) -> Rows: ...
+
+    @abstractmethod
+    def transaction(self) -> AbstractAsyncContextManager[object]: ...

@@ -1,0 +1,78 @@
+"""The driver for psycopg2."""
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from importlib import import_module
+from typing import Any, LiteralString
+
+from raftcoord.contrib.postgres.drivers.base import Driver, Rows
+
+_psycopg2 = import_module("psycopg2")
+
+
+class Psycopg2(Driver):
+    """A psycopg2 connection."""
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self._warnings: list[str] = []
+
+    def in_transaction(self) -> bool:
+        status = self.connection.info.transaction_status
+        return bool(status != _psycopg2.extensions.TRANSACTION_STATUS_IDLE)
+
+    def problem(self) -> str | None:
+        if self.connection.closed:
+            return "closed"
+        return "read-only" if self.connection.readonly else None
+
+    def names(self) -> tuple[str, str]:
+        return self.connection.info.user, self.connection.info.dbname
+
+    def run(self, query: LiteralString, *values: object) -> Rows:
+        # Not the connection's `cursor_factory`, which may return dicts.
+        with self.connection.cursor(cursor_factory=_psycopg2.extensions.cursor) as cursor:
+            cursor.execute(query, values or None)
+            return list(cursor) if cursor.description else []
+
+    def transaction(self) -> AbstractContextManager[object]:
+        return self._savepoint() if self.in_transaction() else self._transaction()
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        connection, autocommit = self.connection, self.connection.autocommit
+        connection.autocommit = False
+        try:
+            yield
+            connection.commit()
+        finally:
+            if not connection.closed:
+                connection.rollback()
+                connection.autocommit = autocommit
+
+    @contextmanager
+    def _savepoint(self) -> Iterator[None]:
+        self.run("savepoint raftcoord")
+        try:
+            yield
+        except BaseException:
+            if not self.connection.closed:
+                self.run("rollback to savepoint raftcoord")
+            raise
+        self.run("release savepoint raftcoord")
+
+    def before_commit(self) -> None:
+        # psycopg2 shows only the text of a notice, which may be in any language. Once the deferred
+        # triggers have run, a warning of the commit can only be about the standby.
+        self.run("set constraints all immediate; set local client_min_messages = warning")
+        self.connection.notices = self._warnings
+
+    @contextmanager
+    def replicated(self) -> Iterator[None]:
+        notices = self.connection.notices
+        try:
+            yield
+        finally:
+            self.connection.notices = notices
+        if self._warnings:
+            raise _psycopg2.OperationalError(f"{self.names()[1]}: {self._warnings[0].strip()}")

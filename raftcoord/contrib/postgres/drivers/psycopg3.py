@@ -1,0 +1,120 @@
+"""Drivers for psycopg 3, the only library that `transaction` and `recover` support too."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from typing import Any, LiteralString
+
+import psycopg
+from psycopg import errors, sql
+from psycopg.pq import PipelineStatus, TransactionStatus
+from psycopg.rows import tuple_row
+from psycopg.types.string import TextLoader
+
+from raftcoord.contrib.postgres.drivers.base import (
+    REPLICATION_WAIT,
+    AsyncDriver,
+    BaseDriver,
+    Driver,
+    Rows,
+)
+
+Connection = psycopg.Connection[Any]
+Query = LiteralString | sql.Composed
+
+
+class NotReplicated(psycopg.OperationalError):
+    """Raised when the server stopped waiting for its synchronous standby.
+
+    The statement took effect on the primary, but a failover may undo it.
+    """
+
+
+class _Text(TextLoader):
+    """Loader that returns `str` also from SQL_ASCII databases, where psycopg returns bytes."""
+
+    def load(self, data: Any) -> str:
+        text = super().load(data)
+        return text if isinstance(text, str) else text.decode("utf-8", "surrogateescape")
+
+
+def run(connection: Connection, query: Query, *values: object) -> psycopg.Cursor[tuple[Any, ...]]:
+    """Execute one of the library's own statements, whatever the connection's user has configured.
+
+    Rows are tuples and texts are `str`. The statement is never prepared on the server: behind
+    PgBouncer in transaction mode, the next execution may reach another server connection.
+    """
+    cursor = psycopg.Cursor(connection, row_factory=tuple_row)
+    cursor.adapters.register_loader("text", _Text)
+    return cursor.execute(query, values or None, prepare=False)
+
+
+@contextmanager
+def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
+    """Raise NotReplicated if the server cancels a wait for synchronous replication in the block.
+
+    PostgreSQL reports that as a warning of a successful statement, after pg_cancel_backend() or,
+    for COMMIT PREPARED, after `statement_timeout`.
+    """
+    warnings = []
+
+    def on_notice(diagnostic: errors.Diagnostic) -> None:
+        if diagnostic.source_function == REPLICATION_WAIT:
+            warnings.append(diagnostic.message_primary)
+
+    connection.add_notice_handler(on_notice)
+    try:
+        yield
+    finally:
+        connection.remove_notice_handler(on_notice)
+    if warnings:
+        raise NotReplicated(f"{connection.info.dbname}: {warnings[0]}")
+
+
+class _Common(BaseDriver):
+    connection: psycopg.BaseConnection[Any]
+
+    def in_transaction(self) -> bool:
+        return self.connection.info.transaction_status != TransactionStatus.IDLE
+
+    def problem(self) -> str | None:
+        if self.connection.closed:
+            return "closed"
+        if self.connection.read_only:
+            return "read-only"
+        return None if self.connection.pgconn.pipeline_status == PipelineStatus.OFF else "pipeline"
+
+    def names(self) -> tuple[str, str]:
+        return self.connection.info.user, self.connection.info.dbname
+
+    def replicated(self) -> AbstractContextManager[None]:
+        return replicated(self.connection)
+
+
+class Psycopg(_Common, Driver):
+    """A `psycopg.Connection`."""
+
+    connection: Connection
+
+    def run(self, query: LiteralString, *values: object) -> Rows:
+        cursor = run(self.connection, query, *values)
+        return cursor.fetchall() if cursor.description else []
+
+    def transaction(self) -> AbstractContextManager[object]:
+        return self.connection.transaction()
+
+
+class AsyncPsycopg(_Common, AsyncDriver):
+    """A `psycopg.AsyncConnection`."""
+
+    connection: psycopg.AsyncConnection[Any]
+
+    async def run(self, query: LiteralString, *values: object) -> Rows:
+        cursor = psycopg.AsyncCursor(self.connection, row_factory=tuple_row)
+        cursor.adapters.register_loader("text", _Text)
+        await cursor.execute(query, values or None, prepare=False)
+        return await cursor.fetchall() if cursor.description else []
+
+    def transaction(self) -> AbstractAsyncContextManager[object]:
+        return self.connection.transaction()

@@ -1,0 +1,120 @@
+"""Delivery of `raftcoord.outbox`: the messages that have no order.
+
+`deliver` passes a row to the cluster and then deletes it; after a crash in between, it passes the
+row again with the same key.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Final
+
+from raftcoord.client import Client
+from raftcoord.contrib.postgres.databases import has_table, run_alone
+from raftcoord.contrib.postgres.drivers.base import Rows
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated
+from raftcoord.contrib.postgres.schema import DURABLE
+from raftcoord.errors import BodyTooLarge, Forbidden, Malformed, RaftcoordError, TransactionExists
+
+REJECTIONS: Final = (Malformed, Forbidden, BodyTooLarge, TransactionExists)
+"""Errors that concern one row, and so do not end a delivery."""
+BATCH: Final = 100
+REJECTIONS_READ: Final = 10_000
+"""Most rejected messages that `rejections` reads. No index orders them by age."""
+CLAIM: Final = "10 seconds"
+"""Time for which other processes skip a batch. A row lock would outlast a frozen process."""
+
+Sent = tuple[str, int, str]
+"""A message's key, its transaction id, and its receivers."""
+
+# Without the subquery, the planner rewrites `= false` to `error is null`, which misses the index.
+_IS_REJECTED: Final = "(error is not null) = (select %s)"
+# A sender's commit can be visible before it is durable. This later commit makes it durable.
+_CLAIM: Final = f"""
+with batch as (
+    select key, due from raftcoord.outbox
+    where {_IS_REJECTED} and due between to_timestamp(%s) and to_timestamp(%s)
+    order by due limit %s for update skip locked
+)
+update raftcoord.outbox set due = now() + %s::interval where key = any(array(select key from batch))
+returning key, urls::text, meta::text, (select date_part('epoch', max(due)) from batch), {DURABLE}
+"""
+_SETTLE: Final = """
+with accepted as (delete from raftcoord.outbox where key = any(%s))
+update raftcoord.outbox set due = now(), error = coalesce(%s::json ->> key, error)
+where key = any(%s)
+"""
+
+
+def now_if_used(connection: Connection, table: str) -> float | None:
+    """Return the database's time in seconds, or None if the table is missing or has no pages.
+
+    Such a table needs no rights: SETUP also creates it if it is not used.
+    """
+    query = "select date_part('epoch', now()) where pg_relation_size(to_regclass(%s)) > 0"
+    rows = run_alone(connection, query, f"raftcoord.{table}")
+    return rows[0][0] if rows else None
+
+
+def reason(error: RaftcoordError) -> str:
+    """Return the value of the column `error`, in ASCII, which fits every database."""
+    return error.detail.encode("ascii", "backslashreplace").decode()
+
+
+def deliver(client: Client, connection: Connection, *, rejected: bool = False) -> list[Sent]:
+    """Pass the messages that are waiting now to the cluster, and return those that it accepted.
+
+    Args:
+        rejected: retry the rejected messages instead, until a whole batch is rejected again.
+    """
+    start = now_if_used(connection, "outbox")
+    sent: list[Sent] = []
+    position = -math.inf
+    while start is not None:
+        with replicated(connection), Psycopg(connection).explain_rights("outbox"):
+            rows = run_alone(connection, _CLAIM, rejected, position, start, BATCH, CLAIM)
+        accepted = _submit(client, connection, rows) if rows else []
+        sent += accepted
+        if len(rows) < BATCH or (rejected and not accepted):
+            break
+        # The index keeps the entries of deleted rows until a vacuum. Start the next scan past them.
+        position = rows[0][3]
+    return sent
+
+
+def _submit(client: Client, connection: Connection, rows: Rows) -> list[Sent]:
+    """Submit claimed rows; delete the accepted ones and release the others."""
+    sent = []
+    remaining: dict[str, str | None] = {row[0]: None for row in rows}
+    try:
+        for key, urls, meta, *_ in rows:
+            receivers = json.loads(urls)
+            try:
+                begun = client.send(receivers, meta=json.loads(meta), key=key)
+            except REJECTIONS as error:
+                remaining[key] = reason(error)
+            else:
+                sent.append((key, begun.id, ", ".join(receivers)))
+                del remaining[key]
+    finally:
+        accepted = [key for key, _, _ in sent]
+        run_alone(connection, _SETTLE, accepted, json.dumps(remaining), list(remaining))
+    return sent
+
+
+def rejections(connection: Connection) -> dict[str, str]:
+    """Return the reasons for the oldest `BATCH` rejected rows of each table, by key."""
+    found: dict[str, str] = {}
+    if has_table(connection, "outbox"):
+        query = (
+            f"select key, error from (select * from raftcoord.outbox where {_IS_REJECTED}"
+            " order by due limit %s) rejected order by at, key limit %s"
+        )
+        found.update(run_alone(connection, query, True, REJECTIONS_READ, BATCH))
+    if now_if_used(connection, "queue") is not None:
+        query = (
+            "select key, error from raftcoord.queue where error is not null order by at limit %s"
+        )
+        found.update(run_alone(connection, query, BATCH))
+    return found

@@ -1,0 +1,69 @@
+"""Finds the driver's connection behind a connection or session of SQLAlchemy or Django."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any
+
+from raftcoord.errors import Malformed
+
+
+def is_django(connection: Any) -> bool:
+    """Return whether this is Django's wrapper of a connection."""
+    return hasattr(connection, "in_atomic_block")
+
+
+def kind_of(connection: object) -> str:
+    """Return the name of a connection's class, for messages."""
+    return f"{type(connection).__module__}.{type(connection).__name__}"
+
+
+def unwrap(connection: Any) -> Any:
+    """Return the driver's connection. Raises Malformed if it is asynchronous."""
+    if _is_async(connection):
+        text = (
+            f"{kind_of(connection)} is asynchronous, which is not supported: run the block in a"
+            " thread (asyncio.to_thread) with a connection from psycopg.connect()."
+            " For steps and the outbox, use async_step and async_send"
+        )
+        allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
+        raise Malformed(text, field="databases", allowed=allowed)
+    if is_django(connection):
+        connection.ensure_connection()
+    elif _is_session(connection):
+        with _explain_unbound(connection):
+            connection = connection.connection()
+    inner = getattr(connection, "connection", connection)
+    return getattr(inner, "driver_connection", inner)
+
+
+async def async_unwrap(connection: Any) -> tuple[Any, Any]:
+    """Return the driver's connection, and SQLAlchemy's `AsyncConnection` around it or None."""
+    if _is_session(connection) and _is_async(connection):
+        with _explain_unbound(connection):
+            connection = await connection.connection()
+    if hasattr(connection, "get_raw_connection"):
+        return (await connection.get_raw_connection()).driver_connection, connection
+    return connection, None
+
+
+def _is_session(connection: Any) -> bool:
+    """Return whether this is a SQLAlchemy session, plain or scoped, blocking or asynchronous."""
+    return hasattr(type(connection), "get_bind")
+
+
+def _is_async(connection: Any) -> bool:
+    methods = (getattr(connection, name, None) for name in ("commit", "fetch"))
+    return any(map(inspect.iscoroutinefunction, methods))
+
+
+@contextmanager
+def _explain_unbound(session: object) -> Iterator[None]:
+    try:
+        yield
+    except import_module("sqlalchemy.exc").UnboundExecutionError as error:
+        text = f"{kind_of(session)} has no default bind: pass the result of its method connection()"
+        raise Malformed(text, field="connection", allowed="a session with a bind") from error

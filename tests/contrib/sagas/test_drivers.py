@@ -1,0 +1,276 @@
+"""Steps and the outbox keep the same promises with every driver."""
+
+import asyncio
+import json
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Any
+
+import asyncpg
+import psycopg2
+import pytest
+from msgspec.structs import replace
+from psycopg2.extras import RealDictCursor
+from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from raftcoord.client import Client, Message, Misused
+from raftcoord.contrib import postgres
+from raftcoord.testing import MemoryCluster
+from tests.cluster.harness import wait_for
+from tests.contrib.sagas.participants import effects, listening
+from tests.contrib.servers import USER, Server
+from tests.contrib.test_postgres_settings import absent_standby
+
+DO = Message("test", 1, "stock", ask="in_order", uid="1-a")
+UNDO = replace(DO, decision="abort")
+MAIL = {"mail": "https://mail.example/"}
+STOCK = 0, "stock"
+DRIVERS = ["psycopg2", "sqlalchemy+psycopg2", "asyncpg", "sqlalchemy+asyncpg"]
+MODES = [*DRIVERS, *(f"{name} autocommit" for name in DRIVERS if name != "asyncpg")]
+
+
+class Service:
+    """A program's connection. Blocking ones get the interface of the asynchronous ones."""
+
+    def __init__(self, connection: Any, execute: Callable[[str], Any], *, is_async: bool) -> None:
+        self.connection, self._execute, self._is_async = connection, execute, is_async
+
+    async def _finish(self, result: Any) -> Any:
+        return await result if self._is_async else result
+
+    async def execute(self, statement: str) -> None:
+        await self._finish(self._execute(statement))
+
+    async def work(self, action: str) -> None:
+        await self.execute(f"insert into effects values (default, 0, 'stock', '{action}')")
+
+    async def send(self, **options: Any) -> str:
+        send = postgres.async_send if self._is_async else postgres.send
+        return await self._finish(send(self.connection, MAIL, **options))
+
+    @asynccontextmanager
+    async def step(self, message: Message) -> AsyncIterator[postgres.Step]:
+        if self._is_async:
+            async with postgres.async_step(self.connection, message) as step:
+                yield step
+        else:
+            with postgres.step(self.connection, message) as step:
+                yield step
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        if isinstance(self.connection, asyncpg.Connection):
+            async with self.connection.transaction():
+                yield
+            return
+        try:
+            yield
+            await self._finish(self.connection.commit())
+        finally:
+            await self._finish(self.connection.rollback())
+
+
+async def connect_asyncpg(server: Server, user: str = USER, **settings: str) -> Any:
+    return await asyncpg.connect(
+        host=str(server.folder), user=user, database="postgres", server_settings=settings
+    )
+
+
+@asynccontextmanager
+async def service(
+    server: Server, mode: str, user: str = USER, **settings: str
+) -> AsyncIterator[Service]:
+    driver, _, autocommit = mode.partition(" ")
+    options: dict[str, Any] = {"poolclass": NullPool}
+    if autocommit:
+        options["isolation_level"] = "AUTOCOMMIT"
+
+    def connect_psycopg2(**more: Any) -> Any:
+        switches = " ".join(f"-c {name}={value}" for name, value in settings.items())
+        return psycopg2.connect(server.dsn, user=user, options=switches, **more)
+
+    if driver == "psycopg2":
+        with closing(connect_psycopg2(cursor_factory=RealDictCursor)) as connection:
+            connection.autocommit = bool(autocommit)
+            yield Service(connection, connection.cursor().execute, is_async=False)
+            assert connection.autocommit == bool(autocommit)
+    elif driver == "sqlalchemy+psycopg2":
+        engine = create_engine("postgresql+psycopg2://", creator=connect_psycopg2, **options)
+        with Session(engine) as session:
+            yield Service(session, lambda query: session.execute(text(query)), is_async=False)
+    elif driver == "asyncpg":
+        connection = await connect_asyncpg(server, user, **settings)
+        await connection.set_type_codec(
+            "json", encoder=json.dumps, decoder=json.loads, schema="pg_catalog"
+        )
+        try:
+            yield Service(connection, connection.execute, is_async=True)
+        finally:
+            await connection.close()
+    else:
+        options["async_creator"] = lambda: connect_asyncpg(server, user, **settings)
+        async with AsyncSession(create_async_engine("postgresql+asyncpg://", **options)) as opened:
+            yield Service(opened, lambda query: opened.execute(text(query)), is_async=True)
+
+
+@pytest.fixture
+def using(server: Server, mode: str) -> Callable[..., Any]:
+    """Provide a function that runs a coroutine function on a new connection."""
+
+    def run(work: Callable[[Service], Awaitable[Any]], **options: str) -> Any:
+        async def main() -> Any:
+            async with service(server, mode, **options) as db:
+                return await work(db)
+
+        return asyncio.run(main())
+
+    return run
+
+
+async def apply(db: Service, message: Message = DO, *, refuses: bool = False) -> tuple[int, bytes]:
+    async with db.step(message) as step:
+        await db.work("undo" if step.undo else "do" if step.do else "unconditional")
+        await db.send()
+        if refuses:
+            step.refuse("sold out")
+        step.result = "ä"
+    return step.response.status, step.response.body
+
+
+def messages(server: Server) -> int:
+    return server.do("select count(*) from raftcoord.outbox")[0][0]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_each_request_takes_effect_once(server: Server, using: Callable[..., Any]) -> None:
+    async def work(db: Service) -> list[tuple[int, bytes]]:
+        refusals = [await apply(db, replace(DO, uid="2"), refuses=flag) for flag in (True, False)]
+        return refusals + [await apply(db, message) for message in (DO, DO, UNDO, UNDO, DO)]
+
+    result = rb'"\u00e4"'
+    assert using(work) == [(409, b'"sold out"')] * 2 + [(200, result)] * 4 + [(409, result)]
+    assert (effects(server), messages(server)) == ({STOCK: "do undo"}, 2)
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("fault", ["raises", "caught", "rollback"])
+def test_a_failed_block_is_repeated(server: Server, using: Callable[..., Any], fault: str) -> None:
+    async def fail(db: Service) -> None:
+        with pytest.raises(Exception, match=r"(?i)planned|transaction|savepoint"):
+            async with db.step(DO) as step:
+                await db.work("failed")
+                if fault == "raises":
+                    raise KeyError("planned")
+                with suppress(Exception):
+                    await db.execute(fault)
+        with pytest.raises(Misused, match="has not committed"):
+            _ = step.response
+
+    using(fail)
+    assert (using(apply)[0], effects(server)) == (200, {STOCK: "do"})
+
+
+@pytest.mark.parametrize("mode", DRIVERS)
+def test_a_duplicate_waits_for_the_original(server: Server, using: Callable[..., Any]) -> None:
+    """Under this isolation level it then fails to serialize, which the step retries."""
+
+    async def original(db: Service) -> tuple[int, bytes]:
+        async with db.step(DO):
+            await db.work("do")
+            duplicate = asyncio.get_running_loop().run_in_executor(
+                None, lambda: using(apply, default_transaction_isolation="serializable")
+            )
+            query = "select count(*) from pg_locks where not granted"
+            wait_for(lambda: server.do(query) == [(1,)], "the duplicate waits")
+        return await duplicate
+
+    server.do(postgres.SETUP)
+    assert (using(original), effects(server)) == ((200, b"null"), {STOCK: "do"})
+
+
+@pytest.mark.parametrize("mode", DRIVERS)
+def test_no_response_without_the_standby(server: Server, using: Callable[..., Any]) -> None:
+    with absent_standby(server), pytest.raises(Exception, match="canceling wait"):
+        using(apply, synchronous_commit="off")
+    assert (using(apply)[0], effects(server)) == (200, {STOCK: "do"})
+
+
+@pytest.mark.parametrize("mode", ["psycopg2"])
+def test_a_warning_of_a_deferred_trigger_is_no_failure(
+    server: Server, using: Callable[..., Any]
+) -> None:
+    server.do(
+        f"{postgres.SETUP} create function raftcoord.warn() returns trigger language plpgsql as"
+        " $$ begin raise warning 'late'; return null; end $$;"
+        " create constraint trigger warn after insert on effects initially deferred"
+        " for each row execute function raftcoord.warn()"
+    )
+    assert using(apply)[0] == 200
+
+
+@pytest.mark.parametrize("mode", DRIVERS)
+def test_a_message_commits_with_the_transaction(server: Server, using: Callable[..., Any]) -> None:
+    async def work(db: Service) -> list[str]:
+        with suppress(KeyError):
+            async with db.transaction():
+                await db.send()
+                raise KeyError
+        async with db.transaction():
+            return [await db.send(meta={"a": "100%"}), await db.send(order="ä")]
+
+    plain, ordered = using(work)
+    rows = server.do("select key, urls, meta from raftcoord.outbox")
+    assert rows == [(plain, MAIL, {"a": "100%"})]
+    rows = server.do("select key, arguments from raftcoord.queue")
+    assert rows == [(ordered, {"urls": MAIL, "meta": {}})]
+
+
+@pytest.mark.parametrize("mode", ["asyncpg", *MODES[len(DRIVERS) :]])
+def test_autocommit_sends_nothing(server: Server, using: Callable[..., Any]) -> None:
+    with pytest.raises(Misused, match="inside a transaction"):
+        using(Service.send)
+    assert messages(server) == 0
+
+
+@pytest.mark.parametrize("mode", DRIVERS)
+def test_missing_rights_come_with_advice(server: Server, using: Callable[..., Any]) -> None:
+    server.do(postgres.SETUP)
+    for table in ("steps", "outbox"):
+        with pytest.raises(Misused, match=f"permission denied for table {table}: ") as caught:
+            using(apply, user="app")
+        server.do(caught.value.detail.split("`")[1])
+    assert using(apply, user="app")[0] == 200
+
+
+def test_an_asyncpg_endpoint_closes_its_connections(
+    server: Server, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+) -> None:
+    secret, opened = raftcoord_cluster.enable_callbacks(), []
+
+    async def stock(db: Any, step: postgres.Step) -> None:
+        opened.append(db)
+        await db.execute("insert into effects values (default, 0, 'stock', 'do')")
+
+    endpoint = postgres.participant(lambda: connect_asyncpg(server), secret=secret)(stock)
+    with listening(lambda *request: asyncio.run(endpoint.async_respond(*request))) as url:
+        assert raftcoord_client.saga({"stock": url}).wait(30, until="finished") == "commit"
+    assert ([db.is_closed() for db in opened], effects(server)) == ([True], {STOCK: "do"})
+
+
+def test_psycopg_3_is_not_needed(server: Server) -> None:
+    program = f"""
+import sys
+sys.modules["psycopg"] = None
+import psycopg2
+from raftcoord.client import Message
+from raftcoord.contrib import postgres
+db = psycopg2.connect({server.dsn!r})
+with postgres.step(db, Message("test", 1, "stock")):
+    postgres.send(db, {MAIL!r})
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    assert messages(server) == 1
