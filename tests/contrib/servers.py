@@ -129,37 +129,37 @@ class Bouncer:
 
     def __init__(self, server: Server) -> None:
         program = debian.program(lambda: shutil.which("pgbouncer"), "PgBouncer", "pgbouncer")
-        self._folder = server.folder / "bouncer"
-        self._folder.mkdir()
-        (self._folder / "users").write_text(f'"{USER}" ""\n"app" ""\n')
-        (self._folder / "settings").write_text(
+        self.folder = server.folder / "bouncer"
+        self.folder.mkdir()
+        (self.folder / "users").write_text(f'"{USER}" ""\n"app" ""\n')
+        (self.folder / "settings").write_text(
             "[databases]\n"
             f"alias = host={server.folder} dbname=postgres\n"
             "[pgbouncer]\n"
             "pool_mode = transaction\n"
-            f"listen_addr =\nunix_socket_dir = {self._folder}\n"
-            f"auth_type = trust\nauth_file = {self._folder}/users\n"
+            f"listen_addr =\nunix_socket_dir = {self.folder}\n"
+            f"auth_type = trust\nauth_file = {self.folder}/users\n"
         )
         options: dict[str, Any] = {}
         if not os.geteuid():
             options = {"user": USER, "group": USER, "extra_groups": []}
-            shutil.chown(self._folder, USER, USER)
+            shutil.chown(self.folder, USER, USER)
         self._process = subprocess.Popen(
-            [program, "-q", str(self._folder / "settings")],
+            [program, "-q", str(self.folder / "settings")],
             stdout=subprocess.DEVNULL,
-            stderr=(self._folder / "log").open("w"),
+            stderr=(self.folder / "log").open("w"),
             **options,
         )
         end = time.monotonic() + TIMEOUT
-        while not list(self._folder.glob(".s.PGSQL.*[0-9]")):
-            log = (self._folder / "log").read_text()
+        while not list(self.folder.glob(".s.PGSQL.*[0-9]")):
+            log = (self.folder / "log").read_text()
             assert self._process.poll() is None, log
             assert time.monotonic() < end, log
             time.sleep(0.02)
 
     def dsn(self, user: str) -> str:
         """Return the connection string for psycopg."""
-        return f"host={self._folder} port=6432 user={user} dbname=alias"
+        return f"host={self.folder} port=6432 user={user} dbname=alias"
 
     def close(self) -> None:
         """Stop PgBouncer."""

@@ -45,7 +45,7 @@ _ready: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
 
 def driver_of(connection: Any) -> Connection:
     """Return the psycopg connection of a SQLAlchemy or Django connection or a session."""
-    found = unwrap(connection)
+    found, _ = unwrap(connection)
     if not isinstance(found, psycopg.Connection):
         text = "is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
         allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"

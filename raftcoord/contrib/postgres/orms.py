@@ -145,13 +145,15 @@ def _hooks(session: Any) -> tuple[Any, Any]:
 def atomic(connection: Any, db: Driver) -> AbstractContextManager[object]:
     """Return a transaction or a savepoint. Django's ORM needs one that Django knows of."""
     if is_django(connection):
-        return _django_atomic(connection)
+        return _django_atomic(connection, db.after_commit)
     return db.transaction()
 
 
 @contextmanager
-def _django_atomic(connection: Any) -> Iterator[None]:
+def _django_atomic(connection: Any, *first_hooks: Callable[[], None]) -> Iterator[None]:
     with import_module("django.db.transaction").atomic(connection.alias):
+        for hook in first_hooks:
+            connection.on_commit(hook)
         yield
         connection.validate_no_broken_transaction()  # `atomic` would roll back without an error
 
@@ -170,7 +172,7 @@ def two_phase(connections: Iterable[Any]) -> Iterator[AbstractContextManager[Non
             with sessions.block():
                 yield
 
-    with Sessions(*map(unwrap, connections)) as sessions, ExitStack() as stack:
+    with Sessions(*(unwrap(each)[0] for each in connections)) as sessions, ExitStack() as stack:
         for each in of_django:
             stack.enter_context(_django_two_phase(each))
         yield block()

@@ -24,6 +24,8 @@ from raftcoord.server.handling import fields
 from raftcoord.server.saga_callbacks.urls import InvalidUrl, parse
 
 KEY_PREFIX: Final = "raftcoord/outbox/"
+MIN_RETENTION: Final = 600_000
+"""Milliseconds for which a saga's key must prevent a second run by a recovery that was delayed."""
 
 # Values are passed as text, because a program may have changed how its driver encodes json.
 # Not the default now(): `deliver` could not skip the rows of one large transaction by their `due`.
@@ -109,8 +111,9 @@ def saga(
 
     Args:
         connection, order: as for `send`, which also has the same errors.
-        urls, meta, retention: as for `Client.saga`.
+        urls, meta: as for `Client.saga`.
         timeout: as for `Client.saga`. It counts from the time at which the saga begins.
+        retention: as for `Client.saga`, but at least 600 seconds.
     """
     return _add(connection, _saga(urls, meta, order, timeout, retention))
 
@@ -172,11 +175,12 @@ def _message(urls: Any, meta: Any, order: Any) -> _Row:
 
 def _saga(urls: Any, meta: Any, order: Any, timeout: Duration, retention: Duration) -> _Row:
     request = _validate(urls, meta, needs_urls=False)
-    for field, value, high in (
-        ("timeout", timeout, bounds.ASK_TIMEOUT),
-        ("retention", retention, bounds.RETENTION_MAX),
+    for field, value, low, high in (
+        ("timeout", timeout, 1, bounds.ASK_TIMEOUT),
+        ("retention", retention, MIN_RETENTION, bounds.RETENTION_MAX),
     ):
-        request[field] = fields.milliseconds(field, arguments.seconds(field, value), 1, high) / 1000
+        seconds = arguments.seconds(field, value)
+        request[field] = fields.milliseconds(field, seconds, low, high) / 1000
     return _queued("saga", request, order)
 
 

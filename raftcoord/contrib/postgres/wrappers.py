@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from importlib import import_module
 from typing import Any
 
+from raftcoord.client import Misused
 from raftcoord.errors import Malformed
 
 
@@ -21,8 +22,11 @@ def kind_of(connection: object) -> str:
     return f"{type(connection).__module__}.{type(connection).__name__}"
 
 
-def unwrap(connection: Any) -> Any:
-    """Return the driver's connection. Raises Malformed if it is asynchronous."""
+def unwrap(connection: Any) -> tuple[Any, Any]:
+    """Return the driver's connection, and SQLAlchemy's `Connection` around it or None.
+
+    Raises Malformed if it is asynchronous.
+    """
     if _is_async(connection):
         text = (
             f"{kind_of(connection)} is asynchronous, which is not supported: run the block in a"
@@ -37,17 +41,50 @@ def unwrap(connection: Any) -> Any:
         with _explain_unbound(connection):
             connection = connection.connection()
     inner = getattr(connection, "connection", connection)
-    return getattr(inner, "driver_connection", inner)
+    wrapper = connection if hasattr(connection, "exec_driver_sql") else None
+    return getattr(inner, "driver_connection", inner), wrapper
 
 
 async def async_unwrap(connection: Any) -> tuple[Any, Any]:
-    """Return the driver's connection, and SQLAlchemy's `AsyncConnection` around it or None."""
+    """Do the same as `unwrap` for an asynchronous connection."""
     if _is_session(connection) and _is_async(connection):
         with _explain_unbound(connection):
             connection = await connection.connection()
     if hasattr(connection, "get_raw_connection"):
         return (await connection.get_raw_connection()).driver_connection, connection
     return connection, None
+
+
+@contextmanager
+def forbid_ending(wrapper: Any) -> Iterator[None]:
+    """Raise Misused if SQLAlchemy commits or rolls back within the block, as psycopg 3 would.
+
+    The connection is closed first: a session would return it to the pool while the step uses it.
+
+    Args:
+        wrapper: a SQLAlchemy `Connection`; with None, nothing is checked.
+    """
+    if wrapper is None:
+        yield
+        return
+    event, has_ended = import_module("sqlalchemy.event"), False
+    text = "a step ends its own transaction: do not commit or roll back, but call step.refuse()"
+
+    def on_end(connection: Any) -> None:
+        nonlocal has_ended
+        has_ended = True
+        connection.invalidate()
+        raise Misused(text, reason="ended")
+
+    for name in ("commit", "rollback"):
+        event.listen(wrapper, name, on_end)
+    try:
+        yield
+    finally:
+        for name in ("commit", "rollback"):
+            event.remove(wrapper, name, on_end)
+        if has_ended:  # instead of the errors that follow on the closed connection
+            raise Misused(text, reason="ended")
 
 
 def _is_session(connection: Any) -> bool:

@@ -14,7 +14,7 @@ import pytest
 from msgspec.structs import replace
 from psycopg2.extras import RealDictCursor
 from sqlalchemy import NullPool, create_engine, text
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session
 
 from raftcoord.client import Client, Message, Misused
@@ -22,7 +22,7 @@ from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.participants import effects, listening
-from tests.contrib.servers import USER, Server
+from tests.contrib.servers import USER, Bouncer, Server
 from tests.contrib.test_postgres_settings import absent_standby
 
 DO = Message("test", 1, "stock", ask="in_order", uid="1-a")
@@ -39,18 +39,18 @@ class Service:
     def __init__(self, connection: Any, execute: Callable[[str], Any], *, is_async: bool) -> None:
         self.connection, self._execute, self._is_async = connection, execute, is_async
 
-    async def _finish(self, result: Any) -> Any:
+    async def finish(self, result: Any) -> Any:
         return await result if self._is_async else result
 
     async def execute(self, statement: str) -> None:
-        await self._finish(self._execute(statement))
+        await self.finish(self._execute(statement))
 
     async def work(self, action: str) -> None:
         await self.execute(f"insert into effects values (default, 0, 'stock', '{action}')")
 
     async def send(self, **options: Any) -> str:
         send = postgres.async_send if self._is_async else postgres.send
-        return await self._finish(send(self.connection, MAIL, **options))
+        return await self.finish(send(self.connection, MAIL, **options))
 
     @asynccontextmanager
     async def step(self, message: Message) -> AsyncIterator[postgres.Step]:
@@ -69,9 +69,9 @@ class Service:
             return
         try:
             yield
-            await self._finish(self.connection.commit())
+            await self.finish(self.connection.commit())
         finally:
-            await self._finish(self.connection.rollback())
+            await self.finish(self.connection.rollback())
 
 
 async def connect_asyncpg(server: Server, user: str = USER, **settings: str) -> Any:
@@ -244,6 +244,93 @@ def test_missing_rights_come_with_advice(server: Server, using: Callable[..., An
             using(apply, user="app")
         server.do(caught.value.detail.split("`")[1])
     assert using(apply, user="app")[0] == 200
+
+
+@pytest.mark.parametrize("mode", [mode for mode in MODES if "sqlalchemy" in mode])
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_a_session_cannot_end_the_transaction(
+    server: Server, using: Callable[..., Any], ending: str
+) -> None:
+    async def end(db: Service) -> None:
+        async with db.step(DO):
+            await db.work("early")
+            await db.finish(getattr(db.connection, ending)())
+            await db.work("late")
+
+    with pytest.raises(Misused, match="do not commit or roll back"):
+        using(end)
+    assert (using(apply)[0], effects(server)) == (200, {STOCK: "do"})
+
+
+def on_one_pooled_connection(server: Server, work: Callable[..., Awaitable[None]]) -> None:
+    """Pass `work` a function that opens a session on asyncpg, and one that applies a request."""
+
+    async def main() -> None:
+        engine = create_async_engine(
+            "postgresql+asyncpg://", async_creator=lambda: connect_asyncpg(server), pool_size=1
+        )
+        begin = async_sessionmaker(engine).begin
+
+        async def request(uid: object) -> None:
+            async with begin() as session, postgres.async_step(session, replace(DO, uid=str(uid))):
+                await session.execute(text("select 1"))
+
+        try:
+            await work(begin, request)
+        finally:
+            await engine.dispose()
+
+    asyncio.run(main())
+
+
+def test_a_cancelled_step_leaves_no_transaction_in_the_pool(server: Server) -> None:
+    """The next session's commit would only release a savepoint."""
+
+    async def work(begin: Callable[..., Any], request: Callable[..., Any]) -> None:
+        await request("first")
+        for turns in range(12):
+            task = asyncio.create_task(request(turns))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.wait([task])
+            async with begin() as session:
+                await session.execute(text("insert into effects default values"))
+            assert server.do("select count(*) from effects") == [(turns + 1,)]
+
+    on_one_pooled_connection(server, work)
+
+
+def test_a_lost_connection_leaves_the_pool(server: Server) -> None:
+    async def work(begin: Callable[..., Any], request: Callable[..., Any]) -> None:
+        async with begin() as session:
+            raw = (await (await session.connection()).get_raw_connection()).driver_connection
+        raw.terminate()
+        with pytest.raises(Misused, match="closed"):
+            await request(1)
+        await request(2)
+
+    on_one_pooled_connection(server, work)
+    assert server.do("select id from raftcoord.steps") == [("2",)]
+
+
+def test_asyncpg_behind_pgbouncer(server: Server) -> None:
+    """The second client gets the server connection of the first, with its named statements."""
+    program = f"""
+import asyncio, sys, asyncpg
+from raftcoord.client import Message
+from raftcoord.contrib import postgres
+async def main():
+    db = await asyncpg.connect(host=sys.argv[1], port=6432, user={USER!r}, database="alias")
+    async with postgres.async_step(db, Message("test", 1, sys.argv[2])):
+        await postgres.async_send(db, {MAIL!r})
+    await db.close()
+asyncio.run(main())
+"""
+    with closing(Bouncer(server)) as bouncer:
+        for name in "ab":
+            subprocess.run([sys.executable, "-c", program, bouncer.folder, name], check=True)
+    assert messages(server) == 2
 
 
 def test_an_asyncpg_endpoint_closes_its_connections(

@@ -236,6 +236,7 @@ def test_invalid_options_are_rejected_at_once(db: Connection, receiver: Receiver
         ({"order": 42}, "order must be a str"),
         ({"order": "a" * 257}, "order"),
         ({"timeout": 0}, "timeout"),
+        ({"retention": 60}, "retention"),
         ({"retention": 31 * 86_400}, "retention"),
     ]:
         with pytest.raises(Malformed, match=text):

@@ -12,7 +12,7 @@ from raftcoord.errors import Malformed
 
 def blocking(connection: Any) -> Driver:
     """Return the driver for a connection or an ORM's wrapper of one. Raises Malformed."""
-    found = unwrap(connection)
+    found, wrapper = unwrap(connection)
     if _is_instance(found, "psycopg", "Connection"):
         from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 
@@ -20,7 +20,7 @@ def blocking(connection: Any) -> Driver:
     if _is_instance(found, "psycopg2.extensions", "connection") and not found.async_:
         from raftcoord.contrib.postgres.drivers.psycopg2 import Psycopg2
 
-        return Psycopg2(found)
+        return Psycopg2(found, wrapper)
     allowed = "a connection of psycopg or psycopg2, or a SQLAlchemy or Django wrapper of one"
     raise Malformed(f"{kind_of(connection)} is not {allowed}", field="databases", allowed=allowed)
 
@@ -35,6 +35,8 @@ async def asynchronous(connection: Any) -> AsyncDriver:
     if _is_instance(found, "asyncpg", "Connection"):
         from raftcoord.contrib.postgres.drivers.asyncpg import Asyncpg
 
+        if wrapper is not None and found.is_closed():  # SQLAlchemy would keep it in its pool
+            await wrapper.invalidate()
         return Asyncpg(found, wrapper)
     allowed = "a psycopg.AsyncConnection, an asyncpg.Connection or a SQLAlchemy wrapper of one"
     raise Malformed(f"{kind_of(connection)} is not {allowed}", field="connection", allowed=allowed)

@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import Any, LiteralString
 
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncDriver, Rows
+from raftcoord.contrib.postgres.wrappers import forbid_ending
 
 
 class Asyncpg(AsyncDriver):
@@ -30,29 +31,52 @@ class Asyncpg(AsyncDriver):
         return self.connection.get_settings().session_authorization, "its database"
 
     async def run(self, query: LiteralString, *values: object) -> Rows:
-        await self._begin_in_wrapper()
-        if not values:
-            await self.connection.execute(query)
-            return []
-        numbered = query % tuple(f"${number + 1}" for number in range(len(values)))
-        return [tuple(row) for row in await self.connection.fetch(numbered, *values)]
+        async with self._discard_if_broken():
+            await self._begin_in_wrapper()
+            if not values:
+                await self.connection.execute(query)
+                return []
+            numbered = query % tuple(f"${number + 1}" for number in range(len(values)))
+            # Unnamed: behind PgBouncer, the next transaction may get another server connection.
+            statement = await self.connection.prepare(numbered, name="")
+            return [tuple(row) for row in await statement.fetch(*values)]
 
     async def _begin_in_wrapper(self) -> bool:
         """Make SQLAlchemy begin a transaction. Return whether it did; not with autocommit."""
         if self._wrapper is None or self.in_transaction():
             return False
-        await self._wrapper.run_sync(lambda each: each.connection.cursor().execute("select 1"))
+        await self._wrapper.exec_driver_sql("select 1")
         return self.in_transaction()
 
     @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:
-        if not await self._begin_in_wrapper():
-            async with self.connection.transaction():
-                yield
-            return
+    async def _discard_if_broken(self) -> AsyncIterator[None]:
+        """Keep a lost connection, or one in an unknown state after a cancellation, out of the pool.
+
+        SQLAlchemy does that only for the statements that it sends itself.
+        """
         try:
             yield
-        except BaseException:
+        except BaseException as error:
+            is_broken = self.connection.is_closed() or not isinstance(error, Exception)
+            if is_broken and self._wrapper is not None and not self._wrapper.closed:
+                await self._wrapper.invalidate()
+            raise
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        wrapper = None if self._wrapper is None else self._wrapper.sync_connection
+        async with self._discard_if_broken():
+            is_begun = await self._begin_in_wrapper()
+            with forbid_ending(wrapper):
+                async with self._end_in_wrapper() if is_begun else self.connection.transaction():
+                    yield
+
+    @asynccontextmanager
+    async def _end_in_wrapper(self) -> AsyncIterator[None]:
+        """End the transaction beneath SQLAlchemy's session, as the other drivers do."""
+        try:
+            yield
+        except Exception:
             if not self.connection.is_closed():
                 await self._wrapper.run_sync(lambda each: each.connection.rollback())
             raise

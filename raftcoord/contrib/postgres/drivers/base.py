@@ -93,6 +93,9 @@ class Driver(BaseDriver):
     def before_commit(self) -> None:
         """Prepare the check of `replicated`, as the last statement of the transaction."""
 
+    def after_commit(self) -> None:
+        """End the check of `replicated` early, because Django's hooks use the connection next."""
+
 
 class AsyncDriver(BaseDriver):
     """An asynchronous connection. The methods are those of `Driver`."""

@@ -6,15 +6,22 @@ from importlib import import_module
 from typing import Any, LiteralString
 
 from raftcoord.contrib.postgres.drivers.base import Driver, Rows
+from raftcoord.contrib.postgres.wrappers import forbid_ending
 
 _psycopg2 = import_module("psycopg2")
 
 
 class Psycopg2(Driver):
-    """A psycopg2 connection."""
+    """A psycopg2 connection.
 
-    def __init__(self, connection: Any) -> None:
+    Args:
+        wrapper: the SQLAlchemy `Connection` that uses it, or None.
+    """
+
+    def __init__(self, connection: Any, wrapper: Any) -> None:
         super().__init__(connection)
+        self._wrapper = wrapper
+        self._notices = connection.notices
         self._warnings: list[str] = []
 
     def in_transaction(self) -> bool:
@@ -43,7 +50,8 @@ class Psycopg2(Driver):
         connection, autocommit = self.connection, self.connection.autocommit
         connection.autocommit = False
         try:
-            yield
+            with forbid_ending(self._wrapper):
+                yield
             connection.commit()
         finally:
             if not connection.closed:
@@ -67,12 +75,14 @@ class Psycopg2(Driver):
         self.run("set constraints all immediate; set local client_min_messages = warning")
         self.connection.notices = self._warnings
 
+    def after_commit(self) -> None:
+        self.connection.notices = self._notices
+
     @contextmanager
     def replicated(self) -> Iterator[None]:
-        notices = self.connection.notices
         try:
             yield
         finally:
-            self.connection.notices = notices
+            self.after_commit()
         if self._warnings:
             raise _psycopg2.OperationalError(f"{self.names()[1]}: {self._warnings[0].strip()}")
