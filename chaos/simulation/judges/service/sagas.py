@@ -28,6 +28,8 @@ from raftcoord.commands import DROPPED_RESULT, RetryCallbacks, bounds
 REQUEST_TIMEOUT = 10.0
 MAX_BACKOFF = 300.0
 JITTER = 0.25
+SLOWEST_CLOCK = 0.475
+"""Lowest rate of `wild_clock`. A timer keeps the rate at which it was set, also after the fault."""
 VOTES = {200: "commit", 204: "commit", 409: "abort"}
 
 Key = tuple[int, str]
@@ -115,7 +117,8 @@ class SagaRequests(Observer):
         sent = self._sent[request]
         backoff = min((1 + JITTER) * 2.0 ** (sent - 1), MAX_BACKOFF) if sent else 0.0
         hang = REQUEST_TIMEOUT if sent or self._sent[number, name, None] else 0.0
-        return hang + backoff + MARGIN
+        rate = 1.0 if self._world.clocks_honest else SLOWEST_CLOCK
+        return (hang + backoff) / rate + MARGIN
 
     # The log.
 
