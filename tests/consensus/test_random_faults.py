@@ -163,8 +163,9 @@ class Storm:
             incarnation = member.journal.incarnation
             if name != "D" and incarnation and (mine is None or mine.incarnation != incarnation):
                 for leader in self.world.leaders:
+                    term = member.raft.core.term
                     join = msg.Join(
-                        term=0, incarnation=incarnation, peer=f"{name}:1", http=f"{name}:2"
+                        term=term, incarnation=incarnation, peer=f"{name}:1", http=f"{name}:2"
                     )
                     self.world.inject(name, leader, join)
 

@@ -370,11 +370,23 @@ class Raft:
             return  # already a member, or removed and unaware of it
         elif 0 < m.index <= core.commit and core.term_at(m.index) == m.entry_term:
             return  # was a member before the retained history begins
+        elif name in core.history.current.members and self._may_be_stale(name, m):
+            return  # a live node repeats its request
         learner = Member(m.peer, m.http, incarnation=m.incarnation, voter=False, promote=True)
         new = core.history.current.with_member(name, learner)
         if new.voters:
             _log.info("%s joins as a learner", name)
             self.change_configuration(new, lambda _: None)
+
+    def _may_be_stale(self, name: str, m: msg.Join) -> bool:
+        """Return whether a request to replace a member may be from a process that has ended.
+
+        Its bytes can arrive after a later incarnation has become a voter, which it would demote. A
+        live node that is connected to this leader learns its term from the next heartbeat.
+        """
+        if m.node:
+            return self.core.same_incarnation(peer_node(name))
+        return m.term < self.core.term
 
     def on_moved(self, node: PeerNode, m: msg.Moved) -> None:
         """Record a member's new addresses. Ignore removed members and other incarnations."""

@@ -288,7 +288,7 @@ def test_a_wiped_member_comes_back_as_a_learner_and_is_promoted(killed: str) -> 
     world.propose("A", "value")
     world.pump(rounds=2)
     world.join("C", 9)
-    join = msg.Join(term=0, incarnation=9, peer="C:1", http="C:2")
+    join = msg.Join(term=world["A"].core.term, incarnation=9, peer="C:1", http="C:2")
     world.inject("C", "A", join)
     world.inject("C", "A", join)  # a retry
     assert world["A"].core.voters == {"A", "B"}

@@ -2,6 +2,8 @@
 
 import itertools
 
+import pytest
+
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
 from raftcoord.consensus.raft.pending import Outcome
@@ -285,6 +287,24 @@ def test_join_requests_of_a_removed_member_are_ignored() -> None:
     assert "D" not in present(world, "A").members
     world.inject("D", "A", msg.Join(term=0, incarnation=10, peer="D:1", http="D:2"))
     assert "D" in present(world, "A").members, "with new data it may"
+
+
+@pytest.mark.parametrize(("sender", "forwarded_for"), [("C", ""), ("B", "C")])
+def test_a_late_join_request_of_an_ended_process_demotes_no_voter(
+    sender: str, forwarded_for: str
+) -> None:
+    world = led_by_a()
+    late = msg.Join(term=0, incarnation=9, peer="C:1", http="C:2", node=forwarded_for)
+    world.inject(sender, "A", late)
+    assert present(world, "A").voters == set("ABC")
+
+
+def test_a_forwarded_join_request_replaces_a_member_that_is_gone() -> None:
+    """At a new address, the node hears nothing from the leader, and so does not know its term."""
+    world = led_by_a()
+    world.kill("C")
+    world.inject("B", "A", msg.Join(term=0, incarnation=9, peer="C:3", http="C:4", node="C"))
+    assert present(world, "A").members["C"].incarnation == 9
 
 
 def test_section_4_2_1_a_learner_neither_campaigns_nor_counts() -> None:
