@@ -385,7 +385,8 @@ class Raft:
         live node that is connected to this leader learns its term from the next heartbeat.
         """
         if m.node:
-            return self.core.same_incarnation(peer_node(name))
+            responds = name in self.replication.responding_peers()
+            return responds and self.core.same_incarnation(peer_node(name))
         return m.term < self.core.term
 
     def on_moved(self, node: PeerNode, m: msg.Moved) -> None:
