@@ -42,7 +42,7 @@ from pg_advisory_xact_lock(hashtextextended(%s::text, hashtext('raftcoord')))
 
 
 class _Row(NamedTuple):
-    """A new row: the statements that create its table and insert it, and its key and values."""
+    """A new row: the statements that create its table and insert it, and its values, key first."""
 
     table: str
     create: LiteralString
@@ -161,7 +161,7 @@ def _require_transaction(db: BaseDriver) -> None:
 
 
 def _has_not_begun(connection: Any) -> bool:
-    """Return whether this is a SQLAlchemy connection whose commit() would do nothing."""
+    """Return whether this is a SQLAlchemy connection that needs begin() before a commit()."""
     return hasattr(connection, "in_transaction") and not connection.in_transaction()
 
 

@@ -24,8 +24,8 @@ LINGER, LINGER_PER_COMMAND, MAX_LINGER = 0.002, 0.000_3, 0.02
 machine, writing a response and the Python client's next request take 0.2 ms.
 """
 MAX_GROWTHS: Final = 2
-"""Limit on the batches that grew, less those that did not. Clients that wait for their responses
-are all in one batch by then, but independent ones would add to every batch.
+"""Lingering pauses above this count, which rises if a batch has grown and falls if it has not.
+Clients that wait for their responses soon share one batch; independent ones enlarge every batch.
 """
 MAX_BACKOFF: Final = 128
 """Largest number of batches between two attempts to linger."""

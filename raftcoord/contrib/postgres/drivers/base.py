@@ -1,4 +1,4 @@
-"""What steps and the outbox need from a database driver. Their SQL is the same for all."""
+"""The interface of a database driver. Steps and the outbox send the same SQL through each."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
