@@ -57,6 +57,16 @@ ASK_TIMEOUT: Final = 2_592_000_000
 RESULT_BYTES: Final = 1_024
 RESULTS_BYTES: Final = 16_384
 """Results of all participants of a transaction, as JSON."""
+TRANSACTION_META_BYTES: Final = 64 << 10
+STEP_RESULT_BYTES: Final = 16 << 10
+STEP_RESULTS_BYTES: Final = 64 << 10
+"""These three replace `META_BYTES`, `RESULT_BYTES` and `RESULTS_BYTES` from level 4 on."""
+KEPT_ATTEMPTS: Final = 8
+"""Latest attempts that are kept per participant."""
+CALLBACK_HEADERS_BYTES: Final = 8 << 10
+"""Names and values of the `headers` of a transaction."""
+REQUEST_TIMEOUT: Final = 600_000
+RETRY_INTERVAL: Final = 86_400_000
 TRACKED_BYTES: Final = 512 << 20
 """Memory for all transactions with `ask` or callbacks."""
 DTM_BRANCHES: Final = PARTICIPANTS - 1
@@ -112,7 +122,7 @@ def name_problem(name: str) -> str | None:
     return None
 
 
-def meta_problem(meta: dict[str, Any]) -> str | None:
+def meta_problem(meta: dict[str, Any], limit: int = META_BYTES) -> str | None:
     """Return why a caller's metadata is invalid, or None.
 
     The depth is limited because decoding is recursive: a value that just fits on one node's stack
@@ -125,8 +135,8 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
         return too_deep
     except (OverflowError, UnicodeEncodeError):
         return "has a number or string that MessagePack cannot represent"
-    if size > META_BYTES:
-        return f"has {size} bytes as MessagePack, at most {META_BYTES} are allowed"
+    if size > limit:
+        return f"has {size} bytes as MessagePack, at most {limit} are allowed"
     return too_deep if any(islice(layers(meta), META_DEPTH, None)) else None
 
 

@@ -49,6 +49,7 @@ class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
             0 selects dtm's default.
         query_prepared: URL that reports whether a prepared message must be delivered.
         nonce: as in `BeginTransaction`.
+        retention: as in `BeginTransaction`.
 
     Errors: transaction-decided, unknown-transaction, outcome-lost, limit-reached, malformed.
     """
@@ -61,6 +62,7 @@ class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
     timeout: int = 0
     query_prepared: str = ""
     nonce: int = 0
+    retention: int | None = None
 
     def requested(self) -> Command:
         return structs.replace(self, nonce=0)

@@ -16,6 +16,7 @@ Vote = Literal["commit", "abort"]
 Decide = Literal["on_request", "auto"]
 TransactionState = Literal["open", "committed", "aborted", "finished"]
 Ask = Literal["in_order", "at_once"]
+Undo = Literal["overtake", "in_order"]
 
 DROPPED_RESULT: Final = b""
 """Placeholder for a participant's result that exceeded a limit."""
@@ -64,6 +65,49 @@ _GUARDED = frozenset(
 )
 
 
+class CallbackOptions(
+    msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False
+):
+    """Options for the requests to the participants of one transaction. 0 selects the default.
+
+    Args:
+        retry_interval: milliseconds before the first retry; later intervals double.
+        max_retry_interval: milliseconds at which the interval stops growing.
+        vote_attempts: failed requests for a vote after which the transaction aborts. The
+            delivery of a decision is never given up.
+        request_timeout: milliseconds to wait for a response.
+        headers: added to each request. They may contain credentials, so no read returns them.
+        abort_on: statuses that count as an abort vote, in addition to 409.
+        undo: with "in_order", an undo starts only after those of all later steps succeeded.
+        trace: `traceparent` and `tracestate` of the request that began the transaction.
+    """
+
+    retry_interval: int = 0
+    max_retry_interval: int = 0
+    vote_attempts: int = 0
+    request_timeout: int = 0
+    headers: dict[str, str] = field(default_factory=dict)
+    abort_on: tuple[int, ...] = ()
+    undo: Undo = "overtake"
+    trace: dict[str, str] = field(default_factory=dict)
+
+
+class AttemptReport(
+    msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False
+):
+    """Result of one attempt to get a vote or to deliver a decision.
+
+    Args:
+        status: HTTP status; 0 without a response, and for an in-process step.
+        text: start of the response body, or the error; at most `bounds.CALLBACK_ERROR` characters.
+        ago: milliseconds from the end of the attempt until the command was sent.
+    """
+
+    status: int = 0
+    text: str = ""
+    ago: int = 0
+
+
 class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     """Command to begin a transaction.
 
@@ -82,6 +126,7 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
         ask: the leader also requests the votes from the callback URLs, "in_order" (a saga) or
             "at_once" (TCC).
         nonce: random number for the transaction's `uid`; the state machine has no randomness.
+        options: for the requests to participants.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
     malformed.
@@ -99,9 +144,12 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     key: str | None = None
     ask: Ask | None = None
     nonce: int = 0
+    options: CallbackOptions | None = None
 
-    def requested(self) -> Command:
-        return msgspec.structs.replace(self, nonce=0)
+    def requested(self) -> "BeginTransaction":
+        options = self.options and msgspec.structs.replace(self.options, trace={})
+        chosen = None if options == CallbackOptions() else options
+        return msgspec.structs.replace(self, nonce=0, options=chosen)
 
     def needs(self) -> Iterable[Need]:
         yield _WRITE
@@ -124,6 +172,7 @@ class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
 
     Args:
         results: participant → JSON to keep with its vote. A repeated vote keeps the first result.
+        report: the attempt that produced the vote, if there is only one vote.
 
     Errors: unknown-transaction, forgotten, unknown-participant, vote-conflict, transaction-decided,
     limit-reached, malformed.
@@ -133,6 +182,7 @@ class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
     id: int
     votes: dict[str, Vote]
     results: dict[str, bytes] | None = None
+    report: AttemptReport | None = None
 
     def needs(self) -> Iterable[Need]:
         return (_WRITE,)
@@ -169,6 +219,7 @@ class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
 
     Args:
         decision: the decision that it applied; None means the recorded one.
+        report: the attempt that delivered the decision.
 
     Errors: unknown-transaction, forgotten, unknown-participant, transaction-open,
     transaction-decided (the recorded decision differs).
@@ -177,6 +228,27 @@ class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
     priority: ClassVar[bool] = True
     id: int
     participant: str
+    decision: Vote | None = None
+    report: AttemptReport | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (_WRITE,)
+
+
+class ReportFailure(Command, frozen=True, tag="transaction.failure"):
+    """Command by which a participant without a callback records a failed attempt of its step.
+
+    An obsolete report is ignored.
+
+    Args:
+        decision: the decision that it tried to apply; None if it tried to vote.
+
+    Errors: unknown-transaction, forgotten, unknown-participant.
+    """
+
+    id: int
+    participant: str
+    report: AttemptReport
     decision: Vote | None = None
 
     def needs(self) -> Iterable[Need]:
@@ -216,6 +288,7 @@ class CallbackNote(
         attempts: number of attempts so far.
         pause: milliseconds until the next attempt.
         voting: the callback requested a vote. Such a note is obsolete after the decision.
+        reports: the latest attempts since the previous note, oldest first. Empty below level 4.
     """
 
     id: int
@@ -224,6 +297,7 @@ class CallbackNote(
     pause: int
     error: str
     voting: bool = False
+    reports: tuple[AttemptReport, ...] = ()
 
 
 class NoteCallbacks(Command, frozen=True, tag="transaction.callbacks"):

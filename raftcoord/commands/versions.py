@@ -102,6 +102,10 @@ TRACKED: Final = 3
 """From this level on, transactions with `ask` or callbacks keep an unacknowledged abort."""
 KEY_BUCKETS: Final = 4
 """From this level on, idempotency keys share their deadlines."""
+STEP_DETAILS: Final = 4
+"""From this level on, transactions have options, a history of attempts, and larger results."""
+BUDGETED: Final = 4
+"""From this level on, the memory budget replaces the fixed limits of keys, slots and sagas."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
@@ -125,6 +129,12 @@ LEVELS: Final = Levels(
         "cluster.found": Change(1),
         "ring.join": Change(3, ("if_session",)),
         "ring.leave": Change(2, ("if_session",)),
+        "transaction.begin": Change(3, ("options",)),
+        "transaction.vote": Change(3, ("report",)),
+        "transaction.ack": Change(2, ("report",)),
+        "transaction.callbacks": Change(3),
+        "transaction.failure": Change(1),
+        "transaction.dtm-begin": Change(2, ("retention",)),
     },
 )
 """The feature levels that this build knows."""

@@ -6,7 +6,7 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from raftcoord.commands import Ask, Decide, Guard, Meta, TransactionState, Vote
+from raftcoord.commands import Ask, CallbackOptions, Decide, Guard, Meta, TransactionState, Vote
 from raftcoord.machine.transactions import steps
 from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.machine.transactions.records import NO_DEADLINE, Progress, Transaction
@@ -29,17 +29,44 @@ class CallbackView(Struct, frozen=True, gc=False):
     active: bool
 
 
+class AttemptView(Struct, frozen=True, gc=False):
+    """Attempt to get a participant's vote or to deliver the decision; see `AttemptReport`.
+
+    Args:
+        decision: the decision that was to be delivered; None for a vote.
+        ago: milliseconds since it ended.
+        failed: it produced neither a vote nor an acknowledgement.
+    """
+
+    decision: Vote | None
+    ago: int
+    status: int
+    text: str
+    failed: bool
+
+
 class ParticipantView(Struct, frozen=True, gc=False):
-    """Participant of a transaction. `result` is JSON or `DROPPED_RESULT`."""
+    """Participant of a transaction.
+
+    Args:
+        result: JSON or `DROPPED_RESULT`.
+        attempts: the latest `bounds.KEPT_ATTEMPTS`, oldest first.
+    """
 
     vote: Vote | None
     acked: bool
     callback: CallbackView | None = None
     result: bytes | None = None
+    attempts: tuple[AttemptView, ...] = ()
 
 
 class TransactionView(Struct, frozen=True, gc=False):
-    """A transaction. `expires_in` and `age` are in ms."""
+    """A transaction. `expires_in` and `age` are in ms.
+
+    Args:
+        options: without `headers` and `trace`.
+        shrunk: only id, key, decision and reason are left.
+    """
 
     id: int
     state: ShownState
@@ -58,6 +85,8 @@ class TransactionView(Struct, frozen=True, gc=False):
     age: int | None = None
     step: str | None = None
     undoing: bool = False
+    options: CallbackOptions | None = None
+    shrunk: bool = False
 
 
 def view_of(
