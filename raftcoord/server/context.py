@@ -22,7 +22,7 @@ from raftcoord.errors import (
     UpgradeUnfinished,
 )
 from raftcoord.machine.machine import Machine
-from raftcoord.server.config.config import HealthConfig
+from raftcoord.server.config.config import DtmConfig, HealthConfig
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
 from raftcoord.server.gateway.waiters import Acquire
@@ -82,6 +82,7 @@ class AppContext:
         extra_problems: returns descriptions of this node's problems outside consensus.
         expiries: returns the expiries of the certificates that this node depends on.
         health: ages at which problems are reported.
+        dtm: defaults for dtm transactions.
         surveyor: finds the owed handoffs and the failing callbacks.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
     """
@@ -104,6 +105,7 @@ class AppContext:
     callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)
     expiries: Callable[[], list[Expiry]] = list
     health: HealthConfig = field(default_factory=HealthConfig)
+    dtm: DtmConfig = field(default_factory=DtmConfig)
     surveyor: Surveyor = field(default_factory=Surveyor)
 
     @property

@@ -285,6 +285,7 @@ class Process:
                 extra_problems=certificate_health.problems,
                 expiries=certificate_health.expiries,
                 health=config.health,
+                dtm=config.dtm,
                 random_bytes=environment.random_bytes,
             ),
             revision=lambda: self.node.applied,

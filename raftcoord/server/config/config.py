@@ -123,11 +123,23 @@ class CallbacksConfig:
         allow: allowed URL prefixes.
         secret: key for signing callbacks.
         private: non-public networks that callbacks may connect to.
+        concurrency: maximum requests in progress; 0 derives it from the open-file limit.
+        concurrency_per_url: the same for one URL without its query; 0 adapts it.
     """
 
     allow: tuple[str, ...] = ()
     secret: bytes = b""
     private: tuple[str, ...] = ()
+    concurrency: int = 0
+    concurrency_per_url: int = 0
+
+
+@dataclass(frozen=True)
+class DtmConfig:
+    """Defaults for dtm transactions, in seconds. `keys.KEYS` describes each field."""
+
+    branch_timeout: float = KEYS["dtm.branch_timeout"].default
+    retention: float = KEYS["dtm.retention"].default
 
 
 @dataclass(frozen=True)
@@ -193,6 +205,7 @@ class Config:
     stop_wait: float = 0.0
     health: HealthConfig = field(default_factory=HealthConfig)
     first_token: int = 1
+    dtm: DtmConfig = field(default_factory=DtmConfig)
 
 
 def load(
@@ -337,6 +350,7 @@ def _build(
             get("raft.keep_entries"),
         ),
         callbacks=_callbacks(get),
+        dtm=DtmConfig(get("dtm.branch_timeout"), get("dtm.retention")),
         limits=LimitsConfig(**{name: get(f"limits.{name}") for name in _LIMITS}),
         health=HealthConfig(*(get(f"health.{one.name}") for one in fields(HealthConfig))),
         tls=tls,
@@ -419,7 +433,8 @@ def _callbacks(get: Callable[[str], Any]) -> CallbacksConfig:
     if not allow:
         return CallbacksConfig()
     secret = _read_secret("callbacks.secret_file", get("callbacks.secret_file"))
-    return CallbacksConfig(allow, secret, get("callbacks.private"))
+    limits = get("callbacks.concurrency"), get("callbacks.concurrency_per_url")
+    return CallbacksConfig(allow, secret, get("callbacks.private"), *limits)
 
 
 def _read_secret(key: str, path: str) -> bytes:

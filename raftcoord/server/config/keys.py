@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal
 
+from raftcoord.commands import bounds
 from raftcoord.server.addresses import normalize
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.logs import FORMATS, LEVELS
@@ -324,6 +325,40 @@ KEYS = _table(
         "networks",
         "non-public networks that callbacks may connect to",
         default=(),
+    ),
+    Key(
+        "callbacks",
+        "concurrency",
+        "count",
+        "maximum callbacks in progress; 0 derives it from the open-file limit",
+        default=0,
+        high=65_536,
+    ),
+    Key(
+        "callbacks",
+        "concurrency_per_url",
+        "count",
+        "maximum callbacks in progress per URL without its query; 0 adapts it to the responses",
+        default=0,
+        high=65_536,
+    ),
+    Key(
+        "dtm",
+        "branch_timeout",
+        "seconds",
+        "time to wait for a branch's response if the client sets no request_timeout",
+        default=3,
+        low=0.001,
+        high=bounds.REQUEST_TIMEOUT // 1000,
+    ),
+    Key(
+        "dtm",
+        "retention",
+        "seconds",
+        "time for which a finished dtm transaction is kept, so that its gid cannot run again",
+        default=bounds.RETENTION // 1000,
+        low=1,
+        high=bounds.RETENTION_MAX // 1000,
     ),
     Key(
         "limits",
