@@ -65,6 +65,9 @@ KEPT_ATTEMPTS: Final = 8
 """Latest attempts that are kept per participant."""
 CALLBACK_HEADERS_BYTES: Final = 8 << 10
 """Names and values of the `headers` of a transaction."""
+TRACE_BYTES: Final = 1_024
+"""Names and values of the trace context of a transaction."""
+VOTE_ATTEMPTS: Final = 1_000_000
 REQUEST_TIMEOUT: Final = 600_000
 RETRY_INTERVAL: Final = 86_400_000
 TRACKED_BYTES: Final = 512 << 20

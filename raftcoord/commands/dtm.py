@@ -50,6 +50,7 @@ class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
         query_prepared: URL that reports whether a prepared message must be delivered.
         nonce: as in `BeginTransaction`.
         retention: as in `BeginTransaction`.
+        vote_attempts: as in `CallbackOptions`; only for a saga.
 
     Errors: transaction-decided, unknown-transaction, outcome-lost, limit-reached, malformed.
     """
@@ -63,6 +64,7 @@ class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
     query_prepared: str = ""
     nonce: int = 0
     retention: int | None = None
+    vote_attempts: int = 0
 
     def requested(self) -> Command:
         return structs.replace(self, nonce=0)

@@ -227,6 +227,7 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
         "transactions with ask or callbacks have reached the limit of {limit} bytes; retry later,"
         " resolve stuck ones, or pass a shorter retention"
     ),
+    "malformed:abort-on": "abort_on may list only the statuses 400 to 599",
     "malformed:ask-timeout": "timeout must be 1 ms to 30 days",
     "malformed:callback-url": "a callback URL may have at most {limit} characters",
     "malformed:dtm-branch": "this branch_id is taken, with other URLs or data; use a new one",
@@ -245,13 +246,17 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
         "the guards cover keys of {rings} rings; at most {limit} are allowed"
     ),
     "malformed:guards": "at most {limit} guards are allowed",
+    "malformed:headers": "the names and values of headers may have {limit} bytes together",
     "malformed:no-votes": "at least one vote is needed",
+    "malformed:option-seconds": "{field} must be 1 ms to {limit} s",
     "malformed:participants": "participants must list 1 to 64 distinct names",
     "malformed:result": "a result may have at most {limit} bytes as JSON",
     "malformed:result-without-ask": "only a transaction with ask keeps results; omit result",
     "malformed:retention": "retention must be 1 ms to 30 days",
+    "malformed:retry-intervals": "max_retry_interval must be at least retry_interval",
     "malformed:rollback-value": 'the value "0" means rollback and cannot be prepared',
     "malformed:timeout": "timeout must be 1 ms to 86400 s",
+    "malformed:vote-attempts": "vote_attempts must be 1 to {limit}",
     "not-prepared": "this value is not prepared under {key}",
     "outcome-lost": (
         "the outcome of transaction {id} of {cluster} is not in the data that this cluster was"

@@ -285,7 +285,8 @@ class CallbackNote(
     """Failed attempt to deliver a callback.
 
     Args:
-        attempts: number of attempts so far.
+        attempts: number of attempts so far. From level 4 on, one to which the participant responded
+            that it is still working does not count.
         pause: milliseconds until the next attempt.
         voting: the callback requested a vote. Such a note is obsolete after the decision.
         reports: the latest attempts since the previous note, oldest first. Empty below level 4.
@@ -317,8 +318,8 @@ class TransactionAnswer(Reply, frozen=True, tag="transaction.answer"):
     """State of a transaction.
 
     Args:
-        reason: cause of an abort: vote, timeout, rollback, session-gone or guard. For a commit,
-            "forgotten" if an operator stopped waiting for acknowledgements.
+        reason: cause of an abort: vote, timeout, attempts, rollback, session-gone or guard. For a
+            commit, "forgotten" if an operator stopped waiting for acknowledgements.
         guard: the guard that failed.
     """
 

@@ -134,7 +134,7 @@ LEVELS: Final = Levels(
         "transaction.ack": Change(2, ("report",)),
         "transaction.callbacks": Change(3),
         "transaction.failure": Change(1),
-        "transaction.dtm-begin": Change(2, ("retention",)),
+        "transaction.dtm-begin": Change(2, ("retention", "vote_attempts")),
     },
 )
 """The feature levels that this build knows."""

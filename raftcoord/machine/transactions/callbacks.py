@@ -10,7 +10,7 @@ Recording is best effort: an attempt that was not recorded is repeated.
 
 from msgspec.structs import replace
 
-from raftcoord.commands import CallbackNote, bounds
+from raftcoord.commands import STEP_DETAILS, CallbackNote, bounds
 from raftcoord.machine.store.tables import Record, Store, Table
 
 
@@ -70,4 +70,5 @@ class Callbacks:
         callback = self.table[key]
         due, error = self._store.time + note.pause, note.error[: bounds.CALLBACK_ERROR]
         self._store.put(self.table, key, Callback(callback.url, note.attempts, due, error))
-        return callback.attempts == 0
+        counted = self._store.level >= STEP_DETAILS
+        return callback.attempts == 0 < note.attempts if counted else callback.attempts == 0

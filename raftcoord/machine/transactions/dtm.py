@@ -9,6 +9,7 @@ from raftcoord.commands import (
     AbortDtm,
     BeginDtm,
     BeginTransaction,
+    CallbackOptions,
     CommitTransaction,
     DtmType,
     Envelope,
@@ -24,6 +25,7 @@ from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors
 from raftcoord.machine.transactions.dtm_plan import INITIATOR, DtmPlan
+from raftcoord.machine.transactions.options import validated
 from raftcoord.machine.transactions.progress import plan_size
 from raftcoord.machine.transactions.records import (
     NO_DEADLINE,
@@ -39,11 +41,18 @@ DEFAULT_TIMEOUT: Final = 35_000
 
 
 class DtmTransaction(NamedTuple):
-    """A dtm transaction as of the current clock."""
+    """A dtm transaction as of the current clock.
+
+    Args:
+        refusal: id of the branch that voted abort, and the start of its response.
+        shrunk: the record has no participants left, and the plan no branches.
+    """
 
     number: int
     record: Transaction
     plan: DtmPlan
+    refusal: tuple[str, str] | None = None
+    shrunk: bool = False
 
     def answer(self) -> TransactionAnswer:
         record = self.record
@@ -71,7 +80,15 @@ class DtmTransactions(Resource):
         plan = self._progress.plans.get(number)
         if plan is None or kind not in (None, plan.kind):
             raise refuse(Malformed, field="gid", id=number, reason="dtm-gid")
-        return DtmTransaction(number, self._transactions.require(number), plan)
+        record = self._transactions.require(number)
+        refused = [item.name for item in record.participants if item.vote == "abort"]
+        refusals = (
+            (name, one.text)
+            for name, history in self._progress.histories(number, refused).items()
+            for one in history.attempts
+            if one.is_vote
+        )
+        return DtmTransaction(number, record, plan, next(refusals, None))
 
     def _require(self, gid: str, kind: DtmType) -> DtmTransaction:
         found = self.find(gid, kind)
@@ -87,7 +104,7 @@ class DtmTransactions(Resource):
         found = lookup(command.gid, command.kind)
         if found is None:
             return self._open(command, envelope)
-        number, record, plan = found
+        number, record, plan, *_ = found
         if record.decision == "abort" or (record.decision and not command.submit):
             raise errors.already_decided(number, record)
         if not command.submit or INITIATOR not in record.missing():
@@ -118,18 +135,23 @@ class DtmTransactions(Resource):
             key=KEY_PREFIX + command.gid,
             ask="at_once" if kind == "tcc" or command.options.concurrent else "in_order",
             nonce=command.nonce,
+            retention=command.retention,
         )
         record = new_transaction(begin, now)
         record = record.with_votes({name: "commit" for name in names if name not in voters})
         # The sender of a prepared message may have committed, so no timeout may abort it.
         if kind == "msg" or (kind == "saga" and not command.timeout):
             record = replace(record, deadline=NO_DEADLINE)
+        # For the same reason, only a saga may run out of attempts.
+        options = validated(CallbackOptions(vote_attempts=command.vote_attempts * (kind == "saga")))
         progress = self._progress.new(begin, record)
         self._progress.require_space(progress.size + plan_size(plan))
 
         number = self._transactions.open(record)
         self._progress.put(number, progress)
         self._progress.put_plan(number, plan)
+        if options is not None:
+            self._store.put(self._progress.options, number, options)
         due = now + begin.timeout if kind == "msg" else 0
         self._transactions.callbacks.add(number, begin.callbacks, due)
         if voters:
@@ -139,7 +161,7 @@ class DtmTransactions(Resource):
     @handles(RegisterDtmBranch)
     def register(self, command: RegisterDtmBranch, envelope: Envelope) -> TransactionAnswer:
         """Add a branch to a prepared TCC."""
-        number, record, plan = found = self._require(command.gid, "tcc")
+        number, record, plan, *_ = found = self._require(command.gid, "tcc")
         branch = command.branch
         if record.decision is not None:
             raise errors.already_decided(number, record)
@@ -154,7 +176,7 @@ class DtmTransactions(Resource):
     @handles(AbortDtm)
     def abort(self, command: AbortDtm, envelope: Envelope) -> TransactionAnswer:
         """Abort a prepared transaction."""
-        number, record, plan = self._require(command.gid, command.kind)
+        number, record, plan, *_ = self._require(command.gid, command.kind)
         if record.decision is None and command.reason:
             reason = command.reason[: bounds.CALLBACK_ERROR]
             self._progress.put_plan(number, replace(plan, reason=reason))

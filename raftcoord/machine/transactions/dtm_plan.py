@@ -10,7 +10,9 @@ Source: the behaviour of dtm's server at commit 18146ee.
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from raftcoord.commands import DtmBranch, DtmOptions, DtmType, Vote
+from msgspec.structs import replace
+
+from raftcoord.commands import CallbackOptions, DtmBranch, DtmOptions, DtmType, Vote
 from raftcoord.machine.store.tables import Record
 from raftcoord.machine.transactions.records import Transaction
 
@@ -37,6 +39,17 @@ class DtmPlan(Record, frozen=True):
     def branch(self, name: str) -> DtmBranch | None:
         """Return the branch with this id, or None."""
         return next((branch for branch in self.branches if branch.id == name), None)
+
+    def callback_options(self, others: CallbackOptions) -> CallbackOptions:
+        """Return dtm's options as those of any transaction, added to `others`."""
+        given = self.options
+        return replace(
+            others,
+            retry_interval=given.retry_interval,
+            request_timeout=given.request_timeout,
+            headers=given.headers,
+            undo="in_order",
+        )
 
     def _predecessors(self) -> Iterator[tuple[str, Collection[str]]]:
         names = [branch.id for branch in self.branches]

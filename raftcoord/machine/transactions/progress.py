@@ -9,10 +9,17 @@ from typing import Final
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from raftcoord.commands import BeginTransaction, bounds
+from raftcoord.commands import (
+    DROPPED_RESULT,
+    STEP_DETAILS,
+    BeginTransaction,
+    CallbackOptions,
+    bounds,
+)
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
 from raftcoord.machine.store.tables import Store, Table
+from raftcoord.machine.transactions.attempts import History
 from raftcoord.machine.transactions.dtm_plan import DtmPlan
 from raftcoord.machine.transactions.records import Progress, Transaction
 
@@ -39,12 +46,18 @@ class ProgressTable:
         self.interrupted: Table[int, Transaction] = Table(
             store, "interrupted", int, Transaction, survives_restore="committed"
         )
+        self.options: Table[int, CallbackOptions] = Table(
+            store, "callback-options", int, CallbackOptions, survives_restore="committed"
+        )
+        self.attempts: Table[tuple[int, str], History] = Table(
+            store, "attempts", tuple[int, str], History, survives_restore="committed"
+        )
         self._total = {"bytes": 0}
 
     def new(self, command: BeginTransaction, record: Transaction) -> Progress:
         """Return the row for a new transaction, without storing it. Raises LimitReached."""
         size = _size(record) + sum(CALLBACK_OVERHEAD + len(u) for u in command.callbacks.values())
-        if command.ask is not None:
+        if command.ask is not None and self._store.level < STEP_DETAILS:
             size += min(len(record.participants) * bounds.RESULT_BYTES, bounds.RESULTS_BYTES)
         self.require_space(size)
         return Progress(command.ask, self._store.time, command.nonce, size)
@@ -65,6 +78,9 @@ class ProgressTable:
         progress = self.table.get(number)
         if progress is None or progress.ask is None:
             raise refuse(Malformed, field="result", reason="result-without-ask")
+        if self._store.level >= STEP_DETAILS:
+            self.put(number, _with_fitting(progress, results))
+            return
         if any(len(result) > bounds.RESULT_BYTES for result in results.values()):
             raise refuse(Malformed, field="result", limit=bounds.RESULT_BYTES, reason="result")
         progress = replace(progress, results=(*progress.results, *results.items()))
@@ -96,8 +112,17 @@ class ProgressTable:
         self._store.put(self.plans, number, plan)
         self.put(number, replace(progress, size=progress.size + growth))
 
-    def drop(self, number: int) -> None:
-        """Delete a transaction's row and plan, if it has them."""
+    def histories(self, number: int, names: list[str]) -> dict[str, History]:
+        """Return the attempts of those participants that have any."""
+        rows = self.attempts.rows
+        return {name: row for name in names if (row := rows.get((number, name))) is not None}
+
+    def drop(self, number: int, names: list[str]) -> None:
+        """Delete the rows of a transaction with these participants."""
+        for name in self.histories(number, names):
+            self._store.delete(self.attempts, (number, name))
+        if self.options.get(number) is not None:
+            self._store.delete(self.options, number)
         old = self.table.get(number)
         if old is not None:
             self._store.delete(self.table, number)
@@ -121,6 +146,17 @@ def plan_size(plan: DtmPlan | None) -> int:
         return 0
     objects = 1 + 2 * len(plan.branches) + len(plan.options.headers)
     return len(encode(plan)) + CALLBACK_OVERHEAD * objects
+
+
+def _with_fitting(progress: Progress, results: dict[str, bytes]) -> Progress:
+    """Return the row with more results. One that exceeds a limit becomes `DROPPED_RESULT`."""
+    for name, result in results.items():
+        room = min(bounds.STEP_RESULT_BYTES, bounds.STEP_RESULTS_BYTES - _results_size(progress))
+        kept = result if len(result) <= room else DROPPED_RESULT
+        progress = replace(
+            progress, results=(*progress.results, (name, kept)), size=progress.size + len(kept)
+        )
+    return progress
 
 
 def _size(record: Transaction) -> int:

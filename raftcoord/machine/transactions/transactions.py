@@ -32,11 +32,13 @@ from raftcoord.commands import (
     AcknowledgeTransaction,
     Ask,
     BeginTransaction,
+    CallbackOptions,
     CallbacksNoted,
     CommitTransaction,
     Envelope,
     ForgetTransaction,
     NoteCallbacks,
+    ReportFailure,
     RetryCallbacks,
     RollbackTransaction,
     TransactionAnswer,
@@ -51,9 +53,11 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors, steps
+from raftcoord.machine.transactions.attempts import Attempt, History, attempt_of
 from raftcoord.machine.transactions.callbacks import Callbacks
 from raftcoord.machine.transactions.events import event_of
 from raftcoord.machine.transactions.guards import Guards
+from raftcoord.machine.transactions.options import DEFAULTS, validated
 from raftcoord.machine.transactions.progress import ProgressTable
 from raftcoord.machine.transactions.records import Lost, Named, Transaction, new_transaction
 from raftcoord.machine.transactions.table import TransactionTable
@@ -99,7 +103,17 @@ class Transactions(Resource):
         record = self.require(number)
         progress = self.progress.table.get(number)
         callbacks = self.callbacks.pending(number, record.names())
-        return view_of(number, record, progress, callbacks, self.active(number), self._store.time)
+        histories = self.progress.histories(number, record.names())
+        active, options = self.active(number), self.options(number)
+        return view_of(
+            number, record, progress, callbacks, active, self._store.time, options, histories
+        )
+
+    def options(self, number: int) -> CallbackOptions:
+        """Return the options for the requests of a transaction, including its headers."""
+        options = self.progress.options.get(number) or DEFAULTS
+        plan = self.progress.plans.get(number)
+        return options if plan is None else plan.callback_options(options)
 
     def get_lost(self, number: int) -> TransactionView:
         """Return what the backup knew about a transaction that was open at the time."""
@@ -166,7 +180,7 @@ class Transactions(Resource):
     def begin(self, command: BeginTransaction, envelope: Envelope) -> TransactionAnswer:
         """Open a transaction."""
         record = new_transaction(command, self._store.time)
-        session = command.session
+        session, options = command.session, validated(command.options)
         if session is not None:
             self._sessions.require(session)
             self._sessions.check_capacity(session)
@@ -179,6 +193,8 @@ class Transactions(Resource):
         number = self.open(record)
         if progress is not None:
             self.progress.put(number, progress)
+        if options is not None:
+            self._store.put(self.progress.options, number, options)
         self.callbacks.add(number, command.callbacks)
         if not command.votes:
             return _answer(number, record)
@@ -220,6 +236,12 @@ class Transactions(Resource):
         results = {name: offered[name] for name in votes if name in offered and given[name] is None}
         if results:
             self.progress.add_results(number, results)
+        if command.report is not None and len(votes) == 1:
+            [(name, vote)] = votes.items()
+            attempt = attempt_of(
+                command.report, None, self._store.time, failed=False, text=vote == "abort"
+            )
+            self._add_attempts(number, name, [attempt])
         return self._count(number, record, votes)
 
     @handles(CommitTransaction)
@@ -261,6 +283,11 @@ class Transactions(Resource):
             raise errors.already_decided(number, record)
         if acked[name]:
             return _answer(number, record)
+        if command.report is not None:
+            attempt = attempt_of(
+                command.report, record.decision, self._store.time, failed=False, text=False
+            )
+            self._add_attempts(number, name, [attempt])
         return self._acked(number, self._collected(number), name)
 
     @handles(RetryCallbacks)
@@ -278,15 +305,57 @@ class Transactions(Resource):
         """Record failed attempts."""
         noted = 0
         for note in command.notes[: bounds.CALLBACK_NOTES]:
-            if not self.callbacks.pending(note.id, [note.participant]):
+            number, name = note.id, note.participant
+            record = self.table.get(number)
+            if record is None or name not in record.names():
                 continue
-            record = self.table[note.id]
-            if note.voting and (record.decision or note.participant not in record.missing()):
+            if note.reports and (note.voting or record.decision):
+                decision, now = None if note.voting else record.decision, self._store.time
+                reports = note.reports[-bounds.KEPT_ATTEMPTS :]
+                attempts = [attempt_of(one, decision, now, failed=True) for one in reports]
+                self._add_attempts(number, name, attempts)
+            if not self.callbacks.pending(number, [name]):
+                continue
+            if note.voting and (record.decision or name not in record.missing()):
                 continue
             noted += 1
             if self.callbacks.record_failure(note) and record.undoing:
-                self._emit_progress(note.id, record)
+                self._emit_progress(number, record)
+            if note.voting:
+                self._limit_attempts(number, record, note.attempts)
         return CallbacksNoted(noted)
+
+    @handles(ReportFailure)
+    def report(self, command: ReportFailure, envelope: Envelope) -> TransactionAnswer:
+        """Record a failed attempt of a participant without a callback."""
+        number, name, decision = command.id, command.participant, command.decision
+        record = self.require(number)
+        if record.mark:
+            return _answer(number, record)
+        participant = next((item for item in record.participants if item.name == name), None)
+        if participant is None:
+            raise errors.unknown_participant(number, name)
+        done = participant.vote is not None if decision is None else participant.acked
+        if done or decision != record.decision or self.callbacks.pending(number, [name]):
+            return _answer(number, record)
+        attempt = attempt_of(command.report, decision, self._store.time, failed=True)
+        history = self._add_attempts(number, name, [attempt], int(decision is None))
+        if decision is None:
+            self._limit_attempts(number, record, history.failed_votes)
+        return _answer(number, self.require(number))
+
+    def _add_attempts(
+        self, number: int, name: str, attempts: list[Attempt], failed_votes: int = 0
+    ) -> History:
+        history = self.progress.attempts.get((number, name)) or History()
+        history = history.extended(attempts, failed_votes)
+        self._store.put(self.progress.attempts, (number, name), history)
+        return history
+
+    def _limit_attempts(self, number: int, record: Transaction, failed: int) -> None:
+        """Abort an open transaction if a participant has no attempt left for its vote."""
+        if 0 < self.options(number).vote_attempts <= failed:
+            self._decide(number, record, "abort", self._over(record) or "attempts")
 
     @handles(ForgetTransaction)
     def forget(self, command: ForgetTransaction, envelope: Envelope) -> TransactionAnswer:
@@ -310,7 +379,7 @@ class Transactions(Resource):
             raise errors.too_many_marks()
         self._store.next("mark")
         self.callbacks.drop(number, record.names())
-        self.progress.drop(number)
+        self.progress.drop(number, record.names())
         bare = replace(record, participants=(), session=None, meta=None, guards=())
         mark = replace(bare, reason="forgotten", mark=True)
         self._all.put(number, mark)
@@ -328,7 +397,7 @@ class Transactions(Resource):
         self._all.delete(number, record)
         self.callbacks.drop(number, record.names())
         self._deadlines.disarm(("transaction", number))
-        self.progress.drop(number)
+        self.progress.drop(number, record.names())
         if record.named is not None:
             self.on_forget(number, record.named)
         self._emit("transaction.forgotten", number, record)
@@ -341,7 +410,7 @@ class Transactions(Resource):
         self._all.delete_lost(number, lost)
         if self.progress.interrupted.get(number) is not None:
             self._store.delete(self.progress.interrupted, number)
-        self.progress.drop(number)
+        self.progress.drop(number, [])
         if lost.named is not None:
             self.on_forget(number, lost.named)
         return TransactionAnswer(number, "finished", None, "outcome-lost")
@@ -365,6 +434,10 @@ class Transactions(Resource):
             self._all.delete(number, record)
             self.callbacks.drop(number, record.names())
             self._deadlines.disarm(("transaction", number))
+            for name in self.progress.histories(number, record.names()):
+                self._store.delete(self.progress.attempts, (number, name))
+            if self.progress.options.get(number) is not None:
+                self._store.delete(self.progress.options, number)
             if self.progress.table.get(number) is not None:
                 self._store.put(self.progress.interrupted, number, record)
             lost = Lost(number, cluster, record.key, record.named)

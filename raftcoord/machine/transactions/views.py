@@ -8,7 +8,9 @@ from msgspec.structs import replace
 
 from raftcoord.commands import Ask, CallbackOptions, Decide, Guard, Meta, TransactionState, Vote
 from raftcoord.machine.transactions import steps
+from raftcoord.machine.transactions.attempts import History
 from raftcoord.machine.transactions.callbacks import Callback
+from raftcoord.machine.transactions.options import public
 from raftcoord.machine.transactions.records import NO_DEADLINE, Progress, Transaction
 
 ShownState = Literal[TransactionState, "lost"]
@@ -96,12 +98,21 @@ def view_of(
     callbacks: Mapping[str, Callback],
     active: list[str],
     time: int,
+    options: CallbackOptions | None,
+    histories: Mapping[str, History],
 ) -> TransactionView:
     """Return the view of a transaction at this cluster time."""
     results = {} if progress is None else dict(progress.results)
     pending = {
         name: CallbackView(one.url, one.attempts, max(one.due - time, 0), one.error, name in active)
         for name, one in callbacks.items()
+    }
+    attempts = {
+        name: tuple(
+            AttemptView(one.decision, max(time - one.time, 0), one.status, one.text, one.failed)
+            for one in history.attempts
+        )
+        for name, history in histories.items()
     }
     expires = record.decision is None and record.deadline != NO_DEADLINE
     view = TransactionView(
@@ -111,7 +122,11 @@ def view_of(
         record.reason,
         {
             one.name: ParticipantView(
-                one.vote, one.acked, pending.get(one.name), results.get(one.name)
+                one.vote,
+                one.acked,
+                pending.get(one.name),
+                results.get(one.name),
+                attempts.get(one.name, ()),
             )
             for one in record.participants
         },
@@ -122,6 +137,7 @@ def view_of(
         record.guards,
         record.failed,
         record.key,
+        options=public(options),
     )
     if progress is None:
         return view
@@ -141,5 +157,5 @@ def lost_view_of(
 ) -> TransactionView:
     """Return the view of a transaction that was open at the backup, with its record if kept."""
     record = record or Transaction((), "on_request", None, None, 0, 0, None, key=key)
-    view = view_of(number, record, progress, {}, [], time)
+    view = view_of(number, record, progress, {}, [], time, None, {})
     return replace(view, state="lost", reason="outcome-lost", expires_in=None, session=None)

@@ -128,7 +128,7 @@ async def query(context: AppContext, request: Request) -> Response:
 def _view(found: DtmTransaction | None) -> dict[str, Any]:
     if found is None:
         return {"transaction": None, "branches": []}
-    number, record, plan = found
+    number, record, plan, *_ = found
     transaction = {
         "id": number,
         "gid": plan.gid,
@@ -146,7 +146,7 @@ def _view(found: DtmTransaction | None) -> dict[str, Any]:
 
 def _operations(found: DtmTransaction) -> Iterator[dict[str, Any]]:
     """Yield a row for each operation of each branch."""
-    _, record, plan = found
+    record, plan = found.record, found.plan
     participants, reached = {one.name: one for one in record.participants}, plan.reached(record)
     for branch in plan.branches:
         participant = participants[branch.id]

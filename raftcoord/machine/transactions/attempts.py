@@ -1,0 +1,70 @@
+"""History of the attempts to get each participant's vote and to deliver the decision.
+
+The history is for operators, so a report is cut to its limits and never rejected.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftcoord.commands import AttemptReport, Vote, bounds
+from raftcoord.machine.store.tables import Record
+
+MAX_STATUS: Final = 999
+
+
+class Attempt(Record, frozen=True):
+    """One attempt; see `AttemptView`. `time` is the cluster time of its end."""
+
+    decision: Vote | None
+    time: int
+    status: int
+    text: str
+    failed: bool
+
+    @property
+    def is_vote(self) -> bool:
+        """Whether this attempt produced the participant's vote."""
+        return self.decision is None and not self.failed
+
+
+class History(Record, frozen=True):
+    """Latest attempts of one participant, oldest first.
+
+    Args:
+        failed_votes: failed attempts to vote that the participant itself has reported.
+    """
+
+    attempts: tuple[Attempt, ...] = ()
+    failed_votes: int = 0
+
+    def extended(self, attempts: Iterable[Attempt], failed_votes: int = 0) -> "History":
+        """Return a copy with more attempts.
+
+        Failures are written in batches, so one can arrive after the success that followed it.
+        """
+        ordered = sorted(
+            (*self.attempts, *attempts), key=lambda one: (one.decision is not None, not one.failed)
+        )
+        dropped, kept = ordered[: -bounds.KEPT_ATTEMPTS], ordered[-bounds.KEPT_ATTEMPTS :]
+        for vote in dropped:
+            if vote.is_vote:  # it has the reason of a refusal, so failing undos must not evict it
+                kept[0] = vote
+        return History(tuple(kept), self.failed_votes + failed_votes)
+
+
+def attempt_of(
+    report: AttemptReport, decision: Vote | None, now: int, *, failed: bool, text: bool = True
+) -> Attempt:
+    """Return the attempt that a report describes.
+
+    Args:
+        now: cluster time of the command.
+        text: whether to keep the report's text.
+    """
+    return Attempt(
+        decision,
+        now - min(max(report.ago, 0), now),
+        report.status if 0 <= report.status <= MAX_STATUS else 0,
+        report.text[: bounds.CALLBACK_ERROR] if text else "",
+        failed,
+    )

@@ -1,0 +1,135 @@
+"""Options, attempts and results of transactions, from feature level 4 on."""
+
+from typing import Any
+
+import pytest
+
+from raftcoord import commands as c
+from raftcoord.commands import bounds
+from raftcoord.commands.cluster import RaiseLevel
+from raftcoord.errors import Malformed
+from raftcoord.machine import Applied
+from raftcoord.machine.transactions.views import AttemptView, TransactionView
+from tests.machine.helpers import Driver, check_indexes
+
+URL = "http://service.example/"
+NAMES = ("a", "b", "c")
+UNAVAILABLE = c.AttemptReport(503, "try later")
+
+
+class Sagas(Driver):
+    """Machine at the newest feature level, whose indexes are checked after each command."""
+
+    def __init__(self, level: int = c.LEVELS.highest) -> None:
+        super().__init__()
+        self.send(RaiseLevel(level))
+
+    def send(self, command: c.AnyCommand) -> Applied:
+        seq, version = self.machine.applied + 1, c.LEVELS.version(command, self.machine.level)
+        applied = self.apply(c.encode(c.Envelope("n1", 1, seq, seq, "", command, version)))
+        assert not self.machine.alarms, applied
+        check_indexes(self.machine)
+        return applied
+
+    def begin(self, called: tuple[str, ...] = NAMES, ask: Any = "in_order", **options: Any) -> Any:
+        urls, chosen = dict.fromkeys(called, URL), c.CallbackOptions(**options)
+        return self.do(
+            c.BeginTransaction(NAMES, 60_000, "auto", callbacks=urls, ask=ask, options=chosen)
+        )
+
+    def vote(self, name: str, vote: c.Vote = "commit", **fields: Any) -> Any:
+        return self.do(c.VoteTransaction(1, {name: vote}, **fields))
+
+    def fail(self, name: str, attempts: int, *, voting: bool) -> None:
+        note = c.CallbackNote(1, name, attempts, 1_000, "failed", voting, (UNAVAILABLE,))
+        self.do(c.NoteCallbacks((note,)))
+
+    def view(self, number: int = 1) -> TransactionView:
+        return self.machine.transactions.get(number)
+
+    def active(self) -> list[str]:
+        return self.machine.transactions.active(1)
+
+
+def test_reads_show_options_without_headers_and_trace() -> None:
+    sagas = Sagas()
+    sagas.begin(retry_interval=50, headers={"Authorization": "x"}, trace={"traceparent": "00"})
+    assert sagas.machine.transactions.options(1).headers == {"Authorization": "x"}
+    assert sagas.view().options == c.CallbackOptions(retry_interval=50)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"retry_interval": -1},
+        {"max_retry_interval": bounds.RETRY_INTERVAL + 1},
+        {"max_retry_interval": 10, "retry_interval": 11},
+        {"request_timeout": bounds.REQUEST_TIMEOUT + 1},
+        {"vote_attempts": -1},
+        {"abort_on": (200,)},
+        {"headers": {"a": "x" * bounds.CALLBACK_HEADERS_BYTES}},
+    ],
+)
+def test_option_out_of_range_is_rejected(options: dict[str, Any]) -> None:
+    error = Sagas().begin(**options)
+    assert isinstance(error, Malformed)
+    assert next(iter(options)) in error.detail
+
+
+def test_history_orders_a_late_note_before_the_vote() -> None:
+    sagas = Sagas()
+    sagas.begin()
+    sagas.time = 5_000
+    sagas.vote("a", report=c.AttemptReport(200, "a body", ago=10))
+    sagas.fail("a", 1, voting=True)
+    assert sagas.view().participants["a"].attempts == (
+        AttemptView(None, 0, 503, "try later", failed=True),
+        AttemptView(None, 10, 200, "", failed=False),
+    )
+
+
+def test_failing_undos_do_not_evict_the_refusal() -> None:
+    sagas = Sagas()
+    sagas.begin()
+    sagas.vote("a", "abort", report=c.AttemptReport(409, "x" * 999, ago=1 << 60))
+    for attempts in range(1, 12):
+        sagas.fail("a", attempts, voting=False)
+    first, *undos = sagas.view().participants["a"].attempts
+    assert (first.status, first.text) == (409, "x" * bounds.CALLBACK_ERROR)
+    assert [undo.decision for undo in undos] == ["abort"] * (bounds.KEPT_ATTEMPTS - 1)
+
+
+def test_last_failed_vote_attempt_aborts_and_undoes_the_step() -> None:
+    sagas = Sagas()
+    sagas.begin(vote_attempts=2)
+    sagas.vote("a")
+    sagas.fail("b", 0, voting=True)
+    sagas.fail("b", 1, voting=True)
+    assert sagas.view().state == "open"
+    sagas.fail("b", 2, voting=True)
+    assert (sagas.view().reason, sagas.active()) == ("attempts", ["b"])
+    sagas.fail("b", 9, voting=False)
+    assert "b" in sagas.active()
+
+
+def test_reported_failures_count_as_vote_attempts() -> None:
+    sagas = Sagas()
+    sagas.begin(called=(), vote_attempts=2)
+    sagas.vote("a")
+    for name in ("a", "a", "b"):
+        assert sagas.do(c.ReportFailure(1, name, UNAVAILABLE)).state == "open"
+    assert sagas.do(c.ReportFailure(1, "b", UNAVAILABLE)).reason == "attempts"
+    sagas.do(c.ReportFailure(1, "b", UNAVAILABLE, "abort"))
+    shown = {name: one.attempts for name, one in sagas.view().participants.items()}
+    assert not shown["a"]
+    assert [attempt.decision for attempt in shown["b"]] == [None, None, "abort"]
+
+
+def test_result_over_a_limit_does_not_block_its_vote() -> None:
+    sagas, largest = Sagas(), b"1" * bounds.STEP_RESULT_BYTES
+    sagas.do(c.BeginTransaction(tuple("abcdef"), 60_000, "auto", ask="in_order"))
+    for name, result in zip("abcdef", (largest + b"1", *[largest] * 4, b"1"), strict=True):
+        answer = sagas.vote(name, results={name: result})
+    assert answer.decision == "commit"
+    results = [one.result for one in sagas.view().participants.values()]
+    assert results == [c.DROPPED_RESULT, *[largest] * 4, c.DROPPED_RESULT]
