@@ -91,6 +91,10 @@ class CallbackOptions(
     undo: Undo = "overtake"
     trace: dict[str, str] = field(default_factory=dict)
 
+    def __repr__(self) -> str:
+        shown = msgspec.structs.asdict(self) | {"headers": dict.fromkeys(self.headers, ...)}
+        return f"CallbackOptions({', '.join(f'{name}={it!r}' for name, it in shown.items())})"
+
 
 class AttemptReport(
     msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False
@@ -101,11 +105,13 @@ class AttemptReport(
         status: HTTP status; 0 without a response, and for an in-process step.
         text: start of the response body, or the error; at most `bounds.CALLBACK_ERROR` characters.
         ago: milliseconds from the end of the attempt until the command was sent.
+        ongoing: the participant responded that it is still working, which is no failure.
     """
 
     status: int = 0
     text: str = ""
     ago: int = 0
+    ongoing: bool = False
 
 
 class BeginTransaction(Command, frozen=True, tag="transaction.begin"):

@@ -21,27 +21,27 @@ MUTATIONS = (
     _saga(
         "steps-overlap",
         "The leader requests a step before the previous one has voted.",
-        Edit(f"{_STEPS}:active", "[:1]", "[:2]"),
+        Edit(f"{_STEPS}:active", "reached(record, order)", "missing[:2]"),
     ),
     _saga(
         "undo-first-step-first",
         "Steps are undone in their original order.",
-        Edit(f"{_STEPS}:active", "reversed(list(callbacks))", "callbacks"),
+        Edit(f"{_STEPS}:active", 'else "backward"', 'else "forward"'),
     ),
     _saga(
         "failing-undo-blocks",
         "A failing undo blocks those of earlier steps.",
-        Edit(f"{_STEPS}:active", "callbacks[name].attempts == 0", "True"),
+        Edit(f"{_STEPS}:_blocking", "callback.attempts == 0", "True"),
     ),
     _saga(
         "current-step-not-undone",
         "An abort skips the step that was requested but has not voted.",
-        Edit(f"{_STEPS}:unaffected", "unfinished[1:]", "unfinished"),
+        Edit(f"{_STEPS}:unaffected", ".difference(reached(record, order))", ""),
     ),
     _saga(
         "early-voter-not-undone",
         "An abort skips a participant that voted before its turn.",
-        Edit(f"{_STEPS}:unaffected", " if item.vote is None", ""),
+        Edit(f"{_STEPS}:unaffected", "set(record.missing())", "set(record.names())"),
     ),
     _saga(
         "saga-confirmed",

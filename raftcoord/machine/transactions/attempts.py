@@ -13,18 +13,23 @@ MAX_STATUS: Final = 999
 
 
 class Attempt(Record, frozen=True):
-    """One attempt; see `AttemptView`. `time` is the cluster time of its end."""
+    """One attempt; see `AttemptView`.
+
+    Args:
+        time: cluster time of its end.
+        failed: None if the participant responded that it is still working.
+    """
 
     decision: Vote | None
     time: int
     status: int
     text: str
-    failed: bool
+    failed: bool | None
 
     @property
     def is_vote(self) -> bool:
         """Whether this attempt produced the participant's vote."""
-        return self.decision is None and not self.failed
+        return self.decision is None and self.failed is False
 
 
 class History(Record, frozen=True):
@@ -43,7 +48,8 @@ class History(Record, frozen=True):
         Failures are written in batches, so one can arrive after the success that followed it.
         """
         ordered = sorted(
-            (*self.attempts, *attempts), key=lambda one: (one.decision is not None, not one.failed)
+            (*self.attempts, *attempts),
+            key=lambda one: (one.decision is not None, one.failed is False),
         )
         dropped, kept = ordered[: -bounds.KEPT_ATTEMPTS], ordered[-bounds.KEPT_ATTEMPTS :]
         for vote in dropped:
@@ -66,5 +72,5 @@ def attempt_of(
         now - min(max(report.ago, 0), now),
         report.status if 0 <= report.status <= MAX_STATUS else 0,
         report.text[: bounds.CALLBACK_ERROR] if text else "",
-        failed,
+        None if failed and report.ongoing else failed,
     )

@@ -55,7 +55,7 @@ class Callbacks:
     def reset(self, number: int, names: list[str]) -> None:
         """Clear the failures of these participants, whose votes are no longer requested."""
         for name, callback in self.pending(number, names).items():
-            if callback.attempts:
+            if callback.attempts or (callback.error and self._store.level >= STEP_DETAILS):
                 self._store.put(self.table, (number, name), Callback(callback.url))
 
     def retry(self, number: int, names: list[str]) -> None:

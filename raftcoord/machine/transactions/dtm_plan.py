@@ -1,4 +1,4 @@
-"""Branches of a dtm transaction, and dtm's rules for their order. They replace those in `steps`.
+"""Branches of a dtm transaction, and their translation into the options of any transaction.
 
 Each branch is a participant. Only a saga's actions are votes; all other branches start with a
 commit vote. A prepared TCC or message has one more participant, `INITIATOR`, whose vote is the
@@ -7,13 +7,13 @@ client's submit or the response of `query_prepared`.
 Source: the behaviour of dtm's server at commit 18146ee.
 """
 
-from collections.abc import Collection, Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from raftcoord.commands import CallbackOptions, DtmBranch, DtmOptions, DtmType, Vote
 from raftcoord.machine.store.tables import Record
+from raftcoord.machine.transactions import steps
 from raftcoord.machine.transactions.records import Transaction
 
 INITIATOR: Final = "initiator"
@@ -51,34 +51,21 @@ class DtmPlan(Record, frozen=True):
             undo="in_order",
         )
 
-    def _predecessors(self) -> Iterator[tuple[str, Collection[str]]]:
+    def order(self, decision: Vote | None) -> steps.Order:
+        """Return the rules for the requests while the transaction has this decision."""
         names = [branch.id for branch in self.branches]
-        for position, branch in enumerate(self.branches):
-            yield branch.id, branch.after if self.options.concurrent else names[:position]
+        predecessors = {
+            branch.id: branch.after if self.options.concurrent else names[:position]
+            for position, branch in enumerate(self.branches)
+        }
+        sent = self.branches if decision in OPS[self.kind] else ()
+        urls = {one.id: url for one in sent if (url := one.undo if decision == "abort" else one.do)}
+        commit: steps.Direction = "forward" if self.kind == "msg" else "backward"
+        return steps.Order("at_once", "in_order", commit, predecessors, urls)
 
     def reached(self, record: Transaction) -> list[str]:
-        """Return the branches whose predecessors voted commit. No other can have been requested."""
-        done = {item.name for item in record.participants if item.vote == "commit"}
-        return [name for name, before in self._predecessors() if done.issuperset(before)]
-
-    def receivers(self, record: Transaction) -> dict[str, str]:
-        """Return the branches that must receive the record's decision, with their URLs."""
-        if record.decision not in OPS[self.kind]:
-            return {}
-        urls = {one.id: one.undo if record.decision == "abort" else one.do for one in self.branches}
-        return {name: urls[name] for name in self.reached(record) if urls[name]}
-
-    def active(self, record: Transaction, callbacks: Collection[str]) -> list[str]:
-        """Return the participants whose turn it is, among those with a pending callback."""
-        pending = set(callbacks)
-        if record.decision is None:
-            ready = {INITIATOR, *self.reached(record)}.intersection(record.missing())
-        elif self.kind == "msg":
-            ready = {name for name, before in self._predecessors() if pending.isdisjoint(before)}
-        else:  # last branch first; a failing one blocks its predecessors
-            blocked = [before for name, before in self._predecessors() if name in pending]
-            ready = pending.difference(*blocked)
-        return [name for name in callbacks if name in ready]
+        """Return the participants whose predecessors voted commit."""
+        return steps.reached(record, self.order(record.decision))
 
     def status(self, record: Transaction) -> str:
         """Return dtm's name for the state of the transaction."""

@@ -14,6 +14,7 @@ from raftcoord.commands import (
     STEP_DETAILS,
     BeginTransaction,
     CallbackOptions,
+    Vote,
     bounds,
 )
 from raftcoord.commands.refusals import refuse
@@ -21,7 +22,9 @@ from raftcoord.errors import LimitReached, Malformed
 from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.attempts import History
 from raftcoord.machine.transactions.dtm_plan import DtmPlan
+from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Progress, Transaction
+from raftcoord.machine.transactions.steps import Order
 
 TRANSACTION_OVERHEAD: Final = 768
 CALLBACK_OVERHEAD: Final = 256
@@ -61,6 +64,13 @@ class ProgressTable:
             size += min(len(record.participants) * bounds.RESULT_BYTES, bounds.RESULTS_BYTES)
         self.require_space(size)
         return Progress(command.ask, self._store.time, command.nonce, size)
+
+    def order(self, number: int, decision: Vote | None) -> Order:
+        """Return the rules for a transaction's requests while it has this decision."""
+        if (plan := self.plans.get(number)) is not None:
+            return plan.order(decision)
+        progress, options = self.table.get(number), self.options.get(number) or DEFAULTS
+        return Order(None if progress is None else progress.ask, options.undo)
 
     def delayed_until(self, number: int) -> int:
         """Return the cluster time before which a transaction's decision must not be sent."""

@@ -126,9 +126,7 @@ class Transactions(Resource):
         if record is None or (record.decision is None and self._over(record) is not None):
             return []
         callbacks = self.callbacks.pending(number, record.names())
-        if (plan := self.progress.plans.get(number)) is not None:
-            return plan.active(record, callbacks)
-        return steps.active(record, self._ask(number), callbacks)
+        return steps.active(record, self.progress.order(number, record.decision), callbacks)
 
     def named(self, key: str) -> int | None:
         """Return the id for a caller-defined key, or None. Raises OutcomeLost."""
@@ -339,7 +337,9 @@ class Transactions(Resource):
         if done or decision != record.decision or self.callbacks.pending(number, [name]):
             return _answer(number, record)
         attempt = attempt_of(command.report, decision, self._store.time, failed=True)
-        history = self._add_attempts(number, name, [attempt], int(decision is None))
+        history = self._add_attempts(
+            number, name, [attempt], int(decision is None and bool(attempt.failed))
+        )
         if decision is None:
             self._limit_attempts(number, record, history.failed_votes)
         return _answer(number, self.require(number))
@@ -484,11 +484,10 @@ class Transactions(Resource):
         self, number: int, record: Transaction, decision: Vote, reason: str | None
     ) -> Transaction:
         record = replace(record, decision=decision, reason=reason)
-        if (plan := self.progress.plans.get(number)) is not None:
-            record = record.with_acks(set(record.names()).difference(plan.receivers(record)))
-        elif self._ask(number) == "in_order":
-            callbacks = self.callbacks.pending(number, record.names())
-            record = record.with_acks(steps.unaffected(record, callbacks))
+        callbacks = self.callbacks.pending(number, record.names())
+        order = self.progress.order(number, decision)
+        if unaffected := steps.unaffected(record, order, callbacks):
+            record = record.with_acks(unaffected)
         return record if self._awaits_acks(number, record) else self._retained(record)
 
     def _decide(
@@ -506,9 +505,8 @@ class Transactions(Resource):
         if self._ask(number) is not None:
             self.callbacks.drop(number, [item.name for item in decided.participants if item.acked])
             self.callbacks.reset(number, decided.names())
-            if (plan := self.progress.plans.get(number)) is not None:
-                due = self.progress.delayed_until(number)
-                self.callbacks.add(number, plan.receivers(decided), due)
+            urls = steps.receivers(decided, self.progress.order(number, decision))
+            self.callbacks.add(number, urls, self.progress.delayed_until(number))
             if decided.state == "finished":
                 self._emit("transaction.finished", number, decided)
         return _answer(number, decided)

@@ -37,7 +37,7 @@ class AttemptView(Struct, frozen=True, gc=False):
     Args:
         decision: the decision that was to be delivered; None for a vote.
         ago: milliseconds since it ended.
-        failed: it produced neither a vote nor an acknowledgement.
+        failed: it produced no vote, no acknowledgement, and no response to ask again.
     """
 
     decision: Vote | None
@@ -109,7 +109,9 @@ def view_of(
     }
     attempts = {
         name: tuple(
-            AttemptView(one.decision, max(time - one.time, 0), one.status, one.text, one.failed)
+            AttemptView(
+                one.decision, max(time - one.time, 0), one.status, one.text, bool(one.failed)
+            )
             for one in history.attempts
         )
         for name, history in histories.items()

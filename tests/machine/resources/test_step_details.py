@@ -133,3 +133,46 @@ def test_result_over_a_limit_does_not_block_its_vote() -> None:
     assert answer.decision == "commit"
     results = [one.result for one in sagas.view().participants.values()]
     assert results == [c.DROPPED_RESULT, *[largest] * 4, c.DROPPED_RESULT]
+
+
+@pytest.mark.parametrize("ask", ["in_order", "at_once", None])
+def test_undo_in_order_waits_for_a_failing_undo(ask: c.Ask | None) -> None:
+    sagas = Sagas()
+    sagas.begin(ask=ask, undo="in_order")
+    sagas.do(c.VoteTransaction(1, {"a": "commit", "b": "commit", "c": "abort"}))
+    for name in reversed(NAMES):
+        sagas.fail(name, 1, voting=False)
+        assert sagas.active() == [name]
+        sagas.do(c.AcknowledgeTransaction(1, name))
+
+
+@pytest.mark.parametrize(("ask", "active"), [("in_order", []), (None, ["a"])])
+def test_undo_in_order_waits_for_a_step_without_callback(ask: Any, active: list[str]) -> None:
+    sagas = Sagas()
+    sagas.begin(called=("a",), ask=ask, undo="in_order")
+    sagas.do(c.VoteTransaction(1, {"a": "commit", "b": "abort"}))
+    assert sagas.active() == active
+    sagas.do(c.AcknowledgeTransaction(1, "b"))
+    assert sagas.active() == ["a"]
+
+
+def test_undo_in_order_does_not_order_confirmations() -> None:
+    sagas = Sagas()
+    sagas.begin(ask="at_once", undo="in_order")
+    sagas.do(c.VoteTransaction(1, dict.fromkeys(NAMES, "commit")))
+    assert sagas.active() == list(NAMES)
+
+
+def test_ask_again_is_no_failure_and_does_not_delay_the_undo() -> None:
+    sagas = Sagas()
+    sagas.begin(vote_attempts=1)
+    reports = (c.AttemptReport(202, ongoing=True),)
+    sagas.do(c.NoteCallbacks((c.CallbackNote(1, "a", 0, 60_000, "202", True, reports),)))
+    assert sagas.do(c.RollbackTransaction(1)).reason == "rollback"
+    step = sagas.view().participants["a"]
+    assert step.callback is not None
+    assert (step.callback.next_in, step.attempts[0].failed) == (0, False)
+
+
+def test_repr_of_options_hides_header_values() -> None:
+    assert "secret" not in repr(c.CallbackOptions(headers={"Authorization": "secret"}))
