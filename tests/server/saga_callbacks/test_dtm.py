@@ -12,7 +12,7 @@ from yarl import URL
 from raftcoord.commands import LEVELS, RetryCallbacks, RollbackTransaction, bounds, level_of
 from raftcoord.machine.fork import Successor
 from raftcoord.server.app import build
-from raftcoord.server.config.config import HttpConfig
+from raftcoord.server.config.config import DtmConfig, HttpConfig
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.auth import Auth
@@ -31,14 +31,17 @@ CHECK = {"query_prepared": "http://r/check"}
 class Dtm(Leader):
     """Leader that serves dtm's routes, with branches that respond as scripted in `responses`."""
 
-    def __init__(self, enabled: bool = True) -> None:
+    def __init__(
+        self, enabled: bool = True, level: int = LEVELS.highest, **settings: float
+    ) -> None:
         super().__init__()
-        self.node.append(features(LEVELS).raising(LEVELS.highest))
+        self.node.append(features(LEVELS).raising(level))
         self.responses: dict[str, tuple[Any, ...]] = {}
         self.sent: list[HttpRequest] = []
         self.sender.send = self._branch
         allowed, auth = AllowList(["http://r/"]), Auth(simple="legacy")
-        context = AppContext(self.gateway, self.node.status, allowed, auth=auth)
+        config = DtmConfig(**settings)
+        context = AppContext(self.gateway, self.node.status, allowed, auth=auth, dtm=config)
         app = build(context, revision=int, incident=str, dtm_protocol=enabled)
         self._http = HttpServer(app, limit=100)
 
@@ -299,11 +302,11 @@ async def test_unsupported_and_invalid_requests_name_the_cause(dtm: Dtm) -> None
         "protocol": {"protocol": "grpc"},
         "topic": {"own": [{"action": "topic://a"}]},
         "not an http": {"own": [{"action": "r:9/busi.Busi/Do"}]},
-        "retry_limit": {"retry_limit": 3},
-        "passthrough_headers": {"passthrough_headers": ["a"]},
         "'host'": {"branch_headers": {"host": "other"}},
         "'a'": {"branch_headers": {"a": "b\r\nc: d"}},
-        "orders": {"custom_data": '{"orders": {"0": [0]}}'},
+        "cycle": {"custom_data": '{"orders": {"0": [0]}}'},
+        "unknown step": {"custom_data": '{"orders": {"0": [-1]}}'},
+        "branch_headers": {"branch_headers": ["a"]},
         "custom_data": {"custom_data": "{"},
         "each step": {"payloads": ["", ""]},
         "131072": {"payloads": ["x" * bounds.DTM_BYTES]},
@@ -353,12 +356,14 @@ async def test_access_control_and_hidden_headers(dtm: Dtm) -> None:
 
 @in_skipped_time
 async def test_it_needs_the_configuration_key_and_feature_level() -> None:
-    default, dtm = Dtm(enabled=HttpConfig().dtm), Dtm()
+    default, dtm = Dtm(enabled=HttpConfig().dtm), Dtm(level=3)
     assert await default.call("submit", "saga", 1) == 404
     assert "http.dtm_protocol" in default.text
     assert await dtm.call("prepare", "tcc") == await dtm.call("abort", "tcc") == 200
     assert await dtm.register(1) == 409
     assert [level_of(entry) for entry in dtm.node.entries[-3:]] == [3, 3, 3]
+    await dtm.call("submit", "saga", gid="other", retry_limit=1)
+    assert level_of(dtm.node.entries[-1]) == 4
 
 
 @in_skipped_time
@@ -410,3 +415,15 @@ async def test_the_check_backs_of_submitted_messages_do_not_pile_up() -> None:
     await dtm.after(1)
     assert dtm.notifier.attempts == {("commit", "ok"): 2 * notifier.SLACK}
     assert len(dtm.notifier._plans) <= len(dtm.notifier._due) < 1.5 * notifier.SLACK
+
+
+@in_skipped_time
+async def test_wait_result_outlasts_the_branch_timeout() -> None:
+    dtm = Dtm(branch_timeout=15)
+
+    async def send(request: HttpRequest) -> HttpResponse:
+        await asyncio.sleep(14)
+        return HttpResponse(200)
+
+    dtm.sender.send = send
+    assert await dtm.call("submit", "saga", 1, wait_result=True) == 200

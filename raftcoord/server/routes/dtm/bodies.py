@@ -1,12 +1,16 @@
 """Request bodies of dtm's clients, and their translation into commands.
 
-Like dtm, the decoders accept null for a default and skip unknown fields, because clients serialize
-their whole transaction object. A field that dtm would act on is implemented or rejected.
+Like dtm, the decoders accept null for a default at any depth, and skip unknown fields and those of
+another `trans_type`: clients serialize their whole transaction object, and PHP's keeps the fields
+of the previous transaction. A field that dtm would act on is implemented or rejected.
 """
 
 import re
+from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
+from typing import Annotated
 
-from msgspec import DecodeError, Struct, json
+from msgspec import DecodeError, Meta, Raw, Struct, json
 
 from raftcoord.commands import (
     AbortDtm,
@@ -17,6 +21,7 @@ from raftcoord.commands import (
     RegisterDtmBranch,
     bounds,
 )
+from raftcoord.commands.versions import STEP_DETAILS, TRACKED
 from raftcoord.errors import Malformed
 from raftcoord.machine.transactions.dtm import KEY_PREFIX
 from raftcoord.server.context import AppContext
@@ -25,12 +30,14 @@ from raftcoord.server.handling.bodies import Body
 from raftcoord.server.routes.transactions import check_url
 from raftcoord.server.saga_callbacks.urls import AllowList
 
-MAX_REQUEST_TIMEOUT = 600_000
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")  # RFC 9110 §5.6.2
 _RESERVED_HEADER = re.compile(
     "Host|Connection|Content-Length|(Transfer|Accept)-Encoding|Expect|Upgrade|Raftcoord-.*"
 )
 """Headers that would change the receiver or the framing, or hide FAILURE by compression."""
+_Orders = dict[int, list[int] | None]
+_EmptyArray = Annotated[list[None], Meta(max_length=0)]
+"""PHP's encoding of an empty map."""
 
 
 class _Step(Struct, gc=False):
@@ -41,7 +48,7 @@ class _Step(Struct, gc=False):
 
 class _Custom(Struct, gc=False):
     concurrent: bool | None = None
-    orders: dict[int, list[int]] | None = None
+    orders: _Orders | _EmptyArray | None = None
     delay: float | None = None
 
 
@@ -50,8 +57,8 @@ class GlobalBody(Struct, gc=False):
 
     gid: str
     trans_type: str
-    steps: list[_Step] | None = None
-    payloads: list[str] | None = None
+    steps: list[_Step | None] | None = None
+    payloads: list[str | None] | None = None
     query_prepared: str | None = None
     custom_data: str | None = None
     rollback_reason: str | None = None
@@ -62,8 +69,8 @@ class GlobalBody(Struct, gc=False):
     retry_interval: float | None = None
     request_timeout: float | None = None
     retry_limit: int | None = None
-    branch_headers: dict[str, str] | None = None
-    passthrough_headers: list[str] | None = None
+    retry_count: int | None = None
+    branch_headers: dict[str, str | None] | _EmptyArray | None = None
 
 
 class BranchBody(Struct, gc=False):
@@ -77,7 +84,18 @@ class BranchBody(Struct, gc=False):
     cancel: str | None = None
 
 
-GLOBAL = Body(GlobalBody, "as in dtm")
+class _AnyCase(Body[GlobalBody]):
+    """Decoder that matches field names in any case, as Go does. It must not skip `Steps`."""
+
+    def decode(self, data: bytes, *, msgpack: bool) -> GlobalBody:
+        with suppress(DecodeError, UnicodeError, RecursionError):  # the base class reports them
+            given = json.decode(data, type=dict[str, Raw])
+            if not all(map(str.islower, given)):
+                data = json.encode({name.lower(): value for name, value in given.items()})
+        return super().decode(data, msgpack=msgpack)
+
+
+GLOBAL = _AnyCase(GlobalBody, "as in dtm")
 BRANCH = Body(BranchBody, "a string")
 
 
@@ -86,10 +104,6 @@ def begin_command(body: GlobalBody, context: AppContext, *, submit: bool) -> Beg
     kind = _kind(body.trans_type, ("saga", "tcc", "msg") if submit else ("tcc", "msg"))
     if body.protocol not in (None, "", "http"):
         raise _invalid("protocol", "is not supported", "http")
-    if body.retry_limit:
-        raise _invalid("retry_limit", "is not supported", "timeout_to_fail instead")
-    if body.passthrough_headers:
-        raise _invalid("passthrough_headers", "is not supported", "branch_headers instead")
     query_prepared = ""
     if kind == "msg" and not submit:
         query_prepared = _url(context.callbacks, "query_prepared", body.query_prepared)
@@ -101,13 +115,23 @@ def begin_command(body: GlobalBody, context: AppContext, *, submit: bool) -> Beg
         _duration("delay", custom.delay if kind == "msg" else 0, bounds.ASK_TIMEOUT),
         _duration("retry_interval", body.retry_interval, bounds.TRANSACTION_TIMEOUT),
         request_timeout(body),
-        _headers(body.branch_headers or {}),
+        _headers(body.branch_headers if isinstance(body.branch_headers, dict) else {}),
     )
     longest = bounds.TRANSACTION_TIMEOUT if kind == "msg" else bounds.ASK_TIMEOUT
     timeout = _duration("timeout_to_fail", body.timeout_to_fail, longest)
-    branches = () if kind == "tcc" else _branches(body, custom.orders or {}, context.callbacks)
-    gid, nonce = check_gid(body.gid), int.from_bytes(context.random_bytes(7))
-    return BeginDtm(gid, kind, submit, branches, options, timeout, query_prepared, nonce)
+    orders = custom.orders if kind == "saga" and isinstance(custom.orders, dict) else {}
+    return BeginDtm(
+        check_gid(body.gid),
+        kind,
+        submit,
+        () if kind == "tcc" else _branches(body, orders, context.callbacks),
+        options,
+        timeout,
+        query_prepared,
+        nonce=int.from_bytes(context.random_bytes(7)),
+        retention=_retention(context),
+        vote_attempts=_vote_attempts(body) if kind == "saga" else 0,
+    )
 
 
 def register_command(body: BranchBody, allowed: AllowList) -> RegisterDtmBranch:
@@ -137,7 +161,28 @@ def check_gid(gid: str) -> str:
 
 def request_timeout(body: GlobalBody) -> int:
     """Return `request_timeout` in milliseconds, or 0. Raises Malformed."""
-    return _duration("request_timeout", body.request_timeout, MAX_REQUEST_TIMEOUT)
+    # Node.js applies the same number as milliseconds, so its users set thousands.
+    seconds = min(body.request_timeout or 0, bounds.REQUEST_TIMEOUT / 1000)
+    return _duration("request_timeout", seconds, bounds.REQUEST_TIMEOUT)
+
+
+def _retention(context: AppContext) -> int | None:
+    """Return `dtm.retention` in milliseconds, or None for the state machine's default.
+
+    An upgrade must not stop the transactions that the old level serves, so they get the default. A
+    cluster below `TRACKED` serves none: it may be new, and then the command waits for its level.
+    """
+    retention = round(context.dtm.retention * 1000)
+    upgrading = TRACKED <= context.machine.level < STEP_DETAILS
+    return None if upgrading or retention == bounds.RETENTION else retention
+
+
+def _vote_attempts(body: GlobalBody) -> int:
+    """Return the number of attempts that `retry_limit` allows, or 0 for no limit."""
+    if body.retry_limit is None or body.retry_limit <= 0:
+        return 0
+    retries = max(body.retry_limit - (body.retry_count or 0), 0)
+    return min(1 + retries, bounds.VOTE_ATTEMPTS)
 
 
 def _kind(given: str, supported: tuple[DtmType, ...]) -> DtmType:
@@ -155,33 +200,42 @@ def _custom(text: str | None) -> _Custom:
         raise _invalid("custom_data", f"cannot be read: {error}", allowed) from None
 
 
-def _branches(
-    body: GlobalBody, orders: dict[int, list[int]], allowed: AllowList
-) -> tuple[DtmBranch, ...]:
-    steps = body.steps or []
-    fields.number("steps", len(steps), 0, bounds.DTM_BRANCHES)
-    payloads = body.payloads or [step.data or "" for step in steps]  # older clients send `data`
+def _branches(body: GlobalBody, orders: _Orders, allowed: AllowList) -> tuple[DtmBranch, ...]:
+    fields.number("steps", len(body.steps or ()), 0, bounds.DTM_BRANCHES)
+    steps = [step or _Step() for step in body.steps or ()]
+    payloads = body.payloads or [step.data for step in steps]  # older clients send `data`
     if len(payloads) != len(steps):
         raise _invalid("payloads", f"has {len(payloads)} entries", "one for each step")
-    if not all(
-        0 <= min(before) <= max(before) < step < len(steps)
-        for step, before in orders.items()
-        if before
-    ):
-        raise _invalid("orders", "names a later or unknown step", "earlier steps, counted from 0")
-    branches: list[DtmBranch] = []
-    for position, (step, payload) in enumerate(zip(steps, payloads, strict=True)):
-        before = [branches[one] for one in set(orders.get(position, ()))]
-        branch = DtmBranch(
-            f"{position + 1:02}",
+    ids = [f"{position + 1:02}" for position in range(len(steps))]
+    before, has_undo = _predecessors(orders, len(steps)), body.trans_type == "saga"
+    branches = tuple(
+        DtmBranch(
+            ids[position],
             _url(allowed, f"steps[{position}].action", step.action),
-            _url(allowed, f"steps[{position}].compensate", step.compensate),
-            payload.encode(),
-            tuple(sorted({name for one in before for name in (one.id, *one.after)})),
+            _url(allowed, f"steps[{position}].compensate", step.compensate if has_undo else None),
+            (payloads[position] or "").encode(),
+            tuple(ids[one] for one in sorted(before.get(position, ()))),
         )
-        branches.append(branch)
+        for position, step in enumerate(steps)
+    )
     _check_bytes("payloads", sum(len(branch.payload) for branch in branches))
-    return tuple(branches)
+    return branches
+
+
+def _predecessors(orders: _Orders, steps: int) -> dict[int, set[int]]:
+    """Return step → the steps that must succeed before it, including indirect ones."""
+    direct = {step: set(before) for step, before in orders.items() if before}
+    if not set(direct).union(*direct.values()).issubset(range(steps)):
+        raise _invalid("orders", "names an unknown step", "steps, counted from 0")
+    found: dict[int, set[int]] = {}
+    try:
+        for step in TopologicalSorter(direct).static_order():
+            before = direct.get(step, set())
+            found[step] = before.union(*(found[one] for one in before))
+    except CycleError as error:
+        problem = f"has the cycle {error.args[1]}"
+        raise _invalid("orders", problem, "steps that do not wait for each other") from None
+    return found
 
 
 def _url(allowed: AllowList, field: str, url: str | None) -> str:
@@ -193,14 +247,14 @@ def _url(allowed: AllowList, field: str, url: str | None) -> str:
     return url
 
 
-def _headers(given: dict[str, str]) -> dict[str, str]:
+def _headers(given: dict[str, str | None]) -> dict[str, str]:
     _check_bytes("branch_headers", len(json.encode(given)))
     for name, value in given.items():
-        valid = _HEADER_NAME.fullmatch(name) and value.isprintable()
+        valid = _HEADER_NAME.fullmatch(name) and (value or "").isprintable()
         if not valid or _RESERVED_HEADER.fullmatch(name.title()):
             problem = f"cannot set {name[: fields.MAX_QUOTED]!r}"
             raise _invalid("branch_headers", problem, "application headers with printable values")
-    return {name.title(): value for name, value in given.items()}
+    return {name.title(): value or "" for name, value in given.items()}
 
 
 def _check_bytes(field: str, size: int) -> None:

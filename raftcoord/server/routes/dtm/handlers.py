@@ -5,9 +5,12 @@ the state of a transaction produces those. All other errors keep their usual sta
 """
 
 import asyncio
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
+
+from msgspec import Raw
 
 from raftcoord.commands import AnyCommand, RegisterDtmBranch, TransactionAnswer
 from raftcoord.errors import (
@@ -20,6 +23,8 @@ from raftcoord.errors import (
 from raftcoord.machine.transactions.dtm import DtmTransaction
 from raftcoord.machine.transactions.dtm_plan import OPS
 from raftcoord.server.context import AppContext, submit
+from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
@@ -30,8 +35,14 @@ LEADER_TIMEOUT = 30.0
 """Seconds for which a request waits for a leader. dtm's clients do not retry."""
 RESULT_TIMEOUT = 10.0
 """Seconds for which `wait_result` waits if the client sets no `request_timeout`."""
+RESULT_MARGIN = 2.0
+"""Seconds by which that wait outlasts a longer `dtm.branch_timeout`, as in dtm."""
+MAX_ID = (1 << 31) - 1
+"""Largest `id` that the C# client can read. A restore continues above it."""
+_GID_PARAMETER = re.compile("(?:^|&)(gid=[^&]*)")
 _STATUS = {"SUCCESS": 200, "FAILURE": 409, "ONGOING": 425}
 _VOTED = {None: "prepared", "commit": "succeed", "abort": "failed"}
+_REASONS = {"vote": "a branch failed", "attempts": "a branch exceeded retry_limit"}
 
 
 async def new_gid(context: AppContext, request: Request) -> Response:
@@ -84,10 +95,13 @@ async def _execute_and_wait(
 ) -> Response:
     """Execute a command and, with `wait_result`, wait for the status `goal`."""
     now = asyncio.get_running_loop().time
+    default = max(RESULT_TIMEOUT, context.dtm.branch_timeout + RESULT_MARGIN)
     # The client applies `request_timeout` to this request too, so respond before it gives up.
-    deadline = now() + (0.9 * bodies.request_timeout(body) / 1000 or RESULT_TIMEOUT)
+    deadline = now() + (0.9 * bodies.request_timeout(body) / 1000 or default)
     response = await _execute(context, request, command)
-    if not body.wait_result or response.status != _STATUS["SUCCESS"]:
+    accepted = response.status == _STATUS["SUCCESS"]
+    # A repeated submit of an aborted transaction gets the same reason as the first.
+    if not body.wait_result or not (accepted or response.status == _STATUS["FAILURE"]):
         return response
     found, began = None, now()
     # The command was executed, so an error must not report otherwise. A decision is final, so the
@@ -95,14 +109,16 @@ async def _execute_and_wait(
     with suppress(RaftcoordError):
         await context.gateway.reads.wait_for_revision(response.revision, deadline - now())
         while (found := context.machine.dtm.find(body.gid)) and found.record.forget_at is None:
-            if now() >= deadline or not context.gateway.is_open:
+            if not accepted or now() >= deadline or not context.gateway.is_open:
                 break
             await context.gateway.decisions.wait(found.number, deadline - now())
     request.waited += now() - began
-    if found is not None and found.plan.status(found.record) == goal:
-        return _result("SUCCESS")
     if found is not None and found.record.decision == "abort" and goal == "succeed":
         return _result("FAILURE", message=_rollback_reason(found))
+    if not accepted:
+        return response
+    if found is not None and found.plan.status(found.record) == goal:
+        return _result("SUCCESS")
     return _result("ONGOING", message="the transaction has not ended yet; query its status")
 
 
@@ -113,30 +129,40 @@ def _result(result: str, revision: int = 0, **fields: str) -> Response:
 
 async def query(context: AppContext, request: Request) -> Response:
     """Get a transaction and its branches."""
+    # dtm skips other parameters, and the PHP client sends any that its caller passes.
+    given = _GID_PARAMETER.search(request.query_string)
+    request.query_string = "" if given is None else given[1]
     gid = bodies.check_gid(request.query("gid").get("gid", ""))
     now = asyncio.get_running_loop().time
     deadline = now() + LEADER_TIMEOUT
     while True:
         try:
             found, revision = await context.gateway.read(lambda: context.machine.dtm.find(gid))
-            return Response(_view(found), revision, headers=NO_STORE)
+            break
         except NoLeader:
             if now() >= deadline:
                 raise
+    view: object = _view(found)
+    if not wants_msgpack(request.headers):
+        # The C# client takes this word for an error anywhere, even in a `rollback_reason`.
+        view = Raw(to_json(view).replace(b"FAILURE", rb"\u0046AILURE"))
+    return Response(view, revision, headers=NO_STORE)
 
 
 def _view(found: DtmTransaction | None) -> dict[str, Any]:
     if found is None:
         return {"transaction": None, "branches": []}
-    number, record, plan, *_ = found
+    record, plan = found.record, found.plan
     transaction = {
-        "id": number,
+        "id": found.number if found.number <= MAX_ID else 0,
         "gid": plan.gid,
         "trans_type": plan.kind,
         "status": plan.status(record),
         "protocol": "http",
         "concurrent": plan.options.concurrent,
     }
+    if found.shrunk:
+        transaction["shrunk"] = True
     if plan.query_prepared:
         transaction["query_prepared"] = plan.query_prepared
     if record.decision == "abort":
@@ -167,8 +193,10 @@ def _operations(found: DtmTransaction) -> Iterator[dict[str, Any]]:
 def _rollback_reason(found: DtmTransaction) -> str:
     for participant in found.record.participants:
         if participant.vote == "abort":
-            return f"branch {participant.name} failed"
-    return found.plan.reason or str(found.record.reason)
+            text = found.refusal and found.refusal[1]
+            return f"branch {participant.name} failed" + (f": {text}" if text else "")
+    reason = str(found.record.reason)
+    return found.plan.reason or _REASONS.get(reason, reason)
 
 
 ROUTES = (
