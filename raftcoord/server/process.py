@@ -18,7 +18,7 @@ from raftcoord.consensus.settings import CoreSettings, Start
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.app import build
-from raftcoord.server.config.config import Config, LimitsConfig
+from raftcoord.server.config.config import CallbacksConfig, Config, LimitsConfig
 from raftcoord.server.config.logs import configure
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.server import HttpServer
@@ -42,6 +42,7 @@ from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.operations.traces import Traces, open_traces
+from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import AddressPolicy, HttpSender, Sender
 from raftcoord.server.saga_callbacks.urls import AllowList
@@ -259,6 +260,7 @@ class Process:
             environment.random,
             cluster=config.cluster,
             secret=callbacks.secret,
+            dtm_timeout=config.dtm.branch_timeout,
         )
         self.members = Members(self.node, self.gateway)
         self.restarts = Restarts(self.node, self.gateway, environment)
@@ -326,8 +328,11 @@ class Process:
             self.audit.gateway, self.audit.boot = name, boot
             self.audit.client_request_id = self.gateway.client_request_id
         self.gateway.open(self.node, name, boot)
-        self.notifier.open()
-        limits, available = self.config.limits, _connection_limit()
+        limits, callbacks = self.config.limits, self.config.callbacks
+        available = _connection_limit()
+        concurrency = callback_concurrency(callbacks, available)
+        self.notifier.open(concurrency, callbacks.concurrency_per_url)
+        available -= concurrency if callbacks.allow else 0
         self.http_server = HttpServer(
             self.app,
             limit=min(limits.connections or available, available),
@@ -428,7 +433,7 @@ def _host_names(config: Config) -> set[str]:
 
 
 def _connection_limit() -> int:
-    """Raise the open-file limit as far as allowed; return the share for client connections."""
+    """Raise the open-file limit as far as allowed; return the share for clients and callbacks."""
     import resource  # not available on Windows
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -437,6 +442,15 @@ def _connection_limit() -> int:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
         soft = wanted
     return max(64, (MAX_FILES if soft == resource.RLIM_INFINITY else soft) - RESERVED_FILES)
+
+
+def callback_concurrency(callbacks: CallbacksConfig, connections: int) -> int:
+    """Return how many of the node's connections callbacks may use; clients keep at least half."""
+    if callbacks.concurrency > connections // 2:
+        text = "callbacks.concurrency is reduced to %d; raise the open-file limit (ulimit -n)"
+        _log.warning(text, connections // 2)
+    wanted = callbacks.concurrency or min(MAX_CONCURRENT, connections // 4)
+    return min(wanted, connections // 2)
 
 
 def _bracketed(host: str) -> str:

@@ -66,7 +66,7 @@ MUTATIONS = (
     _saga(
         "results-not-passed-on",
         "A request carries only the latest result.",
-        Edit(f"{_DIALECT}._message", "in progress.results", "in progress.results[-1:]"),
+        Edit(f"{_DIALECT}._message", "data in progress.results", "data in progress.results[-1:]"),
     ),
     _saga(
         "accepted-counts-as-done",

@@ -332,7 +332,7 @@ KEYS = _table(
         "count",
         "maximum callbacks in progress; 0 derives it from the open-file limit",
         default=0,
-        high=65_536,
+        high=16_384,
     ),
     Key(
         "callbacks",
@@ -340,7 +340,7 @@ KEYS = _table(
         "count",
         "maximum callbacks in progress per URL without its query; 0 adapts it to the responses",
         default=0,
-        high=65_536,
+        high=16_384,
     ),
     Key(
         "dtm",

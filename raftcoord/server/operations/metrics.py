@@ -41,9 +41,9 @@ Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 _LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
 _PROCESS: Final = ProcessCollector(registry=None)
 _ATTEMPTS: Final = {
-    "vote": ("ok", "refused", "failed"),
-    "commit": ("ok", "failed"),
-    "abort": ("ok", "failed"),
+    "vote": ("ok", "refused", "ongoing", "failed"),
+    "commit": ("ok", "ongoing", "failed"),
+    "abort": ("ok", "ongoing", "failed"),
 }
 """Outcomes by phase. All are exported from the start, so that `rate` sees the first failure."""
 

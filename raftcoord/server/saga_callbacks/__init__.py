@@ -6,9 +6,13 @@ and retries them. The order of the steps is a rule of the state machine
 (`raftcoord.machine.transactions.steps`).
 
 - `notifier`: schedules and retries saga steps, undos and other callbacks.
+- `requester`: makes one attempt, follows its redirects, and describes its outcome.
 - `messages`: builds and signs a request, and interprets its response.
 - `dtm`: requests and responses in dtm's format.
-- `limits`: the limits on concurrent requests.
+- `retries`: the intervals between attempts.
+- `limits`: the adaptive limits on concurrent requests.
+- `notes`: writes failed attempts to the replicated log, in batches.
+- `outages`: logs the endpoints that fail.
 - `sender`: the HTTP client, and the IP addresses it may connect to.
 - `urls`: URL validation and the operator's allow list.
 """

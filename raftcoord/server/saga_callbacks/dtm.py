@@ -8,20 +8,23 @@ from urllib.parse import urlencode
 
 from raftcoord.machine.transactions.dtm_plan import OPS, DtmPlan
 from raftcoord.server.saga_callbacks.messages import Attempt, InProgress, Verdict
+from raftcoord.server.saga_callbacks.retries import Backoff
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 
 RETRY_INTERVAL = 10_000
-REQUEST_TIMEOUT = 3_000
-"""dtm's defaults, in milliseconds."""
+"""dtm's default, in milliseconds."""
 
 
 class DtmDialect:
-    """Callbacks of one transaction in dtm's format."""
+    """Callbacks of one transaction in dtm's format. `timeout` is `dtm.branch_timeout`."""
 
-    def __init__(self, plan: DtmPlan) -> None:
+    def __init__(self, plan: DtmPlan, timeout: float) -> None:
         self._plan = plan
-        default = min(plan.timeout or RETRY_INTERVAL, RETRY_INTERVAL)
-        self.min_backoff = (plan.options.retry_interval or default) / 1000
+        self.timeout = timeout
+
+    def backoff(self, attempt: Attempt) -> Backoff:
+        default = min(self._plan.timeout or RETRY_INTERVAL, RETRY_INTERVAL)
+        return Backoff.of(attempt.options, default / 1000)
 
     def request(self, attempt: Attempt) -> HttpRequest:
         plan = self._plan
@@ -34,9 +37,9 @@ class DtmDialect:
         return HttpRequest(
             "POST" if body else "GET",
             f"{attempt.url}{'&' if '?' in attempt.url else '?'}{query}",
-            {"Content-Type": "application/json", "User-Agent": "raftcoord", **plan.options.headers},
+            attempt.headers(),
             body,
-            (plan.options.request_timeout or REQUEST_TIMEOUT) / 1000,
+            attempt.timeout,
         )
 
     def verdict(self, attempt: Attempt, response: HttpResponse) -> Verdict:

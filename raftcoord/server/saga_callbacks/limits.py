@@ -1,63 +1,198 @@
-"""Limits on concurrent requests, so that a hanging participant delays no other.
+"""Limits on concurrent requests, which follow each participant's health.
 
-A request takes a slot of its endpoint (the URL without its query), then one of its receiver (the
-URL's origin), then one of the node. A hanging endpoint thus leaves most slots of its receiver free,
-which matters if several services share a reverse proxy.
+A request takes one slot of each of these groups, in this order, and waits while one is full:
+
+| group       | requests with the same                       | slots                             |
+|-------------|----------------------------------------------|-----------------------------------|
+| endpoint    | URL without its query, participant and phase | from 16 to half of the node's     |
+| participant | origin and participant                       | from 64 to half of the node's     |
+| receiver    | origin                                       | three quarters of the node's      |
+| node        |                                              | `callbacks.concurrency`           |
+
+A hanging participant thus leaves slots to the others, even if they share its host or URL, or if it
+has ids in its paths.
+
+The first two limits adapt like TCP's congestion window: they double per round trip while requests
+wait (RFC 5681 §3.1), and decay while they are not used (RFC 7661). An idle group is deleted.
 """
 
+import asyncio
 from collections import deque
-from collections.abc import Callable
-from typing import Generic, TypeVar
+from collections.abc import Callable, Hashable
+from typing import NamedTuple
 
-from raftcoord.server.saga_callbacks.urls import receiver
+from raftcoord.server.saga_callbacks.urls import endpoint, receiver
 
-MAX_PER_ENDPOINT = 16
-MAX_PER_RECEIVER = 64
-MAX_CONCURRENT = 512
+MIN_PER_ENDPOINT = 16
+MIN_PER_PARTICIPANT = 64
+MAX_CONCURRENT = 2_048
+"""Default for the node. It bounds memory: a request and its response can have 128 KiB each."""
+PENALTY = 10
+"""Slots that a sign of overload costs. A limit still grows if fewer than 1 in 11 requests fail."""
+STARTS_PER_TURN = 32
+"""Requests started per event-loop iteration, so that a backlog cannot delay Raft's heartbeats."""
 
-T = TypeVar("T")
-_Group = tuple[str, int]
-"""Name and limit of a group of slots."""
 
+class Health(NamedTuple):
+    """What one request has shown about its participant. Durations are in seconds.
 
-class RequestSlots(Generic[T]):
-    """Queues of requests that wait for slots, first in, first out.
-
-    Args:
-        start: called with a request and its URL once it has its slots. Call `release` when it ends.
+    Attributes:
+        overloaded: there was no response, or one that signals overload.
+        timeout: the request's time limit.
     """
 
-    def __init__(self, start: Callable[[T, str], None]) -> None:
-        self._start = start
-        self._used: dict[_Group, int] = {}
-        self._waiting: dict[_Group, deque[tuple[T, str]]] = {}
+    overloaded: bool
+    latency: float
+    timeout: float
 
-    def acquire(self, request: T, url: str, held: int = 0) -> None:
-        """Start a request, or queue it. `held` is the number of slots that it already has."""
-        for group in _groups(url)[held:]:
-            used, (_, limit) = self._used.get(group, 0), group
-            if used >= limit:
-                self._waiting.setdefault(group, deque()).append((request, url))
+
+class _GroupSpec(NamedTuple):
+    name: Hashable
+    lowest: int
+    highest: int
+
+
+class Ticket:
+    """A request's claim to its slots.
+
+    Attributes:
+        start: called once the request has all its slots.
+        held: the groups whose slot it has, each with its number of used slots at that time.
+    """
+
+    __slots__ = ("held", "specs", "start")
+
+    def __init__(self, specs: tuple[_GroupSpec, ...], start: Callable[["Ticket"], None]) -> None:
+        self.specs = specs
+        self.start = start
+        self.held: list[tuple[_Group, int]] = []
+
+    @property
+    def is_waiting(self) -> bool:
+        return len(self.held) < len(self.specs)
+
+
+class _Group:
+    """Slots with one limit, and the requests that wait for them, first in, first out.
+
+    Attributes:
+        base_latency: seconds that a response takes without a high concurrency.
+        responded_at, overloaded_at: event-loop times of the latest response and sign of overload.
+    """
+
+    base_latency = 0.0
+    responded_at = overloaded_at = float("-inf")
+
+    def __init__(self, spec: _GroupSpec) -> None:
+        self.spec = spec
+        self.limit: float = spec.lowest
+        self.used = 0
+        self.waiting: deque[Ticket] = deque()
+
+    def adapt(self, health: Health, concurrency: int, now: float) -> None:
+        """Adjust the limit after a request that began as one of `concurrency`."""
+        _, lowest, highest = self.spec
+        if health.overloaded:
+            self.overloaded_at = now
+            self.limit = max(self.limit - PENALTY, lowest)
+            return
+        self.responded_at = now
+        if concurrency <= lowest:
+            self.base_latency = health.latency
+        if self.waiting:
+            self.limit = min(self.limit + self._growth(health), highest)
+        elif self.limit > 2 * self.used:
+            self.limit = max(self.limit - 1, lowest)
+
+    def _growth(self, health: Health) -> float:
+        """Return the slots that a response gains.
+
+        A service with a fixed number of workers queues further requests, so its latency rises with
+        the limit. Doubling would lengthen that queue until a whole round of requests times out.
+        """
+        if health.latency <= max(1.5 * self.base_latency, health.timeout / 4):
+            return 1
+        return 1 / 8 if health.latency <= health.timeout / 2 else 0
+
+
+class RequestSlots:
+    """Slots of one leader.
+
+    Args:
+        total: slots of the node.
+        per_url: fixed slots of a URL without its query, which replace those of its endpoints; 0
+            for adaptive ones.
+    """
+
+    def __init__(self, total: int = MAX_CONCURRENT, per_url: int = 0) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._per_url = per_url
+        half = max(total // 2, per_url, 1)
+        self._endpoint = (per_url, per_url) if per_url else (min(MIN_PER_ENDPOINT, half), half)
+        self._participant = (min(max(MIN_PER_PARTICIPANT, 4 * per_url), half), half)
+        self._receiver = max(total * 3 // 4, half)
+        self._node = _GroupSpec(None, total, total)
+        self._groups: dict[Hashable, _Group] = {}
+        self._ready: deque[Ticket] = deque()
+        self._started = 0
+
+    def acquire(
+        self, url: str, participant: str, start: Callable[[Ticket], None], *, voting: bool
+    ) -> Ticket:
+        """Queue a request. `start` may be called before this returns; call `release` at the end."""
+        path, origin = endpoint(url), receiver(url)
+        specs = (
+            _GroupSpec((path,) if self._per_url else (path, participant, voting), *self._endpoint),
+            _GroupSpec((origin, participant), *self._participant),
+            _GroupSpec(origin, self._receiver, self._receiver),
+            self._node,
+        )
+        ticket = Ticket(specs, start)
+        self._advance(ticket)
+        return ticket
+
+    def release(self, ticket: Ticket, health: Health | None) -> None:
+        """Pass the slots of a request on. `health` is None if nothing was sent."""
+        now = self._loop.time()
+        for group, concurrency in reversed(ticket.held):
+            if health is not None:
+                group.adapt(health, concurrency, now)
+            group.used -= 1
+            while group.waiting and group.used + 1 <= group.limit:
+                self._advance(group.waiting.popleft())
+            if not group.used:
+                del self._groups[group.spec.name]
+
+    def is_healthy(self, ticket: Ticket, seconds: float) -> bool:
+        """Return whether a request's participant has responded lately, and without overload."""
+        group, since = self._groups.get(ticket.specs[1].name), self._loop.time() - seconds
+        return group is not None and group.overloaded_at < since <= group.responded_at
+
+    def close(self) -> None:
+        """Drop the requests that are about to start. Release no slot afterwards."""
+        self._ready.clear()
+
+    def _advance(self, ticket: Ticket) -> None:
+        for spec in ticket.specs[len(ticket.held) :]:
+            group = self._groups.get(spec.name)
+            if group is None:
+                group = self._groups[spec.name] = _Group(spec)
+            if group.used + 1 > group.limit:
+                group.waiting.append(ticket)
                 return
-            self._used[group] = used + 1
-        self._start(request, url)
+            group.used += 1
+            ticket.held.append((group, group.used))
+        self._ready.append(ticket)
+        self._start_ready()
 
-    def release(self, url: str) -> None:
-        """Pass each slot of a finished request to its next waiter."""
-        for held, group in reversed(list(enumerate(_groups(url), 1))):
-            waiting = self._waiting.get(group)
-            if waiting:
-                self.acquire(*waiting.popleft(), held)
-            elif self._used[group] > 1:
-                self._used[group] -= 1
-            else:
-                del self._used[group]
-                self._waiting.pop(group, None)
+    def _start_ready(self) -> None:
+        while self._ready and self._started < STARTS_PER_TURN:
+            if not self._started:
+                self._loop.call_soon(self._next_turn)
+            self._started += 1
+            ticket = self._ready.popleft()
+            ticket.start(ticket)
 
-
-def _groups(url: str) -> tuple[_Group, ...]:
-    return (
-        (f"endpoint {url.partition('?')[0]}", MAX_PER_ENDPOINT),
-        (receiver(url), MAX_PER_RECEIVER),
-        ("node", MAX_CONCURRENT),
-    )
+    def _next_turn(self) -> None:
+        self._started = 0
+        self._start_ready()

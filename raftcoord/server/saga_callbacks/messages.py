@@ -10,15 +10,21 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from raftcoord.commands import DROPPED_RESULT, Ask, Vote, bounds
+from raftcoord.commands import DROPPED_RESULT, STEP_DETAILS, Ask, CallbackOptions, Vote, bounds
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.server.saga_callbacks.sender import MAX_BODY, HttpRequest, HttpResponse, NotDelivered
+from raftcoord.server.saga_callbacks.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.saga_callbacks.sender import (
+    MAX_BODY,
+    TIMEOUT,
+    HttpRequest,
+    HttpResponse,
+    NotDelivered,
+)
 
 TIMESTAMP = "Raftcoord-Timestamp"
 SIGNATURE = "Raftcoord-Signature"
-MIN_BACKOFF = 1.0
-_VOTES: dict[int, Vote] = {200: "commit", 204: "commit", 409: "abort"}
+_VOTES: dict[int, Vote] = {200: "commit", 201: "commit", 204: "commit", 409: "abort"}
 
 
 class Attempt(NamedTuple):
@@ -28,6 +34,24 @@ class Attempt(NamedTuple):
     participant: str
     record: Transaction
     url: str
+    options: CallbackOptions
+    dialect: "Dialect"
+
+    @property
+    def timeout(self) -> float:
+        """Seconds to wait for the response."""
+        return self.options.request_timeout / 1000 or self.dialect.timeout
+
+    @property
+    def backoff(self) -> Backoff:
+        return self.dialect.backoff(self)
+
+    def headers(self) -> dict[str, str]:
+        """Return the default headers and those of the transaction, with names in title case."""
+        headers = {"Content-Type": "application/json", "User-Agent": "raftcoord"}
+        for name, value in (*self.options.trace.items(), *self.options.headers.items()):
+            headers[name.title()] = value
+        return headers
 
 
 class Verdict(NamedTuple):
@@ -38,14 +62,17 @@ class Verdict(NamedTuple):
 
 
 class InProgress(NotDelivered):
-    """The participant is still working, so the next attempt follows after the minimum backoff."""
+    """The participant is still working, which is no failure and does not lengthen the backoff."""
 
 
 class Dialect(Protocol):
     """Wire format of callbacks."""
 
-    min_backoff: float
-    """Seconds to wait after the first failure."""
+    timeout: float
+    """Default seconds to wait for a response."""
+
+    def backoff(self, attempt: Attempt) -> Backoff:
+        """Return the intervals between the attempts of this request."""
 
     def request(self, attempt: Attempt) -> HttpRequest:
         """Return the request to send."""
@@ -68,6 +95,7 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     ask: Ask | None = None
     uid: str | None = None
     results: dict[str, msgspec.Raw] | None = None
+    dropped_results: tuple[str, ...] = ()
 
 
 class NativeDialect:
@@ -79,7 +107,7 @@ class NativeDialect:
         time: returns the Unix time in seconds.
     """
 
-    min_backoff = MIN_BACKOFF
+    timeout = TIMEOUT
 
     def __init__(
         self, machine: Machine, cluster: str, secret: bytes, time: Callable[[], float]
@@ -89,26 +117,32 @@ class NativeDialect:
         self._secret = secret
         self._time = time
 
+    def backoff(self, attempt: Attempt) -> Backoff:
+        return Backoff.of(attempt.options, MIN_BACKOFF)
+
     def request(self, attempt: Attempt) -> HttpRequest:
         body = msgspec.json.encode(self._message(attempt))
-        headers = {
-            "Content-Type": "application/json",
-            "User-Agent": "raftcoord",
-            **sign(self._secret, int(self._time()), body),
-        }
-        return HttpRequest("POST", attempt.url, headers, body)
+        headers = attempt.headers() | sign(self._secret, int(self._time()), body)
+        headers["Content-Type"] = "application/json"
+        return HttpRequest("POST", attempt.url, headers, body, attempt.timeout)
 
     def verdict(self, attempt: Attempt, response: HttpResponse) -> Verdict:
         status = response.status
+        problem = f"the response status was {status}"
         if attempt.record.decision is None:
-            if status in _VOTES:
-                return Verdict(_VOTES[status], _result(response.body))
+            vote = "abort" if status in attempt.options.abort_on else _VOTES.get(status)
+            if vote is not None:
+                large = self._machine.level >= STEP_DETAILS
+                limit = bounds.STEP_RESULT_BYTES if large else bounds.RESULT_BYTES
+                return Verdict(vote, _result(response.body, limit))
+            if status == 202:
+                raise InProgress(problem)
         elif 200 <= status < 300:
             return Verdict()
-        raise NotDelivered(f"the response status was {status}")
+        raise NotDelivered(problem)
 
     def _message(self, attempt: Attempt) -> Message:
-        number, name, record, _ = attempt
+        number, name, record = attempt[:3]
         transactions = self._machine.transactions
         vote = next(item.vote for item in record.participants if item.name == name)
         cluster = transactions.begun_in(number) or self._cluster
@@ -126,11 +160,14 @@ class NativeDialect:
             ask=progress.ask,
             uid=progress.uid(number),
             results=results if progress.ask else None,
+            dropped_results=tuple(step for step, _ in progress.results if step not in results),
         )
 
 
-def _result(body: bytes) -> bytes | None:
+def _result(body: bytes, limit: int) -> bytes | None:
     """Return a body as compact JSON; None if it is not JSON, `DROPPED_RESULT` if over a limit."""
+    if not body:
+        return None
     if len(body) >= MAX_BODY:
         return DROPPED_RESULT
     try:
@@ -141,10 +178,11 @@ def _result(body: bytes) -> bytes | None:
         return None
     if value is None:
         return None
-    if bounds.meta_problem(value) is not None:
+    # Only the size as JSON counts. MessagePack takes at most 9 bytes for each 4 of JSON.
+    if bounds.meta_problem(value, 3 * limit) is not None:
         return DROPPED_RESULT
     result = msgspec.json.encode(value)
-    return result if len(result) <= bounds.RESULT_BYTES else DROPPED_RESULT
+    return result if len(result) <= limit else DROPPED_RESULT
 
 
 def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:

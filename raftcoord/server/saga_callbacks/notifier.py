@@ -7,10 +7,8 @@ The state machine determines whose turn it is (`Transactions.active`). A new lea
 those callbacks, and each later event of a transaction schedules its next ones. A leader has at most
 one request in progress per participant of a transaction.
 
-A vote or acknowledgement in the response is written to the log. Any other outcome is retried with
-exponential backoff. Failures are written to the log too, so that the next leader continues the
-backoff. All failures within a second share one entry, and a callback that fails for a whole day
-costs about 330 notes.
+A vote or acknowledgement in the response is written to the log. Any other outcome is retried, and
+noted in the log so that the next leader continues the backoff (`notes`).
 
 Delivery stops as soon as the node loses leadership. A deposed leader that has not noticed yet may
 still send requests. They reflect committed state, so at worst they arrive twice or late. A slow
@@ -18,49 +16,39 @@ network has the same effect, which is why participants need a barrier (docs/call
 """
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Protocol
 
 from raftcoord.commands import (
     DROPPED_RESULT,
+    STEP_DETAILS,
     AcknowledgeTransaction,
     AnyCommand,
+    AttemptReport,
     CallbackNote,
-    NoteCallbacks,
     VoteTransaction,
     bounds,
 )
-from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
+from raftcoord.server.config.config import DtmConfig
 from raftcoord.server.saga_callbacks.dtm import DtmDialect
-from raftcoord.server.saga_callbacks.limits import RequestSlots
-from raftcoord.server.saga_callbacks.messages import (
-    MIN_BACKOFF,
-    Attempt,
-    Dialect,
-    InProgress,
-    NativeDialect,
-    Verdict,
-)
-from raftcoord.server.saga_callbacks.sender import NotDelivered, Sender
-from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
+from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT, Health, RequestSlots, Ticket
+from raftcoord.server.saga_callbacks.messages import Attempt, NativeDialect, Verdict
+from raftcoord.server.saga_callbacks.notes import CLUSTER_CALLER, NOTE_DELAY, Log, NoteWriter
+from raftcoord.server.saga_callbacks.outages import OutageLog
+from raftcoord.server.saga_callbacks.requester import Outcome, Requester
+from raftcoord.server.saga_callbacks.sender import Sender
+from raftcoord.server.saga_callbacks.urls import AllowList
 
-_log = logging.getLogger("raftcoord.callbacks")
-
-CLUSTER_CALLER = Caller(OPERATOR)
-"""Caller of the commands that the cluster issues itself, which need no role."""
-MAX_BACKOFF = 300.0
-"""Seconds at which the retry backoff stops growing."""
-NOTE_DELAY = 1.0
-"""Seconds for which failures are collected into one log entry."""
+POLL_NOTE_INTERVAL = 60.0
+"""Seconds between the notes about a participant that keeps responding that it needs more time."""
 PLAN_CHUNK = 200
 """Callbacks that a new leader schedules per event-loop iteration."""
 SLACK = 64
@@ -83,16 +71,6 @@ class Leader(Protocol):
         """Cluster time in milliseconds."""
 
 
-class Log(Protocol):
-    """The part of `Gateway` that the notifier uses."""
-
-    async def submit(self, command: AnyCommand, *, caller: Caller) -> CommandResult:
-        """Execute a command and return the state machine's reply."""
-
-    def send(self, command: AnyCommand, on_done: OnDone) -> object:
-        """Execute a command and pass its outcome to `on_done`."""
-
-
 @dataclass(slots=True)
 class _Plan:
     """Schedule of one pending callback.
@@ -100,23 +78,22 @@ class _Plan:
     Attributes:
         voting: the callback requests a vote. The decision gets a new plan.
         attempts: number of failed attempts.
-        error: error of the last attempt.
-        when: event-loop time of the next attempt.
+        unrecorded: successful attempts whose outcome could not be written. They lengthen the
+            backoff too, but are not the participant's failures.
         number: identifies the valid entry in the `_due` heap; 0 while an attempt is queued or in
             progress.
         sending: an attempt is in progress.
-        ongoing: attempts to which the participant responded that it is still working.
         retry: a caller requested a retry during the attempt, so a failure skips the backoff.
+        quiet_until: event-loop time before which a request for more time is not noted again.
     """
 
     voting: bool
     attempts: int
-    error: str = ""
-    when: float = 0.0
+    unrecorded: int = 0
     number: int = 0
     sending: bool = False
-    ongoing: int = 0
     retry: bool = False
+    quiet_until: float = float("-inf")
 
 
 class DecisionNotifier:
@@ -127,9 +104,10 @@ class DecisionNotifier:
         random: returns numbers in [0, 1), used as jitter for retries.
         cluster: cluster name, included in every message.
         secret: key for signing the messages.
+        dtm_timeout: default seconds to wait for the response of a dtm branch.
 
     Attributes:
-        attempts: requests sent, by phase (vote, commit, abort) and outcome (ok, refused, failed).
+        attempts: requests sent, by phase (vote, commit, abort) and `Outcome.label`.
     """
 
     def __init__(
@@ -143,33 +121,40 @@ class DecisionNotifier:
         *,
         cluster: str,
         secret: bytes,
+        dtm_timeout: float = DtmConfig.branch_timeout,
     ) -> None:
         self._machine = machine
         self._node = node
         self._log = log
         self._sender = sender
-        self._allowed = allowed
+        self._requester = Requester(sender, allowed)
+        self._outages = OutageLog()
+        self._dtm_timeout = dtm_timeout
         self._random = random
         self._native = NativeDialect(machine, cluster, secret, sender.time)
         self.attempts: Counter[tuple[str, str]] = Counter()
         self._opened = False
         self._active = False
-        self._clear()
 
     def _clear(self) -> None:
         self._plans: dict[Key, _Plan] = {}
         self._due: list[tuple[float, int, Key]] = []
         self._count = 0
-        self._slots = RequestSlots(self._start)
-        self._in_flight: dict[asyncio.Task[None], str] = {}
-        self._unnoted: dict[Key, None] = {}
+        self._slots = RequestSlots(*self._limits)
+        self._notes = NoteWriter(self._log, self._keeps_reports)
+        self._in_flight: dict[asyncio.Task[Health | None], Ticket] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
+
+    def _keeps_reports(self) -> bool:
+        return self._machine.level >= STEP_DETAILS
 
     # Notifications from the node.
 
-    def open(self) -> None:
-        """Enable the notifier. Call this once the gateway accepts commands."""
+    def open(self, concurrency: int = MAX_CONCURRENT, per_url: int = 0) -> None:
+        """Enable the notifier, with the limits of `RequestSlots`, once the gateway is open."""
         self._loop = asyncio.get_running_loop()
+        self._limits = concurrency, per_url
+        self._clear()
         self._opened = True
         self.leader_changed()
 
@@ -202,12 +187,11 @@ class DecisionNotifier:
 
     def _stop(self) -> None:
         self._active = False
-        tasks, timers = list(self._in_flight), list(self._timers.values())
+        self._slots.close()
+        self._notes.close()
+        for pending in (*self._timers.values(), *self._in_flight):
+            pending.cancel()
         self._clear()
-        for timer in timers:
-            timer.cancel()
-        for task in tasks:
-            task.cancel()
 
     # Scheduling.
 
@@ -242,9 +226,11 @@ class DecisionNotifier:
         self._plan_in(max(callback.due - self._node.cluster_time, 0) / 1000, key, plan)
 
     def _plan_in(self, seconds: float, key: Key, plan: _Plan) -> None:
-        self._count += 1
-        plan.number, plan.when = self._count, self._loop.time() + seconds
-        heappush(self._due, (plan.when, self._count, key))
+        if not seconds:
+            self._enqueue(key, plan)
+            return
+        plan.number = self._count = self._count + 1
+        heappush(self._due, (self._loop.time() + seconds, self._count, key))
         if len(self._due) > 2 * len(self._machine.transactions.callbacks.table) + SLACK:
             # An obsolete entry would stay until its time, which can be days away.
             self._due = [entry for entry in self._due if self._current(*entry[1:]) is not None]
@@ -276,134 +262,161 @@ class DecisionNotifier:
         while self._due and self._due[0][0] <= now:
             _, number, key = heappop(self._due)
             if (plan := self._current(number, key)) is not None:
-                plan.number = 0
-                url = self._machine.transactions.callbacks.table[key].url
-                self._slots.acquire((key, plan), url)
+                self._enqueue(key, plan)
         self._arm()
 
-    def _start(self, queued: tuple[Key, _Plan], url: str) -> None:
-        task = self._loop.create_task(self._deliver(*queued))
-        self._in_flight[task] = url
+    def _enqueue(self, key: Key, plan: _Plan) -> None:
+        plan.number = 0
+        url = self._machine.transactions.callbacks.table[key].url
+        start = partial(self._start, key, plan)
+        ticket = self._slots.acquire(url, key[1], start, voting=plan.voting)
+        if ticket.is_waiting and (undo := self._blocking_undo(key, plan)) is not None:
+            self._loop.call_later(undo.timeout, self._check_overdue, key, plan, ticket)
+
+    def _blocking_undo(self, key: Key, plan: _Plan) -> Attempt | None:
+        """Return the planned attempt if it is an undo that still delays those of earlier steps."""
+        attempt = None if plan.voting or plan.attempts else self._attempt(key, plan)
+        return attempt if attempt is not None and _may_be_overtaken(attempt) else None
+
+    def _check_overdue(self, key: Key, plan: _Plan, ticket: Ticket) -> None:
+        """Count an undo as failed if it has spent its timeout behind requests that hang.
+
+        The undos of earlier steps would otherwise wait for the participant's whole backlog.
+        """
+        undo = self._blocking_undo(key, plan)
+        if undo is None or plan.number:
+            return
+        if self._slots.is_healthy(ticket, undo.timeout):
+            self._loop.call_later(undo.timeout, self._check_overdue, key, plan, ticket)
+            return
+        plan.attempts = 1
+        problem = f"no answer within {undo.timeout:g} s, including the wait behind other requests"
+        note = CallbackNote(*key, 1, 0, problem, reports=(AttemptReport(text=problem),))
+        self._notes.add(note, urgent=True)
+
+    def _start(self, key: Key, plan: _Plan, ticket: Ticket) -> None:
+        task = self._loop.create_task(self._deliver(key, plan))
+        self._in_flight[task] = ticket
         task.add_done_callback(self._on_task_done)
 
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        url = self._in_flight.pop(task, None)
-        if url is not None and not task.cancelled():
-            self._slots.release(url)
+    def _on_task_done(self, task: asyncio.Task[Health | None]) -> None:
+        ticket = self._in_flight.pop(task, None)
+        if ticket is not None and not task.cancelled():
+            health = None
+            try:
+                health = task.result()
+            finally:
+                self._slots.release(ticket, health)
 
     # Delivery.
 
-    def _attempt(self, key: Key) -> Attempt | None:
-        """Return the planned attempt, or None if the transaction has moved on."""
+    def _is_wanted(self, key: Key, plan: _Plan) -> bool:
+        """Return whether the transaction still waits for the planned request."""
         transactions, (number, name) = self._machine.transactions, key
-        if name not in transactions.active(number):
-            return None
-        record = transactions.table[number]
-        if (record.decision is None) != self._plans[key].voting:
-            return None
-        return Attempt(number, name, record, transactions.callbacks.table[key].url)
+        if self._plans.get(key) is not plan or name not in transactions.active(number):
+            return False
+        return (transactions.table[number].decision is None) == plan.voting
 
-    def _dialect(self, number: int) -> Dialect:
-        plan = self._machine.transactions.progress.plans.get(number)
-        return self._native if plan is None else DtmDialect(plan)
+    def _attempt(self, key: Key, plan: _Plan) -> Attempt | None:
+        """Return the planned attempt, or None if the transaction has moved on."""
+        if not self._is_wanted(key, plan):
+            return None
+        transactions, number = self._machine.transactions, key[0]
+        dtm_plan = transactions.progress.plans.get(number)
+        return Attempt(
+            *key,
+            transactions.table[number],
+            transactions.callbacks.table[key].url,
+            transactions.options(number),
+            self._native if dtm_plan is None else DtmDialect(dtm_plan, self._dtm_timeout),
+        )
 
-    async def _deliver(self, key: Key, plan: _Plan) -> None:
+    async def _deliver(self, key: Key, plan: _Plan) -> Health | None:
+        """Make one attempt and schedule the next. Return what it showed about the participant."""
         if self._plans.get(key) is not plan:
-            return  # the decision has replaced it in the queue
-        plan.sending = True
-        attempt = self._attempt(key)
+            return None  # the decision has replaced it in the queue
+        attempt, health = self._attempt(key, plan), None
         if attempt is not None:
-            outcome, problem = "failed", "delivered, but the response was not recorded"
-            in_progress = False
-            try:
-                verdict = await self._request(attempt)
-                outcome = "refused" if verdict.vote == "abort" else "ok"
-                await self._record(attempt, verdict)
-            except NotDelivered as error:
-                problem, in_progress = str(error), isinstance(error, InProgress)
-            except RaftcoordError as error:
-                problem = f"delivered, but the response may not be recorded: {error.detail}"
-            except Exception as bug:  # noqa: BLE001  # other callbacks must continue
-                _log.exception("a callback failed: transaction %d, %s", *key)
-                problem = f"internal error: {type(bug).__name__}"
-            self.attempts[attempt.record.decision or "vote", outcome] += 1
-            if self._attempt(key) is not None:
-                self._failed(key, problem, in_progress)
-                return
+            if _is_exhausted(attempt, plan):
+                self._plan_in(NOTE_DELAY, key, plan)  # until its note aborts the transaction
+                return None
+            plan.sending = True
+            outcome = await self._requester.attempt(attempt)
+            health = outcome.health
+            pause = await self._settle(attempt, plan, outcome)
+            if pause is not None:
+                plan.retry = plan.sending = False
+                self._plan_in(pause, key, plan)
+                return health
         del self._plans[key]
         self._plan_active(key[0])
+        return health
 
-    async def _request(self, attempt: Attempt) -> Verdict:
-        """Send the request and interpret its response. Raises NotDelivered."""
-        try:
-            if not self._allowed.allows(attempt.url):
-                raise NotDelivered("callbacks.allow does not allow the URL any more")
-        except InvalidUrl as error:
-            raise NotDelivered(f"the URL {error}") from None
-        dialect = self._dialect(attempt.number)
-        return dialect.verdict(attempt, await self._sender.send(dialect.request(attempt)))
+    async def _settle(self, attempt: Attempt, plan: _Plan, outcome: Outcome) -> float | None:
+        """Record an outcome. Return the seconds until the next attempt; None if there is none."""
+        key, now = (attempt.number, attempt.participant), self._loop.time()
+        self.attempts[attempt.record.decision or "vote", outcome.label] += 1
+        if outcome.failed:
+            plan.attempts += 1
+            self._outages.failed(attempt.url, *key, outcome.problem, now)
+        else:
+            self._outages.succeeded(attempt.url)
+        if outcome.verdict is not None:
+            await self._notes.finish(*key, voting=plan.voting)
+            problem = await self._record(attempt, outcome.verdict, outcome.report)
+            if not self._is_wanted(key, plan):
+                return None
+            plan.unrecorded += 1
+            report = AttemptReport(outcome.report.status, problem[: bounds.CALLBACK_ERROR])
+            outcome = outcome._replace(problem=report.text, report=report)
+        pause = attempt.backoff.first
+        if not outcome.report.ongoing:
+            pause = attempt.backoff.after(plan.attempts + plan.unrecorded, self._random())
+        pause = 0 if plan.retry else max(pause, outcome.retry_after)
+        self._note(attempt, plan, outcome, pause)  # even after the decision, for the history
+        return pause if self._is_wanted(key, plan) else None
 
-    async def _record(self, attempt: Attempt, verdict: Verdict) -> None:
-        """Write a vote or acknowledgement to the log. Raises RaftcoordError if that is unsure."""
-        number, name, record, _ = attempt
+    def _note(self, attempt: Attempt, plan: _Plan, outcome: Outcome, pause: float) -> None:
+        now = self._loop.time()
+        if outcome.report.ongoing and now < plan.quiet_until:
+            return
+        plan.quiet_until = now + POLL_NOTE_INTERVAL if outcome.report.ongoing else now
+        note = CallbackNote(
+            attempt.number,
+            attempt.participant,
+            plan.attempts,
+            round(pause * 1000),
+            outcome.problem,
+            plan.voting,
+            (outcome.report,),
+        )
+        unblocks = plan.attempts == 1 and _may_be_overtaken(attempt)
+        self._notes.add(note, urgent=unblocks or _is_exhausted(attempt, plan))
+
+    async def _record(self, attempt: Attempt, verdict: Verdict, report: AttemptReport) -> str:
+        """Write a vote or acknowledgement to the log. Return the problem, in case that failed."""
+        number, name, record = attempt[:3]
+        kept = report if self._keeps_reports() else None
         command: AnyCommand
         if verdict.vote is None:
-            command = AcknowledgeTransaction(number, name, record.decision)
+            command = AcknowledgeTransaction(number, name, record.decision, kept)
         else:
             results = None if verdict.result is None else {name: verdict.result}
-            command = VoteTransaction(number, {name: verdict.vote}, results)
-        reply = (await self._log.submit(command, caller=CLUSTER_CALLER)).reply
+            command = VoteTransaction(number, {name: verdict.vote}, results, kept)
+        try:
+            reply = (await self._log.submit(command, caller=CLUSTER_CALLER)).reply
+        except RaftcoordError as error:
+            return f"delivered, but the response may not be recorded: {error.detail}"
         if isinstance(reply, LimitReached) and verdict.result:
             # The participant has done its part, so its vote counts even without the result.
-            await self._record(attempt, Verdict(verdict.vote, DROPPED_RESULT))
-
-    def _failed(self, key: Key, problem: str, in_progress: bool) -> None:
-        plan = self._plans[key]
-        plan.attempts += 1
-        plan.ongoing += in_progress
-        # The message may quote bytes of a malformed response, which the log could not encode.
-        plan.error = problem[: bounds.CALLBACK_ERROR].encode(errors="replace").decode()
-        first = self._dialect(key[0]).min_backoff
-        pause = (
-            first if in_progress else backoff(plan.attempts - plan.ongoing, self._random(), first)
-        )
-        self._plan_in(0 if plan.retry else pause, key, plan)
-        plan.retry = plan.sending = False
-        self._queue_note(key)
-
-    def _queue_note(self, key: Key) -> None:
-        """Queue a failure for the next `NoteCallbacks` command."""
-        self._unnoted[key] = None
-        if "notes" not in self._timers:
-            self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
-
-    def _write_notes(self) -> None:
-        """Write the queued failures to the log; queue them again if that fails."""
-        del self._timers["notes"]
-        now, notes = self._loop.time(), []
-        for key in list(islice(self._unnoted, bounds.CALLBACK_NOTES)):
-            del self._unnoted[key]
-            plan = self._plans.get(key)
-            if plan is not None and plan.error:
-                pause = max(round((plan.when - now) * 1000), 0)
-                notes.append(CallbackNote(*key, plan.attempts, pause, plan.error, plan.voting))
-        if self._unnoted:
-            self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
-
-        def on_done(outcome: CommandOutcome) -> None:
-            if not isinstance(outcome, CommandResult) and self._active:
-                for note in notes:
-                    self._queue_note((note.id, note.participant))
-
-        try:
-            self._log.send(NoteCallbacks(tuple(notes)), on_done)
-        except RaftcoordError as error:
-            on_done(error)
+            return await self._record(attempt, Verdict(verdict.vote, DROPPED_RESULT), report)
+        return "delivered, but the response was not recorded"
 
 
-def backoff(attempts: int, jitter: float, first: float = MIN_BACKOFF) -> float:
-    """Return the seconds to wait after this many failures. `jitter` is in [0, 1)."""
-    longest = max(first, MAX_BACKOFF)
-    middle = min(first * 2.0 ** min(attempts - 1, 16), longest)
-    low, high = 0.75 * middle, min(1.25 * middle, longest)
-    return low + (high - low) * jitter
+def _may_be_overtaken(attempt: Attempt) -> bool:
+    """Return whether this is an undo that stops delaying earlier steps once it has failed."""
+    return attempt.record.decision == "abort" and attempt.options.undo == "overtake"
+
+
+def _is_exhausted(attempt: Attempt, plan: _Plan) -> bool:
+    return plan.voting and 0 < attempt.options.vote_attempts <= plan.attempts

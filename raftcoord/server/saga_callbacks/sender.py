@@ -4,8 +4,9 @@ import asyncio
 import errno
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
 from aiohttp import (
@@ -13,6 +14,7 @@ from aiohttp import (
     ClientConnectorError,
     ClientError,
     ClientResponse,
+    ClientResponseError,
     ClientSession,
     ClientTimeout,
     DummyCookieJar,
@@ -21,9 +23,9 @@ from aiohttp import (
 from yarl import URL
 
 TIMEOUT = 10.0
-"""Seconds allowed for one whole attempt."""
-MAX_BODY = 16_384
-"""Bytes of a response that are read."""
+"""Default seconds allowed for one whole attempt."""
+MAX_BODY = 128 << 10
+"""Bytes of a response that are read. Escapes can make a result of 16 KiB six times as long."""
 KEEPALIVE = 1.5
 """Seconds for which an idle connection is reused. Gunicorn closes its side after 2."""
 _NAT64 = ip_network("64:ff9b::/96")
@@ -81,6 +83,7 @@ class HttpResponse(NamedTuple):
 
     status: int
     body: bytes = b""
+    headers: Mapping[str, str] = MappingProxyType({})
 
 
 class Sender(Protocol):
@@ -119,6 +122,8 @@ class HttpSender:
                     return await self._send_once(request)
         except TimeoutError:
             raise NotDelivered(f"no answer within {request.timeout:g} s") from None
+        except ClientResponseError as error:  # its own text has the URL's query
+            raise NotDelivered(f"the response is not valid HTTP: {error.message}") from error
         except (ClientError, OSError, ValueError) as error:
             raise NotDelivered(str(error) or type(error).__name__) from error
 
@@ -134,7 +139,7 @@ class HttpSender:
         async with self._session.request(
             method, URL(url), headers=headers, data=body or None, allow_redirects=False
         ) as response:
-            return HttpResponse(response.status, await _read_body(response))
+            return HttpResponse(response.status, await _read_body(response), response.headers)
 
     def _open(self) -> ClientSession:
         # The notifier limits concurrency. Responses are not decompressed, which bounds their cost.

@@ -6,6 +6,7 @@ disagree about the destination.
 
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 
 from yarl import URL
 
@@ -71,8 +72,32 @@ class AllowList:
         return any(_has_prefix(url, prefix, any_port) for prefix, any_port in self._all)
 
 
+def redirect_target(text: str, location: str) -> str:
+    """Return the URL to which a request for `text` is redirected.
+
+    Raises:
+        InvalidUrl: it has another origin, which must not get the request's headers.
+    """
+    if not location:
+        raise InvalidUrl("has no Location header")
+    try:
+        target = str(URL(text).join(URL(location)).with_fragment(None))
+        origin = receiver(target)
+    except ValueError:
+        raise InvalidUrl("is not a valid URL") from None
+    if origin != receiver(text):
+        raise InvalidUrl(f"leads to another origin, {origin}")
+    return target
+
+
+def endpoint(text: str) -> str:
+    """Return the URL without its query."""
+    return text.partition("?")[0]
+
+
+@lru_cache(maxsize=1_024)
 def receiver(text: str) -> str:
-    """Return the URL's origin. Requests to one origin share a concurrency limit."""
+    """Return the URL's origin."""
     url = URL(text)
     return f"{url.scheme}://{_host(url)}:{url.port}"
 

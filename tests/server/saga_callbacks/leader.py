@@ -8,13 +8,22 @@ from typing import Any
 
 import msgspec
 
-from raftcoord.commands import AnyCommand, BeginTransaction
+from raftcoord.commands import (
+    LEVELS,
+    AdvanceClock,
+    AnyCommand,
+    BeginTransaction,
+    CallbackOptions,
+    RaiseLevel,
+)
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.machine.transactions.views import TransactionView
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 from raftcoord.server.saga_callbacks.urls import AllowList
 from raftcoord.testing.node import LocalNode
+from tests.machine.helpers import check_indexes
 
 SECRET = b"known to the receivers"
 NOON = 1_800_000_000
@@ -67,14 +76,15 @@ class FakeSender:
     """Fake `Sender` with scripted responses.
 
     Attributes:
-        responses: maps a URL to a status, a delivery error message, a handler, or None to hang.
+        responses: maps a URL to a status, a response, a delivery error message, a handler that is
+            subject to the request's timeout, or None to hang for a day.
         received: (start time, URL, message) of each request.
         max_concurrent: highest number of concurrent requests.
         cancelled: number of requests that the notifier cancelled.
     """
 
     def __init__(self) -> None:
-        self.responses: dict[str, int | str | Handler | None] = {}
+        self.responses: dict[str, int | HttpResponse | str | Handler | None] = {}
         self.received: list[tuple[float, str, dict[str, Any]]] = []
         self.sent: list[tuple[dict[str, str], bytes]] = []
         self.open: list[str] = []
@@ -94,12 +104,15 @@ class FakeSender:
         try:
             answer = self.responses.get(url, 200)
             if callable(answer):
-                return await answer(msgspec.json.decode(body))
+                async with asyncio.timeout(request.timeout):
+                    return await answer(msgspec.json.decode(body))
             if answer is None:
                 await asyncio.sleep(86_400)
             if isinstance(answer, str):
                 raise NotDelivered(answer)
-            return HttpResponse(answer or 0)
+            return answer if isinstance(answer, HttpResponse) else HttpResponse(answer or 0)
+        except TimeoutError:
+            raise NotDelivered(f"no answer within {request.timeout:g} s") from None
         except asyncio.CancelledError:
             self.cancelled += 1
             raise
@@ -114,7 +127,12 @@ class Leader:
     """State machine, node, gateway and notifier of one leader; may take over from `before`."""
 
     def __init__(
-        self, before: "Leader | None" = None, allow: str = "http://r/", cluster: str = "test"
+        self,
+        before: "Leader | None" = None,
+        allow: str = "http://r/",
+        cluster: str = "test",
+        dtm_timeout: float = 3,
+        **limits: int,
     ) -> None:
         self.machine = Machine() if before is None else before.machine
         self.node = LeaderNode(self.machine)
@@ -127,14 +145,15 @@ class Leader:
             self.node,
             self.gateway,
             self.sender,
-            AllowList([allow]),
+            AllowList(allow.split()),
             Random(1).random,
             cluster=cluster,
             secret=SECRET,
+            dtm_timeout=dtm_timeout,
         )
         self.node.on_applied = self._applied
         self.gateway.open(self.node, "n1" if before is None else "n2", 1)
-        self.notifier.open()
+        self.notifier.open(**limits)
 
     def _applied(self, index: int, applied: Applied) -> None:
         self.gateway.on_applied(index, applied)
@@ -159,3 +178,60 @@ class Leader:
     def step_down(self) -> None:
         self.node.leads = False
         self.notifier.leader_changed()
+
+
+class SagaLeader(Leader):
+    """Leader at the feature level `level`, whose participants have one-letter names."""
+
+    level = LEVELS.highest
+
+    async def begin(
+        self,
+        names: str | dict[str, str],
+        ask: Any = "in_order",
+        seconds: int = 3_600,
+        meta: dict[str, Any] | None = None,
+        **options: Any,
+    ) -> int:
+        """Begin a transaction. `names` may map each participant to its URL."""
+        if self.machine.level < self.level:
+            await self.submit(RaiseLevel(self.level))
+        urls = names if isinstance(names, dict) else {name: f"http://r/{name}" for name in names}
+        chosen = CallbackOptions(**options) if options else None
+        command = BeginTransaction(
+            tuple(urls), seconds * 1000, "auto", meta=meta, callbacks=urls, ask=ask, options=chosen
+        )
+        return int((await self.submit(command)).id)
+
+    def script(self, name: str, *responses: int | HttpResponse) -> None:
+        """Let a participant give these responses, and 200 after them."""
+        left = list(responses)
+
+        async def handler(message: dict[str, Any]) -> HttpResponse:
+            response = left.pop(0) if left else 200
+            return response if isinstance(response, HttpResponse) else HttpResponse(response)
+
+        self.sender.responses[f"http://r/{name}"] = handler
+
+    def times(self) -> list[float]:
+        """Return the start times of all requests."""
+        return [round(when, 2) for when, _, _ in self.sender.received]
+
+    def respond(self, name: str, do: int = 200, body: bytes = b"", undo: int = 200) -> None:
+        async def handler(message: dict[str, Any]) -> HttpResponse:
+            await asyncio.sleep(0.01)
+            return HttpResponse(undo if message["decision"] else do, body)
+
+        self.sender.responses[f"http://r/{name}"] = handler
+
+    def requests(self) -> list[str]:
+        return [f"{m['decision'] or 'do'} {m['participant']}" for _, _, m in self.sender.received]
+
+    async def after(self, seconds: float, number: int = 1) -> TransactionView:
+        """Let time pass, also on the cluster's clock, and return the transaction."""
+        await asyncio.sleep(seconds)
+        await self.submit(AdvanceClock(1))
+        await asyncio.sleep(0.1)
+        check_indexes(self.machine)
+        assert self.machine.alarms == []
+        return self.machine.transactions.get(number)

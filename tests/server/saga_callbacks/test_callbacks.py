@@ -19,7 +19,7 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.access import BeginAccess
 from raftcoord.machine.fork import Successor
-from raftcoord.server.saga_callbacks import limits, notifier
+from raftcoord.server.saga_callbacks import notifier
 from raftcoord.server.saga_callbacks.sender import (
     AddressPolicy,
     HttpRequest,
@@ -108,20 +108,6 @@ async def test_failures_within_a_second_share_an_entry() -> None:
     await asyncio.sleep(1.1)
     assert leader.node.applied == before + 1
     assert {leader.callback(number, "a").error for number in numbers} == {"connection refused"}
-
-
-@in_skipped_time
-async def test_a_hanging_receiver_does_not_delay_others() -> None:
-    leader = Leader(allow="http://s/")
-    leader.notifier._allowed._all += Leader().notifier._allowed._all
-    leader.sender.responses["http://r/a"] = None
-    for _ in range(100):
-        await leader.decided(a="http://r/a")
-    number = await leader.decided(a="http://s/a")
-    await asyncio.sleep(0.1)
-    assert leader.machine.transactions.get(number).state == "finished"
-    assert len(leader.sender.open) == limits.MAX_PER_ENDPOINT
-    assert leader.sender.max_concurrent == limits.MAX_PER_ENDPOINT + 1
 
 
 @in_skipped_time
@@ -332,11 +318,12 @@ async def post(sender: HttpSender, url: str, seconds: float = 10) -> int | str:
 
 
 @in_loop
-async def test_a_redirect_is_an_answer_and_not_followed() -> None:
+async def test_the_sender_leaves_redirects_to_its_caller() -> None:
     sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
-    moved = b"HTTP/1.1 307 Moved\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n"
+    moved = b"HTTP/1.1 307 Moved\r\nlocation: /elsewhere\r\nContent-Length: 0\r\n\r\n"
     async with receiving(moved) as (port, received):
-        assert await post(sender, f"http://127.0.0.1:{port}/here") == 307
+        response = await sender.send(HttpRequest("GET", f"http://127.0.0.1:{port}/here", {}, b""))
+        assert (response.status, response.headers["Location"]) == (307, "/elsewhere")
         assert [head.split()[1] for head in received] == [b"/here"]
     assert "Cannot connect" in str(await post(sender, f"http://127.0.0.1:{port}/"))
     await sender.close()
@@ -350,6 +337,16 @@ async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made
             error = await post(sender, f"http://{host}:{port}/")
             assert "callbacks.private" in str(error), (host, error)
         assert received == []
+    await sender.close()
+
+
+@in_loop
+async def test_the_error_for_a_malformed_response_omits_the_query() -> None:
+    sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
+    async with receiving(b"SSH-2.0\r\n\r\n") as (port, _):
+        error = str(await post(sender, f"http://127.0.0.1:{port}/?token=hunter2"))
+    assert error.startswith("the response is not valid HTTP")
+    assert "hunter2" not in error
     await sender.close()
 
 

@@ -34,13 +34,13 @@ class Dtm(Leader):
     def __init__(
         self, enabled: bool = True, level: int = LEVELS.highest, **settings: float
     ) -> None:
-        super().__init__()
+        config = DtmConfig(**settings)
+        super().__init__(dtm_timeout=config.branch_timeout)
         self.node.append(features(LEVELS).raising(level))
         self.responses: dict[str, tuple[Any, ...]] = {}
         self.sent: list[HttpRequest] = []
         self.sender.send = self._branch
         allowed, auth = AllowList(["http://r/"]), Auth(simple="legacy")
-        config = DtmConfig(**settings)
         context = AppContext(self.gateway, self.node.status, allowed, auth=auth, dtm=config)
         app = build(context, revision=int, incident=str, dtm_protocol=enabled)
         self._http = HttpServer(app, limit=100)
@@ -147,7 +147,7 @@ async def test_a_failing_compensation_blocks_earlier_ones(dtm: Dtm) -> None:
     await dtm.call("submit", "saga", 4, retry_interval=DAY)
     assert await dtm.after(1.1 * DAY) == "do1 do2 do3 undo3 undo2 undo2 aborting"
     found = await dtm.query()
-    assert found["transaction"]["rollback_reason"] == "branch 03 failed"
+    assert found["transaction"]["rollback_reason"] == 'branch 03 failed: {"dtm_result": "FAILURE"}'
     assert [row["op"] for row in found["branches"]] == ["compensate", "action"] * 4
     statuses = " ".join(row["status"] for row in found["branches"])
     assert statuses == "prepared succeed prepared succeed succeed failed prepared prepared"
@@ -389,7 +389,7 @@ async def test_a_retry_keeps_the_delay_of_a_message() -> None:
 
 @in_skipped_time
 async def test_a_compensation_does_not_queue_behind_hanging_actions() -> None:
-    dtm, last = Dtm(), limits.MAX_PER_ENDPOINT + 1
+    dtm, last = Dtm(), limits.MIN_PER_ENDPOINT + 1
 
     async def send(request: HttpRequest) -> HttpResponse:
         await asyncio.sleep(60 if "/do1" in request.url else 0)
@@ -422,6 +422,7 @@ async def test_wait_result_outlasts_the_branch_timeout() -> None:
     dtm = Dtm(branch_timeout=15)
 
     async def send(request: HttpRequest) -> HttpResponse:
+        assert request.timeout == 15
         await asyncio.sleep(14)
         return HttpResponse(200)
 

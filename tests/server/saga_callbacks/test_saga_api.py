@@ -121,7 +121,7 @@ async def test_a_late_failure_of_a_step_does_not_count_for_its_undo() -> None:
     async with upgraded() as server:
         await begin(server, callbacks=dict.fromkeys("ab", "http://r/"), votes={"a": "commit"})
         await server.post(f"{FIRST}/rollback")
-        for voting, active in ((True, ["b"]), (False, ["b", "a"])):
+        for voting, active in ((True, ["b"]), (False, ["a", "b"])):
             await server.gateway.submit(NoteCallbacks((CallbackNote(1, "b", 1, 9, "500", voting),)))
             assert server.machine.transactions.active(1) == active
 
@@ -174,8 +174,8 @@ async def test_the_sender_reuses_connections_and_bounds_responses() -> None:
 
     sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
     async with RawTestServer(echo) as receiver:
-        for body in (b"1", b"2", b"3" * 10 * MAX_BODY):
+        for body in (b"1", b"2", b"3" * 4 * MAX_BODY):
             response = await sender.send(HttpRequest("POST", str(receiver.make_url("/")), {}, body))
-            assert response == (200, body[:MAX_BODY])
+            assert response[:2] == (200, body[:MAX_BODY])
         await sender.close()
     assert len(connections) == 1

@@ -1,60 +1,23 @@
 """Sagas and TCC on a leader with fake participants, in virtual time."""
 
 import asyncio
-from typing import Any
+import json
+from string import ascii_lowercase
 
 import pytest
 
 from raftcoord.commands import (
     DROPPED_RESULT,
-    LEVELS,
-    AdvanceClock,
-    BeginTransaction,
     ForgetTransaction,
-    RaiseLevel,
     RetryCallbacks,
     RollbackTransaction,
     VoteTransaction,
 )
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.transactions import listing
-from raftcoord.machine.transactions.views import TransactionView
-from raftcoord.server.saga_callbacks import limits, notifier
-from raftcoord.server.saga_callbacks.sender import HttpResponse
-from tests.machine.helpers import check_indexes
-from tests.server.saga_callbacks.leader import Leader, in_skipped_time
+from tests.server.saga_callbacks.leader import SagaLeader, in_skipped_time
 
 DAY = 86_400
-
-
-class SagaLeader(Leader):
-    """Leader whose participants have one-letter names."""
-
-    async def begin(self, names: str, ask: Any = "in_order", seconds: int = 3_600) -> int:
-        if self.machine.level < LEVELS.highest:
-            await self.submit(RaiseLevel(LEVELS.highest))
-        urls = {name: f"http://r/{name}" for name in names}
-        command = BeginTransaction(tuple(names), seconds * 1000, "auto", callbacks=urls, ask=ask)
-        return int((await self.submit(command)).id)
-
-    def respond(self, name: str, do: int = 200, body: bytes = b"", undo: int = 200) -> None:
-        async def handler(message: dict[str, Any]) -> HttpResponse:
-            await asyncio.sleep(0.01)
-            return HttpResponse(undo if message["decision"] else do, body)
-
-        self.sender.responses[f"http://r/{name}"] = handler
-
-    def requests(self) -> list[str]:
-        return [f"{m['decision'] or 'do'} {m['participant']}" for _, _, m in self.sender.received]
-
-    async def after(self, seconds: float, number: int = 1) -> TransactionView:
-        """Let time pass, also on the cluster's clock, and return the transaction."""
-        await asyncio.sleep(seconds)
-        await self.submit(AdvanceClock(1))
-        await asyncio.sleep(0.1)
-        check_indexes(self.machine)
-        assert self.machine.alarms == []
-        return self.machine.transactions.get(number)
 
 
 @in_skipped_time
@@ -211,52 +174,44 @@ async def test_a_restored_cluster_lists_open_sagas_and_requests_no_vote() -> Non
     assert (transactions.count_of("lost"), transactions.progress.bytes) == (0, 0)
 
 
-@in_skipped_time
-async def test_a_vote_counts_even_if_its_body_cannot_be_kept() -> None:
-    full = b'"' + b"x" * 1_022 + b'"'
+@pytest.mark.parametrize(("level", "size", "count"), [(3, 1_024, 16), (4, 16_384, 4)])
+def test_a_vote_counts_even_if_its_body_cannot_be_kept(level: int, size: int, count: int) -> None:
+    full = b'"' + b"x" * (size - 2) + b'"'
     cases = [
         (b"OK", None),
         (b'"\xff"', None),
         (b"[" + full + b"]", DROPPED_RESULT),
         (b"[" * 400 + b"]" * 400, DROPPED_RESULT),
         (b"9" * 30, DROPPED_RESULT),
-        *[(full, full)] * 16,
+        (full.replace(b"x", rb"\u0078"), full),
+        *[(full, full)] * (count - 1),
         (b"1", DROPPED_RESULT),
+        (b"", None),
     ]
-    leader, names = SagaLeader(), "abcdefghijklmnopqrstuv"
-    for name, (body, _) in zip(names, cases, strict=True):
-        leader.respond(name, body=body)
-    await leader.begin(names)
-    saga = await leader.after(1)
-    assert saga.decision == "commit"
-    assert [one.result for one in saga.participants.values()] == [kept for _, kept in cases]
-    assert len(leader.requests()) == len(names)
+
+    @in_skipped_time
+    async def run() -> None:
+        leader, names = SagaLeader(), ascii_lowercase[: len(cases)]
+        leader.level = level
+        for name, (body, _) in zip(names, cases, strict=True):
+            leader.respond(name, body=body)
+        await leader.begin(names)
+        saga = await leader.after(1)
+        assert saga.decision == "commit"
+        assert [one.result for one in saga.participants.values()] == [kept for _, kept in cases]
+        assert len(leader.requests()) == len(names)
+
+    run()
 
 
 @in_skipped_time
-async def test_a_hanging_participant_delays_no_other_on_the_same_host() -> None:
-    leader = SagaLeader()
-    leader.sender.responses["http://r/a"] = None
-    for _ in range(limits.MAX_PER_RECEIVER + 1):
-        await leader.begin("a")
-    assert (await leader.after(0, await leader.begin("b"))).state == "finished"
-
-
-def test_every_queued_request_starts_within_the_limits() -> None:
-    running: list[str] = []
-    slots = limits.RequestSlots[None](lambda _, url: running.append(url))
-    urls = [f"http://h{host}/{path}" for host in range(9) for path in range(5)] * 20
-    for url in urls:
-        slots.acquire(None, url)
-    assert len(running) == limits.MAX_CONCURRENT
-    for _ in urls:
-        assert len(running) <= limits.MAX_CONCURRENT
-        assert running.count(running[-1]) <= limits.MAX_PER_ENDPOINT
-        assert sum(url[:9] == running[-1][:9] for url in running) <= limits.MAX_PER_RECEIVER
-        slots.release(running.pop(0))
-    assert (running, slots._used, slots._waiting) == ([], {}, {})
-
-
-def test_the_backoff_doubles_up_to_five_minutes() -> None:
-    assert [notifier.backoff(attempts, 0.5) for attempts in (1, 2, 3)] == [1, 2, 4]
-    assert 299 < max(notifier.backoff(attempts, 0.999) for attempts in range(1, 2_000)) <= 300
+async def test_an_undo_gets_large_data_and_the_names_of_dropped_results() -> None:
+    leader, meta, prices = SagaLeader(), {"cart": "x" * 65_000}, [0.5] * 4_000
+    leader.respond("a", body=json.dumps(prices).encode())
+    leader.respond("b", body=json.dumps("x" * 20_000).encode())
+    leader.respond("c", 409)
+    await leader.begin("abc", meta=meta)
+    assert (await leader.after(1)).state == "finished"
+    first, *_, undo = (message for _, _, message in leader.sender.received)
+    assert "dropped_results" not in first
+    assert (undo["meta"], undo["results"], undo["dropped_results"]) == (meta, {"a": prices}, ["b"])
