@@ -13,6 +13,8 @@ from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, No
 
 RETRY_INTERVAL = 10_000
 """dtm's default, in milliseconds."""
+LIMITED_BACKOFF = Backoff(0.1)
+"""Intervals under a `retry_limit`. dtm retries at once, and `wait_result` gets the end."""
 
 
 class DtmDialect:
@@ -23,6 +25,8 @@ class DtmDialect:
         self.timeout = timeout
 
     def backoff(self, attempt: Attempt) -> Backoff:
+        if _is_limited(attempt):
+            return LIMITED_BACKOFF
         default = min(self._plan.timeout or RETRY_INTERVAL, RETRY_INTERVAL)
         return Backoff.of(attempt.options, default / 1000)
 
@@ -45,7 +49,8 @@ class DtmDialect:
     def verdict(self, attempt: Attempt, response: HttpResponse) -> Verdict:
         voting = attempt.record.decision is None
         if response.status == 425 or b"ONGOING" in response.body:
-            raise InProgress("the response was ONGOING")
+            # dtm counts this response against `retry_limit`.
+            raise (NotDelivered if _is_limited(attempt) else InProgress)("the response was ONGOING")
         if response.status == 409 or b"FAILURE" in response.body:
             if not voting:
                 raise NotDelivered("the response was FAILURE, but this request must succeed")
@@ -53,3 +58,8 @@ class DtmDialect:
         if response.status != 200:
             raise NotDelivered(f"the response status was {response.status}")
         return Verdict("commit" if voting else None)
+
+
+def _is_limited(attempt: Attempt) -> bool:
+    """Return whether this is the action of a saga with a `retry_limit`."""
+    return attempt.record.decision is None and attempt.options.vote_attempts > 0
