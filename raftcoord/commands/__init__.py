@@ -16,6 +16,7 @@ To add a command:
 from raftcoord.commands.access import *
 from raftcoord.commands.backups import *
 from raftcoord.commands.base import *
+from raftcoord.commands.budget import *
 from raftcoord.commands.cluster import *
 from raftcoord.commands.dtm import *
 from raftcoord.commands.locks import *

@@ -5,7 +5,7 @@ rules, and a request is rejected unless a rule allows it. Access control is off 
 credential is created.
 """
 
-from typing import Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 import msgspec
 
@@ -53,6 +53,7 @@ class BeginAccess(Command, frozen=True, tag="access.begin"):
     Errors: access-begun, malformed.
     """
 
+    essential: ClassVar[bool] = True
     identity: str
     credential: str
     digest: bytes
@@ -67,6 +68,7 @@ class PutRole(Command, frozen=True, tag="role.put"):
     Errors: last-admin, limit-reached, unknown-role, precondition-failed.
     """
 
+    essential: ClassVar[bool] = True
     name: str
     rules: tuple[Rule, ...]
     if_exists: bool | None = None
@@ -78,6 +80,7 @@ class DeleteRole(Command, frozen=True, tag="role.delete"):
     Errors: unknown-role, role-in-use.
     """
 
+    essential: ClassVar[bool] = True
     name: str
 
 
@@ -91,6 +94,7 @@ class PutIdentity(Command, frozen=True, tag="identity.put"):
     precondition-failed.
     """
 
+    essential: ClassVar[bool] = True
     name: str
     roles: tuple[str, ...]
     if_exists: bool | None = None
@@ -102,6 +106,7 @@ class DeleteIdentity(Command, frozen=True, tag="identity.delete"):
     Errors: unknown-identity, last-admin.
     """
 
+    essential: ClassVar[bool] = True
     name: str
 
 
@@ -115,6 +120,7 @@ class PutCredential(Command, frozen=True, tag="credential.put"):
     Errors: unknown-identity, limit-reached.
     """
 
+    essential: ClassVar[bool] = True
     identity: str
     credential: str
     digest: bytes
@@ -126,6 +132,7 @@ class DeleteCredential(Command, frozen=True, tag="credential.delete"):
     Errors: unknown-credential, last-admin.
     """
 
+    essential: ClassVar[bool] = True
     credential: str
 
 

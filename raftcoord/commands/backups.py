@@ -1,7 +1,7 @@
 """The command that records a backup, so that every node knows the age of the last one."""
 
 from collections.abc import Iterable
-from typing import Final
+from typing import ClassVar, Final
 
 from raftcoord.commands.base import Command, Need, Reply
 
@@ -17,6 +17,7 @@ class RecordBackup(Command, frozen=True, tag="backup.record"):
             time would not do: it stands still while all nodes are stopped.
     """
 
+    essential: ClassVar[bool] = True
     time: int
 
     def needs(self) -> Iterable[Need]:

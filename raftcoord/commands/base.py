@@ -44,11 +44,14 @@ class Command(
         priority: the command renews a lease, releases a resource, or records a vote or decision. It
             has reserved queue capacity and does not trigger deadlines of the last second, so a
             request sent in time does not fail because another one was read first.
+        essential: the command frees space, finishes begun work or administers the cluster, so the
+            memory budget never rejects it. Priority commands are essential too.
         gather: the leader may merge several such commands into one entry (`merge_keepalives`).
         internal: only nodes send the command, so permissions are not checked.
     """
 
     priority: ClassVar[bool] = False
+    essential: ClassVar[bool] = False
     gather: ClassVar[bool] = False
     internal: ClassVar[bool] = False
 

@@ -103,7 +103,27 @@ def _votes_missing(fields: Fields) -> str:
     return f"transaction {fields['id']} lacks the votes of {missing}; commit after they have voted"
 
 
+def _out_of_memory(fields: Fields) -> str:
+    feature, name, owner = fields["field"], fields["name"], fields["owner"]
+    what = "idempotency keys" if feature == "idempotency" else feature
+    size = f"{fields['limit'] / (1 << 20):,.0f} MiB"
+    limit = f"the memory budget of {size}" if name == "memory" else f"their limit of {size}"
+    if fields["reason"] == "memory":
+        cause = f"there is no space for more {what} within {limit}"
+    else:
+        whose = f" of {owner}" if owner else ""
+        cause = f"the {what}{whose} have used up their share of {limit}"
+    return (
+        f"{cause}; nothing was changed; retry when some have ended, or raise the limit with"
+        f" `raftcoord budget set --{name} SIZE`"
+    )
+
+
 SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
+    # The memory budget.
+    "limit-reached:memory": _out_of_memory,
+    "limit-reached:share": _out_of_memory,
+    "malformed:memory-limit": "{field} must be 1 MiB to 1 TiB, or 0 for no limit",
     # Requests and idempotency keys.
     "grant-over": (
         "this request was granted lock {name} (token {token}), but the grant has ended; acquire it"
@@ -128,6 +148,7 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     "overloaded:answers": "this node has too many bytes of unacknowledged responses; retry",
     "overloaded:requests": "this node has too many requests in flight; retry",
     "stale": "this is a late duplicate of a completed request; it was not executed",
+    "stale:lane": "Idempotency-Key {key} has a successor in its lane, so it was not executed now",
     # Sessions.
     "limit-reached:holdings": (
         "session {session} would exceed the limit of {limit} locks, waits, ring members and"

@@ -83,6 +83,7 @@ class LeaveRing(Command, frozen=True, tag="ring.leave"):
     Errors: unknown-ring, version-conflict.
     """
 
+    essential: ClassVar[bool] = True
     ring: str
     member: str
     if_version: int | None = None
@@ -118,6 +119,7 @@ class DeleteRing(Command, frozen=True, tag="ring.delete"):
     Errors: unknown-ring, version-conflict, ring-in-use.
     """
 
+    essential: ClassVar[bool] = True
     name: str
     if_version: int | None = None
 

@@ -252,6 +252,7 @@ class ReportFailure(Command, frozen=True, tag="transaction.failure"):
     Errors: unknown-transaction, forgotten, unknown-participant.
     """
 
+    essential: ClassVar[bool] = True
     id: int
     participant: str
     report: AttemptReport
@@ -267,6 +268,7 @@ class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
     Errors: unknown-transaction, forgotten, transaction-open, limit-reached.
     """
 
+    essential: ClassVar[bool] = True
     id: int
 
     def needs(self) -> Iterable[Need]:
@@ -279,6 +281,7 @@ class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
     Errors: unknown-transaction, forgotten, transaction-open.
     """
 
+    essential: ClassVar[bool] = True
     id: int
 
     def needs(self) -> Iterable[Need]:
@@ -310,6 +313,7 @@ class CallbackNote(
 class NoteCallbacks(Command, frozen=True, tag="transaction.callbacks"):
     """Command by which the leader records failed callbacks. Obsolete notes are ignored."""
 
+    essential: ClassVar[bool] = True
     internal: ClassVar[bool] = True
     notes: tuple[CallbackNote, ...]
 

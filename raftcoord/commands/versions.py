@@ -126,6 +126,7 @@ LEVELS: Final = Levels(
     },
     {  # level 4: may still grow until a commit with it is named as released
         "backup.record": Change(1),
+        "budget.set": Change(1),
         "cluster.found": Change(1),
         "ring.join": Change(3, ("if_session",)),
         "ring.leave": Change(2, ("if_session",)),

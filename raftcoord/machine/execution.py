@@ -3,6 +3,7 @@
 Each expiry and each command runs under its own savepoint. A handler must raise its `RaftcoordError`
 before it changes anything. Any other exception is a bug: every node rolls back to the savepoint and
 raises an alarm. A failed expiry is then skipped, and a failed command gets `internal-error`.
+A command that exceeds the memory budget is rolled back too, and rejected.
 
 An entry is executed in steps: after each expiry and command, and within the long ones. The node may
 pause it after any step (`slices`), so no iterator over a table or index may live across a step.
@@ -13,10 +14,11 @@ from collections.abc import Callable, Iterable
 from types import GeneratorType
 from typing import Any, cast
 
-from raftcoord.commands import Batch, BatchDone, Envelope, Reply
+from raftcoord.commands import BUDGETED, Batch, BatchDone, Command, Envelope, Replayed, Reply
 from raftcoord.commands.refusals import refuse
-from raftcoord.errors import InternalError, RaftcoordError
+from raftcoord.errors import InternalError, LimitReached, RaftcoordError
 from raftcoord.machine.access.access import Access
+from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import AlarmRaised
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
@@ -51,6 +53,7 @@ class Executor:
         deadlines: Deadlines,
         alarms: Alarms,
         access: Access,
+        budget: Budget,
         dedup: RequestDedup,
         keys: IdempotencyKeys,
         elections: Elections,
@@ -60,6 +63,7 @@ class Executor:
         self._deadlines = deadlines
         self._alarms = alarms
         self._access = access
+        self._budget = budget
         self._dedup = dedup
         self._keys = keys
         self._elections = elections
@@ -166,6 +170,7 @@ class Executor:
                 reply = dedup.check_part(envelope, low)
             if reply is None:
                 changes, events, _, _ = savepoint = store.savepoint()
+                store.grown.clear()
                 try:
                     try:
                         self._access.check(command, envelope.identity, envelope.credential)
@@ -177,6 +182,7 @@ class Executor:
                         if type(reply) is GeneratorType:
                             reply = yield from reply
                         self._elections.follow(events)
+                        self._check_budget(command, reply, savepoint)
                     except RaftcoordError as error:
                         reply = self._rejection(error, envelope, changes)
                     # A batch stores its replies together, so only those that change need a row.
@@ -187,6 +193,17 @@ class Executor:
             replies.append(reply)
             ends.append(len(store.events))
         return replies, ends
+
+    def _check_budget(self, command: Command, reply: Reply, savepoint: Savepoint) -> None:
+        """Roll back a command that has added more than the budget allows, and raise its error."""
+        is_exempt = command.priority or command.essential or type(reply) is Replayed
+        if is_exempt or self._store.level < BUDGETED:
+            return
+        try:
+            self._budget.check()
+        except LimitReached:
+            self._store.rollback(savepoint)
+            raise
 
     def _rejection(self, error: RaftcoordError, envelope: Envelope, changes: int) -> RaftcoordError:
         """Return the reply to a rejected command, given the change count before the command."""

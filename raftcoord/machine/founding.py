@@ -10,6 +10,7 @@ The command changes only counters, so commit 44adf4c can continue from a snapsho
 from typing import Final
 
 from raftcoord.commands import BATCHED, ClusterFounded, Envelope, FoundCluster
+from raftcoord.machine.budget import set_default_budget
 from raftcoord.machine.levels import raise_level
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.feed import Feed
@@ -61,6 +62,8 @@ class Founding(Resource):
         store.set(counters, _FIRST_REVISION, self._feed.forgotten)
         for name in ("token", "ring"):
             store.set(counters, name, max(counters.get(name, 0), command.first_token - 1))
+        if not last_transaction:
+            set_default_budget(store)
         # A build of level 1 would take the log index for the revision.
         raise_level(store, BATCHED)
         return ClusterFounded(base)

@@ -47,6 +47,7 @@ from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.changes import AccessChanges
 from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.backups import Backups
+from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
 from raftcoord.machine.founding import Founding
@@ -155,10 +156,11 @@ class Machine:
         self.feed = Feed()
         # This is the order of the tables in a snapshot: do not reorder released resources.
         self.add(ClusterCommands(store))
+        self.budget = self.add(Budget(store))
         self.backups = self.add(Backups(store))
         self.founding = self.add(Founding(store, self.feed))
         self.dedup = self.add(RequestDedup(store, deadlines))
-        self.keys = self.add(IdempotencyKeys(store, deadlines))
+        self.keys = self.add(IdempotencyKeys(store, deadlines, self.budget))
         self.sessions = sessions = self.add(Sessions(store, deadlines))
         self.locks = locks = self.add(Locks(store, deadlines, sessions, self.dedup))
         self.multi_locks = self.add(MultiLocks(store, sessions, locks))
@@ -180,6 +182,7 @@ class Machine:
             deadlines,
             self._alarms,
             self.access,
+            self.budget,
             self.dedup,
             self.keys,
             self.elections,
@@ -350,6 +353,8 @@ class Machine:
         yield from self._deadlines.load_in_steps(contents.armed)
         yield from self.feed.load_in_steps(head.forgotten, contents.events)
         try:
+            for table in self._tables():
+                yield from store.charge_loaded(table)
             for resource in self._resources:
                 yield from resource.rebuild() or ()
                 yield

@@ -2,7 +2,7 @@
 
 | part | declaration |
 |---|---|
-| tables | `Table(store, ..., survives_restore=...)` in the constructor |
+| tables | `Table(store, ..., survives_restore=..., cost=...)` in the constructor |
 | timers | `deadlines.on(kind, expire, survives_restore=...)` in the constructor |
 | commands | `@handles` on a method; permissions are `Command.needs` and `Command.used_sessions` |
 | events, and the permission to read | an `events.Collection` in its module |

@@ -34,6 +34,7 @@ from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
 from raftcoord.machine.events import Collection, SessionEvent
 from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 from raftcoord.steps import Steps, as_steps
@@ -83,10 +84,21 @@ class Sessions(Resource):
         self._store = store
         self._deadlines = deadlines
         self.table: Table[int, Session] = Table(
-            store, "sessions", int, Session, survives_restore=False, ordered=True
+            store,
+            "sessions",
+            int,
+            Session,
+            survives_restore=False,
+            ordered=True,
+            cost=Cost("sessions", 600, lambda _, it: it.identity, lambda it: it.meta),
         )
         self.revoked: Table[int, tuple[Revoked, ...]] = Table(
-            store, "revoked", int, tuple[Revoked, ...], survives_restore=False
+            store,
+            "revoked",
+            int,
+            tuple[Revoked, ...],
+            survives_restore=False,
+            cost=Cost("sessions"),
         )
         self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
         self._ends: dict[str, Callable[..., Steps[None] | None]] = {}

@@ -22,6 +22,7 @@ from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -99,10 +100,22 @@ class Elections(Resource):
         self._deadlines = deadlines
         self._locks = locks
         self.table: Table[str, Election] = Table(
-            store, "elections", str, Election, survives_restore=True, ordered=True
+            store,
+            "elections",
+            str,
+            Election,
+            survives_restore=True,
+            ordered=True,
+            cost=Cost("locks", 400, payload=lambda it: (it.term.meta, it.value and it.value.value)),
         )
         self.vacancies: Table[int, str] = Table(
-            store, "vacancies", int, str, survives_restore=True, ordered=True
+            store,
+            "vacancies",
+            int,
+            str,
+            survives_restore=True,
+            ordered=True,
+            cost=Cost("locks", 300),
         )
         deadlines.on("election", self.forget, survives_restore=True)
 

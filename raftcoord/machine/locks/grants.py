@@ -24,6 +24,7 @@ from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.options import WHOLE, LockOptions, mode
 from raftcoord.machine.locks.queue import Holder, Lock
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Store
 
@@ -70,6 +71,14 @@ class _PackedGrant(Grant, frozen=True):
 _decode_packed = msgpack.Decoder(_PackedGrant).decode
 
 
+def _index_bytes(grant: Grant) -> int:
+    """Return the bytes of a grant's deadline and of the indexes that only some grants need."""
+    return (0 if grant.expires is None else 100) + (0 if grant.terms.permits == WHOLE else 400)
+
+
+_COST = Cost("locks", 270, lambda _, grant: grant.holder.identity, extra=_index_bytes)
+
+
 class HolderView(Struct, frozen=True, gc=False):
     """A holder as shown to callers; `expires_in` and `held_for` in ms."""
 
@@ -91,7 +100,12 @@ class Grants:
         self._deadlines = deadlines
         self._sessions = sessions
         self.table: PackedTable[int, Grant] = PackedTable(
-            store, "grants", int, Grant, survives_restore=False
+            store,
+            "grants",
+            int,
+            Grant,
+            survives_restore=False,
+            cost=_COST,
         )
         self._several: dict[str, tuple[dict[int, bool], dict[int, bool]]] = {}
         self._tokens: dict[tuple[str, Holder], int] = {}
@@ -235,7 +249,7 @@ class Grants:
             last: the lock has no other grants.
         """
         store = self._store
-        store.delete(self.table, token)
+        store.delete(self.table, token, grant)
         if grant.expires is not None:
             self._deadlines.disarm(("grant", token))
         if grant.terms.permits != WHOLE:

@@ -2,20 +2,22 @@
 
 - The first claimant keeps the slot until its retention expires. There is no release.
 - A repeated claim by the same identity and owner gets the original reply. Other claims fail.
-- Slots are never evicted: at `bounds.SLOTS`, new claims are rejected.
+- Slots are never evicted. The memory budget limits them, and below level 4 `bounds.SLOTS`.
 """
 
 from itertools import islice
 
 from msgspec import Struct
 
-from raftcoord.commands import ClaimSlot, Envelope, Meta, SlotClaimed, bounds
+from raftcoord.commands import BUDGETED, ClaimSlot, Envelope, Meta, SlotClaimed, bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed, SlotTaken
 from raftcoord.machine.locks.events import Claimed
 from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.store.expiries import Expiries
+from raftcoord.machine.store.tables import PackedTable, Record, Store
 
 SEPARATOR = "\t"
 """Separates name and slot in a key. Neither may contain control characters."""
@@ -47,10 +49,14 @@ class Once(Resource):
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        self.table: Table[str, Slot] = Table(
-            store, "slots", str, Slot, survives_restore=True, ordered=True
+        cost = Cost("slots", 130, owner=lambda key, _: key.partition(SEPARATOR)[0])
+        self.table: PackedTable[str, Slot] = PackedTable(
+            store, "slots", str, Slot, survives_restore=True, ordered=True, cost=cost
         )
-        deadlines.on("slot", self.expire, survives_restore=True)
+        self._expiries: Expiries[str] = Expiries(
+            store, deadlines, "slot-ends", str, self.expire, account="slots", survives_restore=True
+        )
+        deadlines.on("slot", self.expire, survives_restore=True)  # below level 4
 
     # Reads.
 
@@ -94,17 +100,23 @@ class Once(Resource):
             raise refuse(Malformed, field="retention", reason="slot-retention")
         name, slot, owner = command.name, command.slot, command.owner
         key, store = _key(name, slot), self._store
-        if len(self.table) >= bounds.SLOTS and self.table.get(key) is None:
+        is_budgeted = store.level >= BUDGETED
+        if not is_budgeted and len(self.table) >= bounds.SLOTS and self.table.get(key) is None:
             raise refuse(LimitReached, field="slots", limit=bounds.SLOTS, reason="slots")
         record = Slot(envelope.identity, owner, command.meta, store.time, command.retention)
         store.put(self.table, key, record)
-        self._deadlines.arm(("slot", key), store.time + command.retention)
+        if is_budgeted:
+            self._expiries.add(key, store.time + command.retention)
+        else:
+            self._deadlines.arm(("slot", key), store.time + command.retention)
         store.emit("once.claimed", name, Claimed(slot, owner, command.meta))
         return SlotClaimed(name, slot, owner, command.retention)
 
     def expire(self, key: str) -> None:
-        """Delete a slot after its retention."""
-        self._store.delete(self.table, key)
+        """Delete a slot after its retention, unless it has been claimed again."""
+        record = self.table.get(key)
+        if record is not None and record.at + record.retention <= self._store.clock:
+            self._store.delete(self.table, key, record)
         self._deadlines.disarm(("slot", key))
 
     # Helpers.

@@ -17,6 +17,7 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.options import LockOptions
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import STEP, Record, Store, Table
 
@@ -105,10 +106,15 @@ class Queues:
         self._deadlines = deadlines
         self._sessions = sessions
         self.waiters: Table[int, Waiter] = Table(
-            store, "waiters", int, Waiter, survives_restore=False
+            store,
+            "waiters",
+            int,
+            Waiter,
+            survives_restore=False,
+            cost=Cost("locks", 1_200, lambda _, it: it.holder.identity, lambda it: it.meta),
         )
         self.bundles: Table[int, tuple[str, ...]] = Table(
-            store, "bundles", int, tuple[str, ...], survives_restore=False
+            store, "bundles", int, tuple[str, ...], survives_restore=False, cost=Cost("locks")
         )
         self._places: dict[tuple[str, Holder], int] = {}
         self.waits: dict[Holder, dict[int, bool]] = store.large_index()

@@ -30,6 +30,7 @@ from raftcoord.machine.locks.options import WHOLE, LockOptions
 from raftcoord.machine.locks.queue import Holder, Lock, Queues, Waiter
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store, Table
 
@@ -70,7 +71,9 @@ class LockScheduler:
         self._deadlines = deadlines
         self._sessions = sessions
         self._dedup = dedup
-        self.table = LockTable(store, "locks", str, Lock, survives_restore=False, ordered=True)
+        self.table = LockTable(
+            store, "locks", str, Lock, survives_restore=False, ordered=True, cost=Cost("locks", 150)
+        )
         self.grants = Grants(store, deadlines, sessions)
         self.queues = Queues(store, deadlines, sessions)
 

@@ -5,8 +5,8 @@
 - A rejected command changed nothing, so its key stays unused. The same goes for a cancelled acquire
   and for a wait that ended without a grant.
 - While the first attempt waits in a queue, a retry joins that wait and ends with it.
-- A key is kept for ten minutes after its reply and is never evicted. If the table is full, new keys
-  are rejected.
+- A key is kept for ten minutes after its reply and is never evicted; only its own client can free
+  it earlier (`lanes`). The memory budget limits the keys, and below level 4 fixed numbers do.
 
 A replayed reply is identical except for its remaining time, and replaying a grant that has ended
 fails. All attempts that received a grant share it: cancellation frees it only when all of them are
@@ -30,8 +30,10 @@ from raftcoord.commands import (
     AllGranted,
     Envelope,
     Granted,
+    KeepAlive,
     Key,
     Queued,
+    RefreshLock,
     Replayed,
     Reply,
     bounds,
@@ -39,10 +41,13 @@ from raftcoord.commands import (
     encode_reply,
 )
 from raftcoord.commands.refusals import refuse
-from raftcoord.commands.versions import KEY_BUCKETS
+from raftcoord.commands.versions import BUDGETED, KEY_BUCKETS
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
+from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import RequestId
+from raftcoord.machine.requests.lanes import Lanes, Position, lane_owner, qualified
 from raftcoord.machine.resource import Handler, Resource, then
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Savepoint, Store
 from raftcoord.steps import Steps, as_steps
@@ -51,6 +56,7 @@ Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 """Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has
 ended."""
 
+ACCOUNT = "idempotency"
 OVERHEAD = 1_024
 """Bytes per key that count against `bounds.KEYS_BYTES`, in addition to its contents."""
 BUCKET = 64
@@ -59,6 +65,7 @@ ROUNDING = 1_000
 """Milliseconds to which the deadline of a bucket is rounded up."""
 
 _ACQUIRES = (Granted, AllGranted, Queued)
+_RENEWALS = (KeepAlive, RefreshLock)
 
 
 class KeyRecord(Record, frozen=True):
@@ -86,13 +93,15 @@ class KeyRecord(Record, frozen=True):
 class IdempotencyKeys(Resource):
     """The table of keys, and the indexes (identity, key) → number and attempt → number."""
 
-    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+    def __init__(self, store: Store, deadlines: Deadlines, budget: Budget) -> None:
         self._store = store
+        self._budget = budget
         self._deadlines = deadlines
         self._replays: dict[type, Replay] = {}
         self.table: PackedTable[int, KeyRecord] = PackedTable(
-            store, "keys", int, KeyRecord, survives_restore=False
+            store, "keys", int, KeyRecord, survives_restore=False, cost=Cost(ACCOUNT, 350, _owner)
         )
+        self.lanes = Lanes(store, deadlines)
         self._numbers: dict[str, int] = store.large_index()
         self._attempts: dict[RequestId, int] = store.large_index()
         self._counts: dict[str, int] = {}
@@ -106,33 +115,41 @@ class IdempotencyKeys(Resource):
 
     def find(self, identity: str, name: str) -> KeyRecord | None:
         """Return the record of a key, or None if it is unused or expired."""
-        number = self._numbers.get(_qualified(identity, name))
+        number = self._numbers.get(qualified(identity, name))
         record = None if number is None else self.table[number]
         return record if record is not None and record.ends > self._store.clock else None
 
     def once(self, envelope: Envelope, execute: Handler) -> Reply | Steps[Reply]:
         """Execute the command, or replay the reply stored under its key.
 
-        Raises KeyReused, LimitReached, errors of the replay (GrantOver), and errors of `execute`.
+        Raises KeyReused, LimitReached, Stale, and errors of the replay (GrantOver) or `execute`.
         """
         key = envelope.key
         assert key is not None
         record = self.find(envelope.identity, key.name)
         if record is None:
             self._check_capacity(envelope.identity)
+            position = self.lanes.locate(envelope.identity, key.name)
             savepoint = self._store.savepoint()
             reply = execute(envelope.command, envelope)
             if isinstance(reply, Reply):
-                return self._add(key, envelope, savepoint, reply)
-            return then(reply, partial(self._add, key, envelope, savepoint))
+                return self._add(key, position, envelope, savepoint, reply)
+            return then(reply, partial(self._add, key, position, envelope, savepoint))
         if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
-        number = self._numbers[_qualified(envelope.identity, key.name)]
+        number = self._numbers[qualified(envelope.identity, key.name)]
         if record.answer:
             return self._replay(number, record, envelope)
         return self._join(number, record, envelope, execute)
 
-    def _add(self, key: Key, envelope: Envelope, savepoint: Savepoint, reply: Reply) -> Reply:
+    def _add(
+        self,
+        key: Key,
+        position: Position | None,
+        envelope: Envelope,
+        savepoint: Savepoint,
+        reply: Reply,
+    ) -> Reply:
         """Store the first reply under its key. If it is too large, roll back to the savepoint."""
         store = self._store
         answer, ends = b"", store.time + bounds.KEY_MEMORY
@@ -149,18 +166,41 @@ class IdempotencyKeys(Resource):
                 reason="answer-size",
                 size=len(answer),
             )
-        identity, qualified = envelope.identity, _qualified(envelope.identity, key.name)
-        former = self._numbers.get(qualified)
+        identity = envelope.identity
+        if position is not None:
+            self._advance(identity, position)
+        elif envelope.command.priority and self._can_skip(envelope, savepoint):
+            return reply
+        name = qualified(identity, key.name)
+        former = self._numbers.get(name)
         if former is not None:  # expired, but not collected yet
             self.expire(former)
         attempts = (_request(envelope),) if type(reply) in _ACQUIRES else ()
         number = store.next("key")
-        store.set(self._numbers, qualified, number)
+        store.set(self._numbers, name, number)
         store.add(self._counts, identity, 1)
         self._put(number, KeyRecord(identity, key.name, key.command, answer, ends, attempts), None)
         if answer:
             self._arm(number, ends)
         return reply
+
+    def _advance(self, identity: str, position: Position) -> None:
+        """Move a lane to a new key, and delete the previous one unless it still waits."""
+        self.lanes.advance(identity, position)
+        number = position.previous and self._numbers.get(qualified(identity, position.previous))
+        if number and (record := self.table[number]).answer:
+            self._forget(number, record)
+
+    def _can_skip(self, envelope: Envelope, savepoint: Savepoint) -> bool:
+        """Return whether the key of a command that the budget never rejects can stay unused.
+
+        Renewals and repeated votes could otherwise exceed the budget without bound, and executing
+        them again is harmless. The key of any other command is paid for by the work that it ends.
+        """
+        is_harmless = type(envelope.command) in _RENEWALS or (
+            self._store.change_count() == savepoint[0]
+        )
+        return is_harmless and self._store.level >= BUDGETED and self._budget.free(ACCOUNT) == 0
 
     def _arm(self, number: int, ends: int) -> None:
         """Schedule the collection of a key that has its reply."""
@@ -233,7 +273,7 @@ class IdempotencyKeys(Resource):
         """Rebuild the indexes from the table, in steps."""
         for numbers, records in self.table.scan():
             for number, record in zip(numbers, records, strict=True):
-                self._numbers[_qualified(record.identity, record.name)] = number
+                self._numbers[qualified(record.identity, record.name)] = number
                 self._counts[record.identity] = self._count(record.identity) + 1
                 self._bytes["all"] = self._size() + record.size()
                 self._attempts.update(
@@ -242,6 +282,8 @@ class IdempotencyKeys(Resource):
             yield
 
     def _check_capacity(self, identity: str) -> None:
+        if self._store.level >= BUDGETED:
+            return
         if self._count(identity) >= bounds.KEYS:
             raise _full("keys", bounds.KEYS)
         if self._size() >= bounds.KEYS_BYTES:
@@ -268,8 +310,8 @@ class IdempotencyKeys(Resource):
 
     def _forget(self, number: int, record: KeyRecord) -> None:
         store = self._store
-        store.delete(self.table, number)
-        store.unset(self._numbers, _qualified(record.identity, record.name))
+        store.delete(self.table, number, record)
+        store.unset(self._numbers, qualified(record.identity, record.name))
         for request in record.attempts:
             store.unset(self._attempts, request)
         store.add(self._counts, record.identity, -1)
@@ -288,9 +330,9 @@ def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[Request
     return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (UNTRACKED,)
 
 
-def _qualified(identity: str, name: str) -> str:
-    """Return a unique name for an identity's key. A tuple would take two more objects per key."""
-    return f"{len(identity)} {identity}{name}"
+def _owner(number: int, record: KeyRecord) -> str:
+    is_lane = record.name.startswith(bounds.LANE_PREFIX)
+    return lane_owner(record.identity) if is_lane else record.identity
 
 
 def _with_attempts(record: KeyRecord, attempts: tuple[RequestId, ...]) -> KeyRecord:

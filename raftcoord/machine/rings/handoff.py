@@ -30,6 +30,7 @@ from raftcoord.machine.rings.partitions import (
 )
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Record, Store, Table
 from raftcoord.steps import Steps
 
@@ -104,10 +105,20 @@ class Handoff:
         self._store = store
         self._sessions = sessions
         self.parts: Table[tuple[str, int], Partitions] = Table(
-            store, "parts", tuple[str, int], Partitions, survives_restore=True
+            store,
+            "parts",
+            tuple[str, int],
+            Partitions,
+            survives_restore=True,
+            cost=Cost("rings", 200, lambda key, _: key[0], extra=lambda it: 130 * len(it)),
         )
         self.incarnations: Table[tuple[str, int], Incarnation] = Table(
-            store, "incarnations", tuple[str, int], Incarnation, survives_restore=False
+            store,
+            "incarnations",
+            tuple[str, int],
+            Incarnation,
+            survives_restore=False,
+            cost=Cost("rings", 300, lambda key, _: key[0]),
         )
         self.filled: dict[str, int] = {}
         self.known: dict[str, dict[str, dict[int, int | None]]] = {}

@@ -46,6 +46,7 @@ from raftcoord.machine.rings.records import (
     Whole,
 )
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Store, Table
 from raftcoord.steps import Shared, Steps, finish
 
@@ -60,13 +61,23 @@ class RingReads:
         self._store = store
         self._sessions = sessions
         self.table: Table[str, Ring] = Table(
-            store, "rings", str, Ring, survives_restore=True, ordered=True
+            store, "rings", str, Ring, survives_restore=True, ordered=True, cost=Cost("rings", 500)
         )
         self.members: Table[tuple[str, str], Member] = Table(
-            store, "members", tuple[str, str], Member, survives_restore=True
+            store,
+            "members",
+            tuple[str, str],
+            Member,
+            survives_restore=True,
+            cost=Cost("rings", 300, lambda key, _: key[0], lambda it: it.meta),
         )
         self.changes: Table[tuple[str, int], Change] = Table(
-            store, "changes", tuple[str, int], Change, survives_restore=False
+            store,
+            "changes",
+            tuple[str, int],
+            Change,
+            survives_restore=False,
+            cost=Cost("rings", 300, lambda key, _: key[0], lambda it: it.before and it.before.meta),
         )
         self._members_by_ring: dict[str, dict[str, Member | None]] = {}
         self._points = PointCache()

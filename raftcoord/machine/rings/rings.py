@@ -206,9 +206,10 @@ class Rings(RingReads, Resource):
         if ring.settings.handoff:
             self._check_unused(name, ring)
             self.handoff.end(name)
-        self._points.drop(name)
         for member_id, member in self._present(name):
             self._place(name, member_id, member, None)
+            yield
+        self._points.drop(name)
         for version in range(ring.first + 1, ring.version + 1):
             store.delete(self.changes, (name, version))
         store.delete(self.table, name)

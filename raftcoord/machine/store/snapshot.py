@@ -30,7 +30,10 @@ MAGIC = "raftcoord-machine"
 FORMAT = 2
 CHUNK = 64 * 1024
 ROWS_PER_FRAME = 64
+FRAME_BYTES = 1 << 20
+"""A frame with several rows is split if it is longer."""
 FRAME_LIMIT = 64 << 20
+"""A reader treats a longer frame as damage."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _named = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
@@ -92,7 +95,7 @@ def _bodies(
     for table in tables:
         for batch in table.batches(ROWS_PER_FRAME):
             count += len(batch)
-            yield _encode((table.name, batch))
+            yield from _split(table.name, batch)
     entries = iter(armed.values())
     while due := list(islice(entries, ROWS_PER_FRAME)):
         count += len(due)
@@ -100,8 +103,20 @@ def _bodies(
         yield _encode(("deadlines", flat))
     for events in feed.batches(ROWS_PER_FRAME):
         count += len(events)
-        yield _encode(("feed", events))
+        yield from _split("feed", events)
     yield _encode(("end", count))
+
+
+def _split(name: str, rows: Sequence[Any]) -> Iterator[bytes]:
+    """Yield the bodies of frames for these rows, each of one row or at most `FRAME_BYTES`."""
+    body = _encode((name, rows))
+    if len(body) <= FRAME_BYTES or len(rows) == 1:
+        yield body
+        return
+    size = max(len(rows) * FRAME_BYTES // len(body), 1)
+    del body
+    for start in range(0, len(rows), size):
+        yield from _split(name, rows[start : start + size])
 
 
 def revision_of(chunks: Iterable[bytes]) -> int:

@@ -6,6 +6,8 @@ rows, and with it the bytes of a snapshot.
 
 The digest is a running CRC-32 over the table name, key and record of every change; a deletion has
 no record. Machines that applied the same log have the same digest.
+
+Every row is charged to an account; see `accounts`.
 """
 
 from collections import defaultdict
@@ -18,6 +20,7 @@ import msgspec
 from msgspec import Raw
 
 from raftcoord.machine.events import FIRST_PUBLIC_KEY, Event
+from raftcoord.machine.store.accounts import Account, Cost, payload_bytes
 from raftcoord.machine.store.sorted_keys import SortedKeys
 
 K = TypeVar("K", bound=Hashable)
@@ -36,6 +39,9 @@ FREED, MAX_UNFREED = 2_048, 65_536
 """Replaced rows that a commit or pause frees, and that it may leave to later ones. Freeing those of
 the largest entry at once takes 55 ms."""
 
+MINOR_GROWTH = 256
+"""Bytes by which a row may grow without counting as added, such as by the id of a retry."""
+
 ARRAY = b"\xdc"
 """First byte of a MessagePack array with a 2-byte length."""
 
@@ -46,6 +52,7 @@ Survival = bool | Literal["committed"]
 """
 
 MISSING: Any = object()
+_DEFAULT_COST = Cost()
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 
 
@@ -126,9 +133,10 @@ class Table(Rows[K, R]):
         name: name in snapshots and digests.
         key: type of the keys, for decoding a snapshot.
         record: type of the records.
+        cost: how its rows count against the memory budget.
     """
 
-    __slots__ = ("_decode", "name", "survives_restore")
+    __slots__ = ("_decode", "account", "cost", "name", "survives_restore")
     packed = False
 
     def __init__(
@@ -140,15 +148,33 @@ class Table(Rows[K, R]):
         *,
         survives_restore: Survival,
         ordered: bool = False,
+        cost: Cost = _DEFAULT_COST,
     ) -> None:
         assert name not in store.tables, f"there already is a table {name}"
         super().__init__(ordered=ordered)
         self.name = name
         self.survives_restore = survives_restore
+        self.cost = cost
+        self.account = store.account(cost.account)
         self._decode: Callable[[Any], Any] = msgspec.msgpack.Decoder(
             list[tuple[key, record]]
         ).decode
         store.tables[name] = self
+
+    def scan(self) -> Iterator[tuple[list[K], list[R]]]:
+        """Yield all keys and their records in batches of `STEP`, in the table's order."""
+        keys, records = iter(self.rows), iter(self.rows.values())
+        while batch := list(islice(keys, STEP)):
+            yield batch, list(islice(records, STEP))
+
+    def unpack(self, row: Any) -> R:
+        """Return the record of a value in `rows`."""
+        record: R = row
+        return record
+
+    def size(self, key: K, row: Any) -> int:
+        """Return the bytes that are charged for a value in `rows`, without its payload."""
+        return self.cost.row + len(_encode((self.name, key, row)))
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
         """Yield all rows in batches, for a snapshot."""
@@ -172,9 +198,19 @@ class PackedTable(Table[K, R]):
     packed = True
 
     def __init__(
-        self, store: "Store", name: str, key: Any, record: Any, *, survives_restore: Survival
+        self,
+        store: "Store",
+        name: str,
+        key: Any,
+        record: Any,
+        *,
+        survives_restore: Survival,
+        ordered: bool = False,
+        cost: Cost = _DEFAULT_COST,
     ) -> None:
-        super().__init__(store, name, key, Raw, survives_restore=survives_restore)
+        super().__init__(
+            store, name, key, Raw, survives_restore=survives_restore, ordered=ordered, cost=cost
+        )
         self._unpack: Callable[[bytes], R] = msgspec.msgpack.Decoder(record).decode
         self._unpack_all: Callable[[bytes], list[R]] = msgspec.msgpack.Decoder(list[record]).decode
 
@@ -190,11 +226,14 @@ class PackedTable(Table[K, R]):
         rows: Any = self.rows
         return ((key, self._unpack(data)) for key, data in rows.items())
 
-    def scan(self) -> Iterator[tuple[list[K], list[R]]]:
-        """Yield all keys and their records in batches of `STEP`, in the table's order.
+    def unpack(self, row: Any) -> R:
+        return self._unpack(row)
 
-        A batch is decoded as one MessagePack array: one call per record takes twice as long.
-        """
+    def size(self, key: K, row: Any) -> int:
+        return self.cost.row + len(_encode((self.name, key))) + len(row)
+
+    def scan(self) -> Iterator[tuple[list[K], list[R]]]:
+        # A batch is decoded as one MessagePack array: one call per record takes twice as long.
         rows: Any = self.rows
         keys, values = iter(rows), iter(rows.values())
         while batch := list(islice(keys, STEP)):
@@ -226,6 +265,9 @@ class Store:
         clock: cluster time in ms for expiry: a deadline at or before it has passed.
         time: time of the current entry, never below the clock. New leases count from it.
         digest: the digest of all changes so far.
+        bytes: total of all accounts.
+        grown: account → owner, for the rows added since the caller last cleared it. The owner is
+            None if their tables declare none.
         has_internal_events: the current entry has emitted an event with an internal key, such as
             that of an election's lock. A rollback does not reset this.
     """
@@ -234,6 +276,9 @@ class Store:
         self.clock = 0
         self.time = 0
         self.tables: dict[str, Table[Any, Any]] = {}
+        self.accounts: dict[str, Account] = {}
+        self.bytes = 0
+        self.grown: dict[str, str | None] = {}
         self._large_indexes: list[dict[Any, Any]] = []
         self.counters: dict[str, int] = {}
         self.events: list[Event] = []
@@ -248,6 +293,12 @@ class Store:
     def level(self) -> int:
         """The cluster's feature level, which determines the allowed commands and their effect."""
         return self.counters.get(LEVEL, 1)
+
+    def account(self, name: str) -> Account:
+        """Return the account with this name, creating it if necessary."""
+        if name not in self.accounts:
+            self.accounts[name] = Account(name)
+        return self.accounts[name]
 
     def large_index(self) -> dict[Any, Any]:
         """Return a new index that can grow too large to be freed at once."""
@@ -277,19 +328,76 @@ class Store:
         self.digest = crc32(change, self.digest)
         self._undo_log.append((rows, key, old))
         rows[key] = row
-        if table.order is not None and (old is MISSING or old is None):
-            self._reordered[table].append(key)
+        cost = table.cost
+        size = cost.row + len(change)
+        if old is MISSING or old is None:
+            if table.order is not None:
+                self._reordered[table].append(key)
+            owner = self._charge(table, key, record, size, 1)
+        else:
+            former, freed = table.unpack(old), table.size(key, old)
+            # Counting the objects of a payload can take 400 µs, and most changes keep it.
+            differs = cost.payload is not None and cost.payload(former) is not cost.payload(record)
+            self._charge(table, key, former, freed, -1, with_payload=differs)
+            owner = self._charge(table, key, record, size, 1, with_payload=differs)
+            if size - freed <= MINOR_GROWTH:
+                return
+        if owner is not None or cost.account not in self.grown:
+            self.grown[cost.account] = owner
 
-    def delete(self, table: Table[K, Any], key: K) -> None:
-        """Delete an existing row."""
-        rows = table.rows
-        undo = (rows, key, rows[key])
+    def delete(self, table: Table[K, R], key: K, record: R | None = None) -> None:
+        """Delete an existing row. Pass its `record` if it is packed and already decoded."""
+        rows: dict[K, Any] = table.rows
+        old = rows[key]
+        undo = (rows, key, old)
         self._undo_log.append(undo)
         self._tombstones.append(undo)
         rows[key] = None
-        self.digest = crc32(_encode((table.name, key)), self.digest)
+        change = _encode((table.name, key))
+        self.digest = crc32(change, self.digest)
         if table.order is not None:
             self._reordered[table].append(key)
+        size = table.cost.row + len(change) + len(old if table.packed else _encode(old))
+        self._charge(table, key, record or table.unpack(old), size, -1)
+
+    def _charge(
+        self,
+        table: Table[K, R],
+        key: K,
+        record: R,
+        size: int,
+        sign: int,
+        *,
+        with_payload: bool = True,
+    ) -> str | None:
+        """Charge a row to its account, or refund it if `sign` is -1. Return its owner.
+
+        Args:
+            size: the result of `Table.size`.
+        """
+        _, _, owner_of, payload_of, extra_of = table.cost
+        if payload_of is not None and with_payload and (payload := payload_of(record)):
+            size += payload_bytes(payload)
+        size = sign * (size if extra_of is None else size + extra_of(record))
+        account = table.account
+        account.bytes += size
+        self.bytes += size
+        if owner_of is None:
+            return None
+        owner, shares = owner_of(key, record), account.by_owner
+        if held := shares.get(owner, 0) + size:
+            shares[owner] = held
+        else:
+            del shares[owner]
+        return owner
+
+    def charge_loaded(self, table: Table[K, R]) -> Iterator[None]:
+        """Charge the rows of a table that was loaded from a snapshot, in steps."""
+        rows = iter(table.rows.values())
+        for keys, records in table.scan():
+            for key, record, row in zip(keys, records, rows, strict=False):
+                self._charge(table, key, record, table.size(key, row), 1)
+            yield
 
     def set(self, rows: dict[K, Any], key: K, value: Any) -> None:
         """Set a key in an index: a dict that is derived from the tables and not in the digest.
@@ -348,8 +456,13 @@ class Store:
         """Restore the exact state at the savepoint."""
         undo_log = self._undo_log
         changes, events, self.digest, self.clock = savepoint
+        tables = {id(table.rows): table for table in self.tables.values()}
         while len(undo_log) > changes:
             rows, key, old = undo_log.pop()
+            if (table := tables.get(id(rows))) is not None:
+                for row, sign in ((rows[key], -1), (old, 1)):
+                    if row is not None and row is not MISSING:
+                        self._charge(table, key, table.unpack(row), table.size(key, row), sign)
             if old is MISSING:
                 del rows[key]
             else:

@@ -1,0 +1,168 @@
+"""The memory budget: limits on the replicated state, as a whole and for each feature.
+
+The executor calls `check` after each command that has added to the state, and rolls the command
+back if it raises. Nothing is ever evicted. A command that frees space or finishes begun work is
+not checked (`Command.essential`), so a full cluster can always be emptied.
+
+- The last tenth of the budget is reserved for sessions and locks, including elections.
+- An owner (an identity, or the name of slots) may hold at most `SHARE` times the space that is
+  still free. One that grows without bound thus stops at 8/9 of the space, a second one at 8/9 of
+  the rest, and small owners continue to work.
+
+A new cluster starts with the default budget. An upgraded or restored one may hold more than that,
+so it has none until an operator sets one. The settings are counters.
+
+Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory Packet Switches
+(IEEE/ACM Transactions on Networking 1998).
+"""
+
+from typing import Final, Self, get_args
+
+from msgspec import Struct
+
+from raftcoord.commands import BudgetSet, Envelope, Limited, SetBudget, bounds
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import LimitReached, Malformed
+from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.accounts import Account
+from raftcoord.machine.store.tables import Store
+
+MEMORY: Final = "memory"
+NAMES: Final[tuple[Limited, ...]] = get_args(Limited)
+SHARE: Final = 8
+RESERVE_PERCENT: Final = 10
+RESERVED_FOR: Final = frozenset(("locks", "sessions"))
+PRESSURE_PERCENT: Final = 75
+"""Use of a feature's space from which finished transactions shrink, if the operator allows it."""
+RETRY_AFTER: Final = 60
+"""Seconds. Space returns only as records expire or are released."""
+
+_COUNTERS: Final[dict[str, str]] = {name: f"limit:{name}" for name in NAMES}
+_SHRINK: Final = "shrink"
+
+
+class Usage(Struct, frozen=True, gc=False):
+    """Memory use of one feature, in bytes.
+
+    Args:
+        limit: its own limit; None if only the budget limits it.
+        free: space left for it under both its limit and the budget; None if it has neither.
+        largest: the owner that holds the most, if it has owners.
+    """
+
+    name: str
+    used: int
+    rows: int
+    limit: int | None
+    free: int | None
+    largest: str | None
+    largest_used: int
+
+
+def set_default_budget(store: Store) -> None:
+    """Give a new cluster its budget."""
+    store.set(store.counters, _COUNTERS[MEMORY], bounds.MEMORY_LIMITS[MEMORY])
+
+
+class Budget(Resource):
+    """The limits, and the rule by which they reject commands. It applies from level 4 on."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    # Reads.
+
+    @property
+    def used(self) -> int:
+        """Bytes in all tables."""
+        return self._store.bytes
+
+    @property
+    def shrinks(self) -> bool:
+        """Whether the oldest finished transactions may shrink under pressure."""
+        return bool(self._store.counters.get(_SHRINK))
+
+    def limit(self, name: str) -> int | None:
+        """Return the budget or a feature's limit in bytes, or None if there is none."""
+        chosen = self._store.counters.get(_COUNTERS.get(name, ""))
+        if chosen is None and name != MEMORY:
+            return bounds.MEMORY_LIMITS.get(name)
+        return chosen or None
+
+    def free(self, name: str) -> int | None:
+        """Return the bytes that a feature may still take, or None if nothing limits it."""
+        tightest = self._tightest(self._store.account(name), name in RESERVED_FOR)
+        return None if tightest is None else max(tightest[0], 0)
+
+    def is_under_pressure(self, name: str) -> bool:
+        """Return whether a feature has used `PRESSURE_PERCENT` of the space open to it."""
+        used, free = self._store.account(name).bytes, self.free(name)
+        return free is not None and used * 100 >= (used + free) * PRESSURE_PERCENT
+
+    def usage(self) -> list[Usage]:
+        """Return the use of each feature. This takes time in proportion to the owners."""
+        found = []
+        for name, account in self._store.accounts.items():
+            rows = sum(len(it) for it in self._store.tables.values() if it.account is account)
+            shares = account.by_owner
+            largest = max(shares, key=shares.__getitem__, default=None)
+            held = 0 if largest is None else shares[largest]
+            limit, free = self.limit(name), self.free(name)
+            found.append(Usage(name, account.bytes, rows, limit, free, largest, held))
+        return found
+
+    # Admission.
+
+    def check(self) -> None:
+        """Raise LimitReached if the current command has added more than a limit allows."""
+        grown = self._store.grown
+        reserved = not RESERVED_FOR.isdisjoint(grown)
+        for name, owner in grown.items():
+            account = self._store.accounts[name]
+            tightest = self._tightest(account, reserved)
+            if tightest is None:
+                continue
+            free, limited = tightest
+            held = account.bytes if owner is None else account.by_owner.get(owner, 0)
+            if held > SHARE * free:
+                is_share = free > 0
+                raise refuse(
+                    LimitReached,
+                    field=name,
+                    limit=self.limit(limited),
+                    name=limited,
+                    owner=owner if is_share else None,
+                    reason="share" if is_share else "memory",
+                    retry_after=RETRY_AFTER,
+                )
+
+    def _tightest(self, account: Account, reserved: bool) -> tuple[int, str] | None:
+        """Return the free bytes under the tighter of the two limits, and that limit's name."""
+        budget, own = self.limit(MEMORY), self.limit(account.name)
+        if budget is not None:
+            usable = budget if reserved else budget * (100 - RESERVE_PERCENT) // 100
+            free = usable - self._store.bytes
+            if own is None or free < own - account.bytes:
+                return free, MEMORY
+        return None if own is None else (own - account.bytes, account.name)
+
+    # Commands.
+
+    @handles(SetBudget)
+    def set(self, command: SetBudget, envelope: Envelope) -> BudgetSet:
+        """Change the limits."""
+        store, lowest, highest = self._store, bounds.MEMORY_LIMIT_MIN, bounds.MEMORY_LIMIT_MAX
+        for name, limit in command.limits.items():
+            if limit and not lowest <= limit <= highest:
+                raise refuse(Malformed, field=name, reason="memory-limit")
+        for name, limit in command.limits.items():
+            chosen = bounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
+            store.set(store.counters, _COUNTERS[name], chosen)
+        if command.shrink is not None:
+            store.set(store.counters, _SHRINK, int(command.shrink))
+        limits = {name: limit for name in NAMES if (limit := self.limit(name)) is not None}
+        return BudgetSet(limits, self.shrinks)
+
+    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+        """Remove the budget, which was chosen for the nodes of the original cluster."""
+        self._store.counters.pop(_COUNTERS[MEMORY], None)
