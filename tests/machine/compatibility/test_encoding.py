@@ -108,6 +108,7 @@ def test_tags_are_unique_and_name_a_resource() -> None:
     assert resources == {
         "access",
         "backup",
+        "budget",
         "clock",
         "cluster",
         "credential",
