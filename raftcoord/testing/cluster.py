@@ -14,8 +14,9 @@ from raftcoord import arguments
 from raftcoord.client import AsyncClient, Client
 from raftcoord.client.core import Core
 from raftcoord.client.sagas.messages import signing_keys
-from raftcoord.commands import CloseSession, Envelope, encode
+from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
+from raftcoord.machine.levels import raise_level
 from raftcoord.testing.server import InMemoryServer
 
 T = TypeVar("T")
@@ -38,8 +39,14 @@ class MemoryCluster:
         address: `host:port` of the HTTP server.
     """
 
+    _level = LEVELS.highest
+
     def __init__(self) -> None:
         self._server = InMemoryServer()
+        # Without a log entry, so that revisions and tokens count only the test's own requests.
+        store = self._server.machine._store
+        raise_level(store, self._level)
+        store.commit()
         self._clients: WeakSet[Core] = WeakSet()
         self._ready, self._closed = threading.Event(), threading.Event()
         self._loop: asyncio.AbstractEventLoop

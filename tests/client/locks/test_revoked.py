@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import LockLost
-from tests.client.harness import Driver
-from tests.server.harness import raise_level
+from tests.client.harness import Driver, InspectedCluster
 
 TTL = 2.0
 
@@ -22,14 +21,15 @@ WAYS: dict[str, tuple[Any, str]] = {
 }
 
 
+@pytest.fixture(params=[1, 2], ids="level {}".format)
+def level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(InspectedCluster, "_level", request.param)
+
+
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("upgraded", [True, False], ids=["level 2", "level 1"])
-def test_the_holder_learns_that_its_grant_was_revoked(
-    driver: Driver, way: str, upgraded: bool
-) -> None:
+@pytest.mark.usefixtures("level")
+def test_the_holder_learns_that_its_grant_was_revoked(driver: Driver, way: str) -> None:
     async def scenario(driver: Driver) -> None:
-        if upgraded:
-            driver.cluster.do(raise_level)
         take, path = WAYS[way]
         async with driver.inside(take(driver.client)) as grant:
             driver.request_as_operator("DELETE", f"/v1/{path}")
