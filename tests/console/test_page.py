@@ -289,6 +289,10 @@ def test_stuck_sagas_are_shown_retried_and_forgotten(
     step = row.get_by_role("listitem").filter(has_text="current step")
     expect(step).to_contain_text(re.compile(f"payment.*580 times: {ERROR}next attempt in 4 min"))
     expect(row).to_contain_text(re.compile('{"bin":"<b>7"}.*began 2 d 0 h ago'))
+    step.get_by_text("latest 1 attempt").click()
+    expect(
+        step.get_by_text(re.compile("vote failed 1 min.* ago · 503 · <b>closed"))
+    ).to_be_visible()
     page.get_by_role("button", name="Retry: order/open").click()
     dialog.get_by_role("button", name="Retry").click()
     expect(step).to_contain_text("calling now")

@@ -17,6 +17,7 @@ from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.handling.request import MAX_BODY
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
+from raftcoord.server.saga_callbacks.option_fields import MAX_HEADERS
 
 ALLOWED, REFUSED, FLOODED = "largest allowed", "smallest refused", "1 MB in a field"
 FLOOD = MAX_BODY - (300 << 10)
@@ -37,6 +38,7 @@ def texts(count: int) -> list[str]:
 NAME, LONG_NAME = text(), text(size=bounds.NAME_BYTES + 1)
 META: dict[str, Any] = {"a": [[]] * (bounds.META_BYTES - 6)}
 LONG_META = {"a": [*META["a"], []]}
+TRANSACTION_META: dict[str, Any] = {"a": [[]] * (bounds.TRANSACTION_META_BYTES - 6)}
 OWNER, BAD_OWNER = {"owner": NAME}, {"owner": LONG_NAME}
 
 
@@ -213,7 +215,8 @@ async def transactions(run: Run) -> None:
     body = {
         "participants": participants,
         "timeout": DAY,
-        "meta": META,
+        "meta": TRANSACTION_META,
+        "headers": {f"H{number:02}": text(size=125) for number in range(MAX_HEADERS)},
         "votes": {},
         "guards": [guard] * bounds.GUARDS,
         "callbacks": dict.fromkeys(
@@ -222,13 +225,16 @@ async def transactions(run: Run) -> None:
     }
     begin = Call("POST /v1/transactions", body=body)
     one_more = {"participants": [*participants, "p"]}, {"guards": [guard] * (bounds.GUARDS + 1)}
-    number = [(await limits(run, begin, {"meta": LONG_META}, *one_more))["id"]]
+    long_meta = {"meta": {"a": [*TRANSACTION_META["a"], []]}}
+    number = [(await limits(run, begin, long_meta, *one_more))["id"]]
     callbacks = {NAME: run.callback_url}
     saga = {"participants": [NAME], "timeout": DAY, "ask": "in_order", "callbacks": callbacks}
     asking = [(await run.send(begin._replace(body=saga)))["id"]]
-    result: dict[str, Any] = {"a": [[]] * (bounds.RESULT_BYTES // 3 - 2)}
+    failure = Call(f"POST {path}/failures", asking, {"participant": NAME, "error": NAME})
+    await limits(run, failure, {"participant": LONG_NAME})
+    result: dict[str, Any] = {"a": [[]] * (bounds.STEP_RESULT_BYTES // 3 - 3)}
     vote = {"participant": NAME, "vote": "commit", "result": result}
-    await limits(run, Call(f"POST {path}/votes", asking, vote), {"result": [result]})
+    await limits(run, Call(f"POST {path}/votes", asking, vote), {"participant": LONG_NAME})
     votes = dict.fromkeys(participants, "commit")
     longer = {"votes": {**votes, "p": "commit"}}
     await limits(run, Call(f"POST {path}/votes", number, {"votes": votes}), longer)
@@ -239,7 +245,7 @@ async def transactions(run: Run) -> None:
     await limits(run, ack, {"participant": LONG_NAME})
     for action in ("retry", "forget"):
         await limits(run, Call(f"POST {path}/{action}", number))
-    other = await run.send(begin._replace(body={**body, "callbacks": {}}))
+    other = await run.send(begin._replace(body={**body, "callbacks": {}, "headers": {}}))
     await limits(run, Call(f"POST {path}/rollback", [other["id"]]))
 
 

@@ -101,11 +101,7 @@ export class Transactions {
         shown === "finished" && h("small", null, t(`decision.${one.decision}`)),
         reason && h("small", null, reason),
       ],
-      h(
-        "ul",
-        { class: "participants" },
-        Object.entries(one.participants).map(([name, part]) => participant(name, part, one, read)),
-      ),
+      one.shrunk ? h("small", null, t("shrunk")) : participants(one, read),
       times.length > 0 && times.map((text) => h("small", null, text)),
       this.actions(one),
     ];
@@ -144,6 +140,14 @@ function json(value) {
   return h("code", { title: text }, text);
 }
 
+function participants(one, read) {
+  return h(
+    "ul",
+    { class: "participants" },
+    Object.entries(one.participants).map(([name, part]) => participant(name, part, one, read)),
+  );
+}
+
 function participant(name, part, { decision, step }, read) {
   const { vote, acked, callback } = part;
   const voteText = vote ? t(`vote.${vote}`) : t("no-vote");
@@ -151,7 +155,8 @@ function participant(name, part, { decision, step }, read) {
   const details = [
     "result" in part && json(part.result),
     part.result_dropped && h("small", null, t("result-dropped")),
-    callback?.active && attempts(callback, read),
+    callback?.active && progress(callback, read),
+    part.attempts && history(part.attempts, read),
   ];
   return h(
     "li",
@@ -164,10 +169,25 @@ function participant(name, part, { decision, step }, read) {
   );
 }
 
-function attempts({ attempts: n, error, next_in }, read) {
+function progress({ attempts: n, error, next_in }, read) {
   const wait = left(next_in, read);
   return [
     error && h("small", { class: "refusal name" }, t("callback-failed", { n, error })),
     h("small", null, wait < 1 ? t("calling") : t("next-attempt", { time: duration(wait) })),
   ];
+}
+
+function history(attempts, read) {
+  const line = ({ decision, ago, failed, status, text }) => {
+    const what = t(`attempt.${decision ?? "vote"}`);
+    const time = duration(ago + passed(read));
+    const words = [t(failed ? "attempt-failed" : "attempt-done", { what, time }), status, text];
+    return h("small", { class: failed ? "refusal name" : "name" }, words.filter(Boolean).join(" · "));
+  };
+  return h(
+    "details",
+    { class: "attempts" },
+    h("summary", null, t("attempts", { n: attempts.length })),
+    attempts.map(line),
+  );
 }

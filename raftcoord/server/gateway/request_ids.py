@@ -9,9 +9,13 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftcoord.consensus.messages import MAX_MARK
+from raftcoord.server.handling.media import Headers
 
 HEADER: Final = "X-Request-Id"
 TRACE: Final = "traceparent"
+TRACE_STATE: Final = "tracestate"
+MAX_TRACE_STATE: Final = 512
+"""Characters of a `tracestate` that is passed on (W3C Trace Context, "tracestate Limits")."""
 _NAME = re.compile(r"[\w.:/+=@#~-]{1,128}", re.ASCII)
 _TRACE = re.compile(
     r"(?!ff)[0-9a-f]{2}-(?!0{32})([0-9a-f]{32})-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}.*"
@@ -53,3 +57,12 @@ def given_id(headers: Mapping[str, str]) -> str:
     trace = headers.get(TRACE)
     found = None if trace is None else _TRACE.fullmatch(trace)
     return "" if found is None else found[1]
+
+
+def trace_context(headers: Headers) -> dict[str, str]:
+    """Return the valid headers of the client's trace context, to be passed on."""
+    parent, state = headers.get(TRACE, ""), ",".join(headers.getall(TRACE_STATE, ()))
+    if not (_TRACE.fullmatch(parent) and parent.isascii() and parent.isprintable()):
+        return {}
+    has_state = 0 < len(state) <= MAX_TRACE_STATE and state.isascii() and state.isprintable()
+    return {TRACE: parent, TRACE_STATE: state} if has_state else {TRACE: parent}

@@ -17,6 +17,8 @@ import msgspec
 from raftcoord.errors import Malformed
 from raftcoord.server.handling import fields
 
+LARGE_BODY = 64 << 10
+"""Bytes above which the sizes of the fields are checked before they are decoded."""
 MAX_LIST = 20_000
 """Entries above which a list is not decoded. Each route has a lower limit, and a better error."""
 MAX_QUOTED = 200
@@ -61,17 +63,18 @@ class Body(Generic[_T]):
         self._json = msgspec.json.Decoder(schema)
         self._msgpack = msgspec.msgpack.Decoder(schema)
         self._checks: list[tuple[str, Any, fields.Check]] = []
-        self._free_form: dict[str, str] = {}
+        self._free_form: dict[str, tuple[str, int]] = {}
         outline: list[tuple[str, Any, Any]] = []
         for field in msgspec.structs.fields(cast(type[msgspec.Struct], schema)):
             kind, allowed = _split(field.type)
-            self.allowed[field.name] = default if allowed is None else allowed.text
-            if allowed is not None and allowed.check is not None:
+            allowed = allowed or fields.Allowed(default)
+            self.allowed[field.name] = allowed.text
+            if allowed.check is not None:
                 # A default such as None or 0 needs neither a check nor a conversion.
                 unchecked = field.default if field.default in (None, 0) else msgspec.NODEFAULT
                 self._checks.append((field.name, unchecked, allowed.check))
             if kind in _FREE_FORM:
-                self._free_form[field.name] = _FREE_FORM[kind]
+                self._free_form[field.name] = _FREE_FORM[kind], allowed.size
                 outline.append((field.name, msgspec.Raw, msgspec.Raw()))
             elif _is_list(kind):
                 outline.append((field.name, _BOUNDED_LIST, None))
@@ -80,7 +83,7 @@ class Body(Generic[_T]):
     def decode(self, data: bytes, *, msgpack: bool) -> _T:
         """Decode and check a body. Raises Malformed, naming the field and its allowed values."""
         try:
-            if len(data) > fields.MAX_ENCODED:
+            if len(data) > LARGE_BODY:
                 self._check_sizes(data, msgpack=msgpack)
             if msgpack:
                 body = self._msgpack.decode(data or b"\x80")
@@ -108,8 +111,11 @@ class Body(Generic[_T]):
         """Reject oversized lists and free-form fields: a megabyte decodes to a million objects."""
         decode = msgspec.msgpack.decode if msgpack else msgspec.json.decode
         outline = decode(data, type=self._outline)
-        for field, kind in self._free_form.items():
-            fields.check_encoded(field, bytes(getattr(outline, field)), kind)
+        for field, (kind, limit) in self._free_form.items():
+            value = bytes(getattr(outline, field))
+            if fields.is_far_too_large(value, limit, msgpack=msgpack):
+                problem = f"has {len(value)} bytes, at most {limit} are allowed as MessagePack"
+                raise fields.bad_value(field, problem, kind, limit)
 
     def _reject(self, text: str) -> NoReturn:
         at = _AT.search(text)

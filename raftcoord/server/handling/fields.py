@@ -3,7 +3,7 @@
 import math
 import re
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 from msgspec import Meta
@@ -18,9 +18,6 @@ Id = Annotated[int, Meta(ge=0, le=MAX_ID)]
 """An id or token in a request body, limited to the range that the log can store."""
 MAX_QUOTED = 40
 """Maximum number of characters of an invalid value that an error quotes."""
-MAX_ENCODED = 16 * bounds.META_BYTES
-"""Bytes that a valid `meta` can have as sent, without white space. An escape in JSON takes six
-bytes for one, and a number in MessagePack up to nine."""
 _JSON_TYPES = {dict, list, str, int, float, bool, type(None)}
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
@@ -41,10 +38,12 @@ class Allowed(NamedTuple):
     Attributes:
         text: their description in errors and in /openapi.json.
         check: called for each value but null; None if the type or the route does the check.
+        size: most bytes as MessagePack, if the field takes arbitrary JSON.
     """
 
     text: str
     check: Check | None = None
+    size: int = bounds.META_BYTES
 
 
 def seconds(low: int, high: int) -> Allowed:
@@ -64,7 +63,7 @@ def between(low: float, high: float, kind: str = "a number") -> Allowed:
         number(field, value, low, high)
         return value
 
-    return Allowed(f"{kind}, {low:g} to {high:g}", check)
+    return Allowed(f"{kind}, {low:.9g} to {high:.9g}", check)
 
 
 def count(high: int) -> Allowed:
@@ -140,7 +139,7 @@ def _format_number(value: float) -> str:
 def number(field: str, value: float, low: float, high: float) -> None:
     """Check that a number is within bounds. NaN is always rejected."""
     if not low <= value <= high:
-        allowed = f"{low:g} to {high:g}"
+        allowed = f"{low:.9g} to {high:.9g}"
         raise Malformed(
             f"{field} is {_format_number(value)}; allowed: {allowed}",
             field=field,
@@ -149,43 +148,48 @@ def number(field: str, value: float, low: float, high: float) -> None:
         )
 
 
-def meta(field: str, value: dict[str, Any]) -> Any:
+def metadata(limit: int) -> Allowed:
+    """Declare a JSON object of at most `limit` bytes as MessagePack."""
+    return Allowed(f"a JSON object of at most {limit} bytes", partial(meta, limit=limit), limit)
+
+
+def meta(field: str, value: dict[str, Any], limit: int = bounds.META_BYTES) -> Any:
     """Validate client metadata: a JSON object of bounded size and depth."""
-    return _bounded(field, value, "object")
+    return _bounded(field, value, "object", limit)
 
 
-def any_value(field: str, value: Any) -> Any:
+def any_value(field: str, value: Any, limit: int = bounds.META_BYTES) -> Any:
     """Validate an arbitrary JSON value of bounded size and depth."""
-    return _bounded(field, value, "value")
+    return _bounded(field, value, "value", limit)
 
 
-def _bounded(field: str, value: Any, kind: str) -> Any:
-    problem = bounds.meta_problem(value)
+def _bounded(field: str, value: Any, kind: str, limit: int) -> Any:
+    problem = bounds.meta_problem(value, limit)
     if problem is None and not _is_json(value):
         problem = "contains a value that JSON cannot represent"
     if problem is not None:
-        raise _bad_value(field, problem, kind)
+        raise bad_value(field, problem, kind, limit)
     return value
 
 
-def check_encoded(field: str, data: bytes, kind: str) -> None:
-    """Reject a value for `meta` or `any_value` that is far too large, before it is decoded.
+def is_far_too_large(data: bytes, limit: int, *, msgpack: bool) -> bool:
+    """Return whether an encoded value must exceed `limit` bytes in MessagePack's shortest form.
 
-    Args:
-        data: the value as JSON or MessagePack.
-        kind: "object" or "value", for the error.
+    A value that passes is quick to decode. The length alone says little: JSON has white space and
+    escapes of six bytes, and MessagePack may pad each number to nine.
     """
-    if len(data.translate(None, b" \t\r\n")) > MAX_ENCODED:
-        problem = f"has {len(data)} bytes, at most {bounds.META_BYTES} are allowed as MessagePack"
-        raise _bad_value(field, problem, kind)
+    if msgpack:  # without its padding, a number has at most one byte more than it needs
+        return len(data.translate(None, b"\x00\xff")) > 2 * limit
+    return max(data.count(b","), data.count(b"[") + data.count(b"{")) > limit
 
 
-def _bad_value(field: str, problem: str, kind: str) -> Malformed:
+def bad_value(field: str, problem: str, kind: str, limit: int) -> Malformed:
+    """Return the error for a field that takes arbitrary JSON. `kind` is "object" or "value"."""
     return Malformed(
         f"{field} {problem}",
         field=field,
-        limit=bounds.META_BYTES,
-        allowed=f"a JSON {kind} of at most {bounds.META_BYTES} bytes as MessagePack,"
+        limit=limit,
+        allowed=f"a JSON {kind} of at most {limit} bytes as MessagePack,"
         f" nested {bounds.META_DEPTH} deep at most",
     )
 
@@ -207,6 +211,4 @@ def _is_json(value: Any) -> bool:
 
 Name = Annotated[str, Allowed(NAME_ALLOWED, name)]
 Session = Annotated[Id | None, Allowed("the id of a session")]
-Metadata = Annotated[
-    dict[str, Any] | None, Allowed(f"a JSON object of at most {bounds.META_BYTES} bytes", meta)
-]
+Metadata = Annotated[dict[str, Any] | None, metadata(bounds.META_BYTES)]

@@ -2,7 +2,7 @@
 
 from typing import Any, NotRequired, TypedDict
 
-from raftcoord.commands import Ask, Decide, Guard, TransactionState, Vote
+from raftcoord.commands import Ask, Decide, Guard, TransactionState, Undo, Vote
 from raftcoord.machine.transactions.views import ShownState
 
 
@@ -26,6 +26,30 @@ class Callback(TypedDict):
     active: bool
 
 
+class Attempt(TypedDict):
+    """An attempt to get a vote (`decision` is null) or to apply the decision, `ago` seconds ago.
+
+    `text` is the start of the response body or, without a `status`, the error.
+    """
+
+    decision: Vote | None
+    ago: float
+    failed: bool
+    status: int | None
+    text: str
+
+
+class Options(TypedDict, total=False):
+    """The options that a transaction began with. `headers` are never shown."""
+
+    retry_interval: float
+    max_retry_interval: float
+    vote_attempts: int
+    request_timeout: float
+    abort_on: list[int]
+    undo: Undo
+
+
 class Participant(TypedDict):
     """A participant's vote and acknowledgement."""
 
@@ -34,10 +58,11 @@ class Participant(TypedDict):
     callback: NotRequired[Callback]
     result: NotRequired[Any]
     result_dropped: NotRequired[bool]
+    attempts: NotRequired[list[Attempt]]
 
 
 class Transaction(TypedDict):
-    """A transaction."""
+    """A transaction. If it is `shrunk`, its participants and `meta` have been deleted."""
 
     id: int
     state: ShownState
@@ -56,6 +81,8 @@ class Transaction(TypedDict):
     age: NotRequired[float]
     step: NotRequired[str]
     undoing: NotRequired[bool]
+    options: NotRequired[Options]
+    shrunk: NotRequired[bool]
 
 
 class Transactions(TypedDict):

@@ -72,6 +72,7 @@ BODIES: dict[str, Any] = {
     "/v1/identities/{name}": {"roles": []},
     "/v1/roles/{name}": {"rules": []},
     "/v1/transactions/{id}/votes": {"participant": "a", "vote": "commit"},
+    "/v1/transactions/{id}/failures": {"participant": "a", "error": "e"},
     "/v1/transactions/{id}/acks": {"participant": "a"},
     "/v1/access:begin": {"identity": "a"},
     "/transaction": {"key": "a", "expire": 5, "value": "v"},

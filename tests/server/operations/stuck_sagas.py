@@ -3,6 +3,7 @@
 from raftcoord.commands import (
     LEVELS,
     AnyCommand,
+    AttemptReport,
     BeginTransaction,
     CallbackNote,
     Envelope,
@@ -51,7 +52,9 @@ def stuck_sagas(server: InMemoryServer) -> None:
     begin(UNDOING, "order/undo")
     apply(server, RollbackTransaction(UNDOING))
     server.node.advance(2 * DAY)
+    reports = (AttemptReport(503, "<b>closed", 90_000),)
     notes = [
-        CallbackNote(one, "payment", 580, 290_000, ERROR, one == OPEN) for one in (OPEN, UNDOING)
+        CallbackNote(one, "payment", 580, 290_000, ERROR, one == OPEN, reports)
+        for one in (OPEN, UNDOING)
     ]
     apply(server, NoteCallbacks(tuple(notes)))

@@ -20,6 +20,7 @@ from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import locks, watch
+from raftcoord.server.routes.transactions import begin
 from raftcoord.steps import Steps
 from tests.server.harness import in_loop, raise_level, served, until
 
@@ -88,6 +89,13 @@ def test_white_space_and_escapes_do_not_count_towards_the_size_of_meta() -> None
     data = msgspec.json.format(msgspec.json.encode({"owner": "w", "meta": meta}), indent=40)
     assert len(data) > 200_000
     assert Body(locks._Acquire).decode(data, msgpack=False).meta == meta
+
+
+def test_padded_numbers_do_not_count_towards_the_size_of_meta() -> None:
+    numbers = b"\xdc" + (60_000).to_bytes(2) + (b"\xd3" + (1).to_bytes(8)) * 60_000
+    body = {"participants": ["a"], "timeout": 1, "meta": {"a": msgspec.Raw(numbers)}}
+    decoded = Body(begin._Begin).decode(msgspec.msgpack.encode(body), msgpack=True)
+    assert decoded.meta == {"a": [1] * 60_000}
 
 
 def test_an_oversized_list_is_rejected_before_its_entries_are_decoded() -> None:

@@ -47,7 +47,6 @@ async def test_participants_without_a_url_vote_and_acknowledge() -> None:
         await begin(server)
         finished = asyncio.create_task(server.get(f"{FIRST}?wait=30&until=finished"))
         await until(lambda: len(server.gateway.decisions) == 1)
-        assert (await vote(server, "a", result="x" * 1_023)).json()["field"] == "result"
         await vote(server, "a", result={"shelf": 4})
         await vote(server, "a", result="a repeated vote")
         assert (await server.get(FIRST)).json()["step"] == "b"

@@ -1,0 +1,47 @@
+"""/v1/transactions: two-phase commit, sagas, TCC and reliable messages.
+
+- `begin`: the request that begins a transaction.
+- `writes`: votes, decisions, acknowledgements and the operator's actions.
+- `reads`: one transaction, and lists.
+- `views`: the response bodies.
+"""
+
+from collections.abc import Callable
+
+from msgspec import structs
+
+from raftcoord.commands import AnyCommand
+from raftcoord.server.context import READ_PARAMS
+from raftcoord.server.handling.router import Route
+from raftcoord.server.routes import declare
+from raftcoord.server.routes.transactions import begin, reads, views, writes
+from raftcoord.server.routes.transactions.begin import check_url
+from raftcoord.server.schemas import transactions as schemas
+
+__all__ = ["ROUTES", "check_url"]
+
+_ALL, _ONE = "/v1/transactions", "/v1/transactions/{id}"
+_FILTERS = ("state", "key", "prefix", "limit", "after", *READ_PARAMS)
+_WAIT = ("wait", "until", *READ_PARAMS)
+_ACTIONS: tuple[tuple[str, Callable[..., AnyCommand], declare.Respond], ...] = (
+    ("votes", writes.vote, writes.respond),
+    ("commit", writes.commit, writes.respond_to_commit),
+    ("rollback", writes.rollback, writes.respond),
+    ("acks", writes.acknowledge, writes.respond),
+    ("failures", writes.report_failure, writes.respond),
+    ("retry", writes.retry, writes.respond),
+    ("forget", writes.forget, writes.respond),
+)
+
+ROUTES = tuple(
+    structs.replace(route, id_prefix="transactions")
+    for route in (
+        declare.write("POST", _ALL, begin.begin, schemas.Decided, views.decided),
+        Route("GET", _ALL, reads.list_transactions, schemas.Transactions, query=_FILTERS),
+        Route("GET", _ONE, reads.get_transaction, schemas.Transaction, query=_WAIT),
+        *(
+            declare.write("POST", f"{_ONE}/{word}", to_command, schemas.Decided, respond=respond)
+            for word, to_command, respond in _ACTIONS
+        ),
+    )
+)

@@ -1,0 +1,136 @@
+"""The request that begins a transaction."""
+
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import msgpack, structs
+
+from raftcoord.commands import (
+    STEP_DETAILS,
+    TRACKED,
+    Ask,
+    BeginTransaction,
+    CallbackOptions,
+    Decide,
+    Guard,
+    Vote,
+    bounds,
+)
+from raftcoord.errors import (
+    Forbidden,
+    Malformed,
+)
+from raftcoord.server.context import (
+    AppContext,
+)
+from raftcoord.server.gateway.request_ids import TRACE, trace_context
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.fields import Allowed, Milliseconds
+from raftcoord.server.handling.request import Request
+from raftcoord.server.saga_callbacks.option_fields import OptionFields
+from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
+
+_GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
+VOTES = Allowed("an object: participant → commit or abort")
+
+
+class _Begin(OptionFields):
+    """The body of `POST /v1/transactions`."""
+
+    participants: Annotated[
+        list[str], Allowed(f"a list of 1 to {bounds.PARTICIPANTS} different names")
+    ]
+    timeout: Annotated[float, Allowed("seconds, 0.001 to 86400; with ask, to 2592000")]
+    ask: Annotated[Ask | None, Allowed("in_order (a saga), at_once (TCC)")] = None
+    decide: Annotated[
+        Decide | None,
+        Allowed("on_request, auto; the default is auto with ask, otherwise on_request"),
+    ] = None
+    session: fields.Session = None
+    meta: Annotated[dict[str, Any] | None, fields.metadata(bounds.TRANSACTION_META_BYTES)] = None
+    votes: Annotated[dict[str, Vote], VOTES] = msgspec.field(default_factory=dict)
+    retention: Annotated[Milliseconds | None, fields.seconds(1, bounds.RETENTION_MAX)] = None
+    key: Annotated[str | None, Allowed(fields.NAME_ALLOWED, fields.name)] = None
+    callbacks: Annotated[
+        dict[str, str],
+        Allowed("an object: participant → URL within the operator's callbacks.allow"),
+    ] = msgspec.field(default_factory=dict)
+    guards: Annotated[list[Guard], Allowed(f"up to {bounds.GUARDS} of {_GUARD}")] = msgspec.field(
+        default_factory=list
+    )
+
+
+def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransaction:
+    """Begin a transaction."""
+    fields.number("participants", len(body.participants), 1, bounds.PARTICIPANTS)
+    if len(set(body.participants)) < len(body.participants):
+        raise Malformed(
+            "participants contains a duplicate", field="participants", allowed="different names"
+        )
+    for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
+        fields.number(field, len(given), 0, bounds.PARTICIPANTS)
+    longest = bounds.ASK_TIMEOUT if body.ask else bounds.TRANSACTION_TIMEOUT
+    command = BeginTransaction(
+        tuple([fields.name("participants", name) for name in body.participants]),
+        fields.milliseconds("timeout", body.timeout, 1, longest),
+        body.decide or ("auto" if body.ask else "on_request"),
+        body.session,
+        body.meta,
+        {fields.name("votes", name): given for name, given in body.votes.items()},
+        body.retention,
+        _guards(body.guards),
+        _callbacks(context.callbacks, body.callbacks),
+        body.key,
+        body.ask,
+        options=_options(context, request, body),
+    )
+    if command.ask or (command.callbacks and context.machine.level >= TRACKED):
+        return structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
+    return command
+
+
+def _options(context: AppContext, request: Request, body: _Begin) -> CallbackOptions | None:
+    """Return the options, or None if the request needs nothing of level `STEP_DETAILS`."""
+    options = body.options(body.ask, has_urls=bool(body.callbacks))
+    is_traced = body.callbacks and context.machine.level >= STEP_DETAILS
+    if is_traced and TRACE.title() not in options.headers:
+        options = structs.replace(options, trace=trace_context(request.headers))
+    # Even default options make the leader reject the command while an older member remains.
+    is_large = body.meta is not None and len(msgpack.encode(body.meta)) > bounds.META_BYTES
+    return options if is_large or options != CallbackOptions() else None
+
+
+def _guards(given: list[Guard]) -> tuple[Guard, ...]:
+    fields.number("guards", len(given), 0, bounds.GUARDS)
+    for guard in given:
+        if not guard.complete:
+            raise Malformed(f"a guard is one of {_GUARD}", field="guards", allowed=_GUARD)
+        for name in (guard.lock, guard.ring, guard.member):
+            if name is not None:
+                fields.name("guards", name)
+        fields.number("guards", len(guard.key or ""), 0, bounds.GUARD_KEY)
+    return tuple(given)
+
+
+def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:
+    for name, url in given.items():
+        fields.name("callbacks", name)
+        check_url(allowed, "callbacks", name, url)
+    return given
+
+
+def check_url(allowed: AllowList, field: str, name: str, url: str) -> None:
+    """Validate the callback URL of `name`. Raises Malformed, Forbidden."""
+    fields.number(field, len(url), 1, bounds.CALLBACK_URL)
+    try:
+        fits = allowed.allows(url)
+    except InvalidUrl as error:
+        raise Malformed(
+            f"the URL of {name} {error}", field=field, allowed="http and https URLs"
+        ) from None
+    if not fits:
+        raise Forbidden(
+            f"the operator does not allow the URL of {name}; see callbacks.allow",
+            field=field,
+            reason="callbacks.allow",
+        )

@@ -1,0 +1,127 @@
+"""Requests that read transactions."""
+
+import asyncio
+from functools import partial
+from typing import cast, get_args
+
+from raftcoord.commands import (
+    bounds,
+)
+from raftcoord.commands.access import Caller
+from raftcoord.errors import (
+    Forgotten,
+    Malformed,
+    UnknownTransaction,
+)
+from raftcoord.machine.transactions import errors, listing
+from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
+from raftcoord.server.context import (
+    MAX_REVISION,
+    READ_PARAMS,
+    AppContext,
+    ReadResult,
+    page,
+    page_size,
+    read,
+    read_paced,
+)
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.routes import declare
+from raftcoord.server.routes.transactions.views import view_of
+from raftcoord.server.schemas import transactions as schemas
+
+GUARD_BYTES = 2_048
+"""Bytes of a page that a guard counts for if it must be checked against up to 64 roles."""
+
+
+async def get_transaction(context: AppContext, request: Request) -> Response:
+    """Get a transaction, optionally waiting until it is decided or finished."""
+    params = request.query("wait", "until", *READ_PARAMS)
+    number = transaction_id(request)
+    timeout = _wait(params)
+    until = _choice(params, "until", ("decided", "finished"))
+    pending = LISTED if until == "finished" else ("open",)
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout
+    while True:
+        result = await _read(context, request, params, number)
+        state = "undoing" if "undoing" in result.value else result.value["state"]
+        if state not in pending or (remaining := deadline - loop.time()) <= 0:
+            return Response(result.value, result.revision, headers=result.headers)
+        record = context.machine.transactions.find(number)
+        if record is None or selection_of(record) not in pending:
+            continue  # it changed before this task resumed, so its event has already passed
+        await context.gateway.decisions.wait(number, remaining)
+        request.waited += remaining - (deadline - loop.time())
+
+
+async def _read(
+    context: AppContext, request: Request, params: dict[str, str], number: int
+) -> ReadResult:
+    def query() -> schemas.Transaction:
+        if context.machine.founding.skipped_transaction(number):
+            raise errors.unknown(number)
+        return view_of(context, request.caller, context.machine.transactions.get(number))
+
+    try:
+        return await read(context, params, query)
+    except (UnknownTransaction, Forgotten):
+        # Participants act on "unknown" and "forgotten", so these must never come from stale state.
+        return await read(context, {**params, "consistency": "linearizable"}, query)
+
+
+@declare.lists("transactions", by_prefix=False)
+async def list_transactions(context: AppContext, request: Request) -> Response:
+    """List transactions."""
+    params = request.query("state", "key", "prefix", "limit", "after", *READ_PARAMS)
+    size = page_size(params)
+    after = parse_int(params, "after", None, 0, MAX_REVISION)
+    state = cast(Selection | None, _choice(params, "state", get_args(Selection)))
+
+    def query() -> schemas.Transactions:
+        if "key" in params:
+            return {"transactions": _of_key(context, request.caller, params["key"]), "next": None}
+        rows, cursor = listing.page(
+            context.machine.transactions, state, after, size, params.get("prefix", "")
+        )
+        view = partial(view_of, context, request.caller)
+        per_guard = GUARD_BYTES if context.machine.access.begun else 0
+        entries, last = page(
+            rows, size, lambda row: row.id, view, lambda row: per_guard * len(row.guards)
+        )
+        return {"transactions": entries, "next": cursor if last is None else last}
+
+    result = await read_paced(context, request, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
+
+
+def _choice(params: dict[str, str], field: str, choices: tuple[str, ...]) -> str | None:
+    value, allowed = params.get(field), ", ".join(choices)
+    if value is not None and value not in choices:
+        raise Malformed(
+            f"{field} is {value[:40]!r}; allowed: {allowed}", field=field, allowed=allowed
+        )
+    return value
+
+
+def _of_key(context: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
+    number = context.machine.transactions.named(key)
+    if number is None:
+        return []
+    return [view_of(context, caller, context.machine.transactions.get(number))]
+
+
+def transaction_id(request: Request) -> int:
+    """Return the id in the path. Raises Malformed."""
+    text = request.names[0]
+    if not (text.isascii() and text.isdigit() and len(text) <= 18):
+        raise Malformed(
+            f"{text[:40]!r} is not a transaction id", field="id", allowed="a whole number"
+        )
+    return int(text)
+
+
+def _wait(params: dict[str, str]) -> float:
+    return fields.duration("wait", params.get("wait", "0"), 0, bounds.WAIT) / 1000

@@ -1,0 +1,125 @@
+"""Response bodies of transactions, as far as the caller may read them."""
+
+from typing import Any
+
+from msgspec import json, to_builtins
+
+from raftcoord.commands import (
+    DROPPED_RESULT,
+    CallbackOptions,
+    Need,
+    TransactionAnswer,
+)
+from raftcoord.commands.access import Caller
+from raftcoord.machine.transactions.views import AttemptView, ParticipantView, TransactionView
+from raftcoord.server.context import (
+    AppContext,
+    seconds,
+    seconds_ago,
+    seconds_left,
+)
+from raftcoord.server.schemas import transactions as schemas
+
+
+def may_read(context: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
+    """Return whether the caller may read the guarded resource, as setting the guard requires."""
+    access = context.machine.access
+    if not access.begun:
+        return True
+    if "lock" in guard:
+        return access.allows(caller.identity, Need("read", "locks", guard["lock"]))
+    if "ring" in guard:
+        return access.allows(caller.identity, Need("read", "rings", guard["ring"]))
+    session = context.machine.sessions.live(guard["session"])
+    is_own = session is None or session.identity in ("", caller.identity)
+    return is_own or access.allows(caller.identity, Need("read", "sessions"))
+
+
+def decided(reply: TransactionAnswer) -> schemas.Decided:
+    """Build the response body for a command."""
+    response: schemas.Decided = {"id": reply.id, "state": reply.state, "decision": reply.decision}
+    if reply.reason is not None:
+        response["reason"] = reply.reason
+    if reply.guard is not None:
+        response["guard"] = to_builtins(reply.guard)
+    return response
+
+
+def _participant(context: AppContext, participant: ParticipantView) -> schemas.Participant:
+    view: schemas.Participant = {"vote": participant.vote, "acked": participant.acked}
+    callback = participant.callback
+    if callback is not None:
+        view["callback"] = {
+            "url": callback.url,
+            "attempts": callback.attempts,
+            "next_in": seconds(max(callback.next_in - context.gateway.clock_lag(), 0)),
+            "error": callback.error,
+            "active": callback.active,
+        }
+    if participant.result == DROPPED_RESULT:
+        view["result_dropped"] = True
+    elif participant.result is not None:
+        view["result"] = json.decode(participant.result)
+    if participant.attempts:
+        view["attempts"] = [_attempt(context, attempt) for attempt in participant.attempts]
+    return view
+
+
+def _attempt(context: AppContext, attempt: AttemptView) -> schemas.Attempt:
+    return {
+        "decision": attempt.decision,
+        "ago": seconds_ago(context, attempt.ago),
+        "failed": attempt.failed,
+        "status": attempt.status or None,
+        "text": attempt.text,
+    }
+
+
+def _options(options: CallbackOptions) -> schemas.Options:
+    """Return the options that differ from their defaults, except for `headers` and `trace`."""
+    shown: schemas.Options = {}
+    for field in ("retry_interval", "max_retry_interval", "request_timeout"):
+        if milliseconds := getattr(options, field):
+            shown[field] = seconds(milliseconds)
+    if options.vote_attempts:
+        shown["vote_attempts"] = options.vote_attempts
+    if options.abort_on:
+        shown["abort_on"] = list(options.abort_on)
+    if options.undo != "overtake":
+        shown["undo"] = options.undo
+    return shown
+
+
+def view_of(
+    context: AppContext, caller: Caller, transaction: TransactionView
+) -> schemas.Transaction:
+    """Build the response body for a transaction, with only the guards that the caller may read."""
+    view: schemas.Transaction = {
+        "id": transaction.id,
+        "state": transaction.state,
+        "decision": transaction.decision,
+        "decide": transaction.decide,
+        "participants": {
+            name: _participant(context, participant)
+            for name, participant in transaction.participants.items()
+        },
+    }
+    for field in ("reason", "key", "session", "meta", "ask", "uid", "step"):
+        if (value := getattr(transaction, field)) is not None:
+            view[field] = value
+    guards = [one for one in to_builtins(transaction.guards) if may_read(context, caller, one)]
+    if guards:
+        view["guards"] = guards
+    if transaction.guard is not None and (failed := to_builtins(transaction.guard)) in guards:
+        view["guard"] = failed
+    if transaction.expires_in is not None:
+        view["expires_in"] = seconds_left(context, transaction.expires_in)
+    if transaction.age is not None:
+        view["age"] = seconds_ago(context, transaction.age)
+    if transaction.undoing:
+        view["undoing"] = True
+    if transaction.options is not None:
+        view["options"] = _options(transaction.options)
+    if transaction.shrunk:
+        view["shrunk"] = True
+    return view

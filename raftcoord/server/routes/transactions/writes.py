@@ -1,0 +1,168 @@
+"""Requests that change a stored transaction, and their responses."""
+
+import sys
+from typing import Annotated
+
+import msgspec
+from msgspec import json, structs
+
+from raftcoord.commands import (
+    DROPPED_RESULT,
+    AcknowledgeTransaction,
+    AttemptReport,
+    CommitTransaction,
+    ForgetTransaction,
+    ReportFailure,
+    RetryCallbacks,
+    RollbackTransaction,
+    TransactionAnswer,
+    Vote,
+    VoteTransaction,
+    bounds,
+)
+from raftcoord.errors import (
+    Forgotten,
+    Malformed,
+    TransactionDecided,
+)
+from raftcoord.machine.transactions import errors
+from raftcoord.server.context import (
+    AppContext,
+    to_response,
+)
+from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.media import is_msgpack
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.routes.transactions.begin import VOTES
+from raftcoord.server.routes.transactions.reads import transaction_id
+from raftcoord.server.routes.transactions.views import decided, may_read
+
+_RESULT = f"a JSON value, with a single vote; one above {bounds.STEP_RESULT_BYTES} bytes is dropped"
+_RESULT_AS_MSGPACK = 3 * bounds.STEP_RESULT_BYTES
+"""Bytes that a result within the limit can have as MessagePack: `0.1,` takes nine."""
+_Decision = Annotated[Vote | None, Allowed("commit, abort")]
+
+
+class _Votes(Fields):
+    participant: Annotated[str | None, Allowed(fields.NAME_ALLOWED)] = None
+    vote: _Decision = None
+    result: Annotated[msgspec.Raw, Allowed(_RESULT)] = msgspec.field(default_factory=msgspec.Raw)
+    result_dropped: Annotated[bool, Allowed("true in place of a result that is too large")] = False
+    votes: Annotated[dict[str, Vote] | None, VOTES] = None
+
+
+class _Ack(Fields):
+    participant: fields.Name
+    decision: _Decision = None
+
+
+class _Failure(Fields):
+    participant: fields.Name
+    error: Annotated[str, Allowed(f"a text; the first {bounds.CALLBACK_ERROR} characters are kept")]
+    decision: Annotated[Vote | None, Allowed("commit, abort; null for a vote")] = None
+
+
+def vote(context: AppContext, request: Request, body: _Votes) -> VoteTransaction:
+    """Record the votes of one or more participants."""
+    number, votes = transaction_id(request), _votes(body)
+    result = DROPPED_RESULT if body.result_dropped else _result(request, bytes(body.result))
+    if result is None:
+        return VoteTransaction(number, votes)
+    if len(votes) > 1:
+        raise Malformed("a result belongs to a single vote", field="result", allowed=_RESULT)
+    return VoteTransaction(number, votes, dict.fromkeys(votes, result))
+
+
+def _result(request: Request, data: bytes) -> bytes | None:
+    """Return a result as compact JSON, `DROPPED_RESULT` if it is too large, or None for null."""
+    if not data:
+        return None
+    as_msgpack = is_msgpack(request.headers.get("Content-Type"))
+    if fields.is_far_too_large(data, _RESULT_AS_MSGPACK, msgpack=as_msgpack):
+        return DROPPED_RESULT
+    try:
+        value = msgspec.msgpack.decode(data) if as_msgpack else json.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        text = f"result cannot be read: {error}"
+        raise Malformed(text, field="result", allowed=_RESULT) from None
+    if value is None:
+        return None
+    encoded = json.encode(fields.any_value("result", value, sys.maxsize))
+    return encoded if len(encoded) <= bounds.STEP_RESULT_BYTES else DROPPED_RESULT
+
+
+def _votes(body: _Votes) -> dict[str, Vote]:
+    if body.votes is not None:
+        if body.participant is not None or body.vote is not None:
+            raise Malformed(
+                "votes cannot be combined with participant or vote",
+                field="votes",
+                allowed="one of the two",
+            )
+        fields.number("votes", len(body.votes), 1, bounds.PARTICIPANTS)
+        return {fields.name("votes", name): given for name, given in body.votes.items()}
+    if body.participant is None:
+        raise Malformed("participant is missing", field="participant", allowed=fields.NAME_ALLOWED)
+    if body.vote is None:
+        raise Malformed("vote is missing", field="vote", allowed="commit, abort")
+    return {fields.name("participant", body.participant): body.vote}
+
+
+def commit(context: AppContext, request: Request, body: Fields) -> CommitTransaction:
+    """Commit a transaction after all participants have voted to commit."""
+    return CommitTransaction(transaction_id(request))
+
+
+def rollback(context: AppContext, request: Request, body: Fields) -> RollbackTransaction:
+    """Abort a transaction."""
+    return RollbackTransaction(transaction_id(request))
+
+
+def retry(context: AppContext, request: Request, body: Fields) -> RetryCallbacks:
+    """Retry the pending callbacks of a transaction now."""
+    return RetryCallbacks(transaction_id(request))
+
+
+def forget(context: AppContext, request: Request, body: Fields) -> ForgetTransaction:
+    """Stop waiting for acknowledgements, or delete the details of a finished transaction."""
+    return ForgetTransaction(transaction_id(request))
+
+
+def acknowledge(context: AppContext, request: Request, body: _Ack) -> AcknowledgeTransaction:
+    """Acknowledge that a participant has applied the decision."""
+    return AcknowledgeTransaction(transaction_id(request), body.participant, body.decision)
+
+
+def report_failure(context: AppContext, request: Request, body: _Failure) -> ReportFailure:
+    """Record that a participant without a callback has failed to vote or to apply the decision."""
+    report = AttemptReport(text=body.error[: bounds.CALLBACK_ERROR])
+    return ReportFailure(transaction_id(request), body.participant, report, body.decision)
+
+
+def respond(context: AppContext, request: Request, result: CommandResult) -> Response:
+    """Build the response to a command, omitting a guard that the caller may not read."""
+    # Commands report a skipped id as forgotten, as they do in commit 44adf4c, which may apply the
+    # same log. A participant would take that for an abort.
+    if isinstance(result.reply, Forgotten):
+        number = result.reply.fields["id"]
+        if context.machine.founding.skipped_transaction(number):
+            result = structs.replace(result, reply=errors.unknown(number))
+    response = to_response(result, decided)
+    guard = response.value.get("guard")
+    if guard is not None and not may_read(context, request.caller, guard):
+        del response.value["guard"]
+    return response
+
+
+def respond_to_commit(context: AppContext, request: Request, result: CommandResult) -> Response:
+    """Build the response to a commit, which is an error if a guard has failed."""
+    if isinstance(result.reply, TransactionAnswer) and result.reply.decision == "abort":
+        # A client that checks only the status code must not mistake this for a commit.
+        details = decided(result.reply)
+        error = TransactionDecided(f"a guard of transaction {result.reply.id} failed", **details)
+        result = structs.replace(result, reply=error)
+    return respond(context, request, result)
