@@ -35,10 +35,12 @@ from raftcoord.client.errors import (
     Unavailable,
 )
 from raftcoord.client.options import (
+    DeliveryOptions,
     LeadOptions,
     LockOptions,
     MemberOptions,
     RingOptions,
+    StepOptions,
     TrackedOptions,
 )
 from raftcoord.client.rings.ranges import Range
@@ -97,6 +99,7 @@ __all__ = [
     "Change",
     "Client",
     "Deadlock",
+    "DeliveryOptions",
     "Election",
     "Forbidden",
     "Forgotten",
@@ -127,6 +130,7 @@ __all__ = [
     "Saga",
     "SagaStep",
     "SessionGone",
+    "StepOptions",
     "StepRefused",
     "Term",
     "TrackedOptions",

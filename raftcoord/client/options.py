@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import lru_cache
@@ -99,8 +99,40 @@ class LeadOptions(WaitOptions, total=False):
     on_lost: Callable[[Any], object]
 
 
-class TransactionFields(TypedDict, total=False):
-    """Optional fields of a transaction; see docs/transactions.md."""
+class DeliveryOptions(TypedDict, total=False):
+    """Options for the leader's requests to participants; see docs/sagas.md.
+
+    Attributes:
+        retry_interval: seconds before the first retry; later intervals double. Defaults to 1.
+        max_retry_interval: seconds at which the interval stops growing. Defaults to 300.
+        request_timeout: seconds to wait for a response. Defaults to 10.
+        headers: added to each request, such as `Authorization`. No read returns them.
+    """
+
+    retry_interval: Duration | None
+    max_retry_interval: Duration | None
+    request_timeout: Duration | None
+    headers: Mapping[str, str] | None
+
+
+class StepOptions(DeliveryOptions, total=False):
+    """Options for the requests of a saga or TCC transaction, besides `DeliveryOptions`.
+
+    Attributes:
+        vote_attempts: failed attempts of one step after which the transaction aborts. By default,
+            only its timeout ends them. An undo is never given up.
+        abort_on: HTTP statuses that refuse a step, in addition to 409.
+        undo: with `"in_order"`, a saga undoes a step only after all later ones are undone. With
+            `"overtake"`, the default, a failing undo does not delay the others.
+    """
+
+    vote_attempts: int | None
+    abort_on: Iterable[int] | None
+    undo: Literal["overtake", "in_order"] | None
+
+
+class TransactionFields(DeliveryOptions, total=False):
+    """Optional fields of a transaction, besides `DeliveryOptions`; see docs/transactions.md."""
 
     decide: Literal["on_request", "auto"]
     votes: Mapping[str, str]
@@ -110,11 +142,11 @@ class TransactionFields(TypedDict, total=False):
     key: str
 
 
-class TrackedOptions(TypedDict, total=False):
-    """Options of `Client.saga`, `tcc` and `send`; see docs/sagas.md.
+class TrackedOptions(StepOptions, total=False):
+    """Options of `Client.saga`, `tcc` and `send`, besides `StepOptions`; see docs/sagas.md.
 
     Attributes:
-        meta: JSON object of at most 4 KiB that every participant receives.
+        meta: JSON object of at most 64 KiB that every participant receives.
         key: your name for the transaction. While it is stored, a call with the same key,
             participants and `meta` returns it, and any other call raises TransactionExists.
         retention: seconds for which a finished transaction is stored. Defaults to one hour.
@@ -296,6 +328,33 @@ def parse_member_options(
     return ttl, fields, hooks
 
 
+def parse_transaction_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a transaction as the API's fields. Raises Malformed."""
+    fields = {name: value for name, value in options.items() if value is not None}
+    for name in ("retention", "retry_interval", "max_retry_interval", "request_timeout"):
+        if name in fields:
+            fields[name] = arguments.seconds(name, fields[name])
+    if isinstance(statuses := fields.get("abort_on"), int):
+        fields["abort_on"] = [statuses]
+    elif isinstance(statuses, Iterable) and not isinstance(statuses, str | bytes):
+        fields["abort_on"] = list(statuses)
+    if "headers" in fields:
+        fields["headers"] = _parse_headers(fields["headers"])
+    check_fields(fields)
+    return fields
+
+
+def _parse_headers(headers: object) -> dict[str, str]:
+    """Return headers as a dict. Raises WrongType, which never quotes a value."""
+    if not isinstance(headers, Mapping):
+        text = f"headers must be a dict from name to value, not {type(headers).__name__}"
+        raise arguments.WrongType(text, field="headers", allowed="a dict")
+    return {
+        arguments.text("a name in headers", name): arguments.text("a value in headers", value)
+        for name, value in headers.items()
+    }
+
+
 def parse_retry_timeout(retry_timeout: Duration, patience: Duration) -> float:
     """Return the seconds given as `retry_timeout` or as its alias `patience`. Raises Malformed."""
     if patience is RETRY_TIMEOUT:
@@ -322,11 +381,16 @@ def check_fields(fields: Mapping[str, Any]) -> None:
 
 
 def check_options(options: Mapping[str, Any], known: type) -> None:
-    """Raise TypeError for an option that `known`, a TypedDict, does not have."""
+    """Do the same as `check_known`, with advice for the options of other lock libraries."""
     if "timeout" in options:
         raise TypeError("timeout= is ambiguous: use ttl= for the lease, wait= for the time to wait")
     if "blocking" in options:
         raise TypeError("blocking= is not supported: call try_lock(), or pass wait=0")
+    check_known(options, known)
+
+
+def check_known(options: Mapping[str, Any], known: type) -> None:
+    """Raise TypeError for an option that `known`, a TypedDict, does not have."""
     for option in options:
         if option not in known.__annotations__:
             raise TypeError(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import secrets
 from collections.abc import Iterable, Mapping
@@ -18,7 +19,8 @@ from raftcoord.client.options import (
     Duration,
     TrackedOptions,
     check_fields,
-    check_options,
+    check_known,
+    parse_transaction_options,
     parse_ttl,
 )
 from raftcoord.client.runtime.clock import now
@@ -38,11 +40,14 @@ Guard = BaseGrant | Mapping[str, Any]
 """A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
 MAX_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""
-MAX_RESULT: Final = 1024
+MAX_RESULT: Final = 16 << 10
 """Bytes of JSON that the cluster stores as a participant's result."""
+DROPPED: Final = object()
+"""Placeholder for a result that the cluster cannot store."""
 SAGA_TIMEOUT: Final = 3600.0
 Until = Literal["decided", "finished"]
 Vote = Literal["commit", "abort"]
+_log = logging.getLogger("raftcoord.sagas")
 
 
 class TransactionHandle:
@@ -82,11 +87,9 @@ class TransactionHandle:
             "participants": [arguments.name("participants", each) for each in participants],
             "timeout": arguments.seconds("timeout", timeout),
             "guards": _all_guards(guards),
-            **{key: value for key, value in fields.items() if value is not None},
         }
-        if "retention" in body:
-            body["retention"] = arguments.seconds("retention", body["retention"])
         check_fields(body)
+        body |= parse_transaction_options(fields)
         while True:
             key = locker.owners.unique_id()
             lease = await locker.leases.get(ttl, key)
@@ -189,7 +192,7 @@ class BaseTracked(Handle):
 
     @property
     def reason(self) -> str | None:
-        """The cause of an abort, such as `"vote"`, `"timeout"` or `"rollback"`."""
+        """The cause of an abort, such as `"vote"`, `"timeout"`, `"attempts"` or `"rollback"`."""
         return self._view.get("reason")
 
     @property
@@ -209,6 +212,23 @@ class BaseTracked(Handle):
         participants = self._view.get("participants", {})
         return {name: one["result"] for name, one in participants.items() if "result" in one}
 
+    @property
+    def dropped_results(self) -> list[str]:
+        """The participants whose results were too large to store."""
+        participants = self._view.get("participants", {})
+        return [name for name, one in participants.items() if one.get("result_dropped")]
+
+    @property
+    def attempts(self) -> dict[str, list[dict[str, Any]]]:
+        """The latest attempts by participant, as `{decision, ago, failed, status, text}`."""
+        participants = self._view.get("participants", {})
+        return {name: one.get("attempts", []) for name, one in participants.items()}
+
+    @property
+    def shrunk(self) -> bool:
+        """Whether the cluster has deleted the participants, with their votes and results."""
+        return bool(self._view.get("shrunk"))
+
     async def _wait(self, seconds: Duration | None, until: Until = "decided") -> str | None:
         if until not in ("decided", "finished"):
             text = f"until is {until!r}; allowed: decided, finished"
@@ -227,18 +247,24 @@ class BaseTracked(Handle):
 
     async def _vote(self, participant: str, vote: Vote, result: Any) -> None:
         body = {"participant": arguments.name("participant", participant), "vote": vote}
-        if result is not None:
-            check_fields({"result": result})
-            encoded = msgspec.json.encode(result)
-            if len(encoded) > MAX_RESULT:
-                allowed = f"at most {MAX_RESULT} bytes"
-                text = f"result has {len(encoded)} bytes as JSON; allowed: {allowed}"
-                raise Malformed(text, field="result", allowed=allowed)
-            body["result"] = msgspec.json.decode(encoded)
-        await self._change("votes", body)
+        await self._change("votes", body | _result_fields(result))
+        if participant in self.dropped_results and result is not DROPPED:
+            text = "dropped the result of %s in transaction %d: it exceeds the limits for results"
+            _log.warning(text, participant, self.id)
 
     async def _acknowledge(self, participant: str) -> None:
         await self._post("acks", {"participant": arguments.name("participant", participant)})
+
+
+def _result_fields(result: Any) -> dict[str, Any]:
+    """Return the fields of a vote for its result. Raises WrongType if that is not JSON."""
+    if result is None:
+        return {}
+    if result is not DROPPED:
+        check_fields({"result": result})
+        if len(encoded := msgspec.json.encode(result)) <= MAX_RESULT:
+            return {"result": msgspec.json.decode(encoded)}
+    return {"result_dropped": True}
 
 
 async def begin_tracked(
@@ -258,13 +284,10 @@ async def begin_tracked(
     """
     if ask is None and "timeout" in options:
         raise TypeError("a message has no timeout=: it is retried until it is acknowledged")
-    check_options(options, TrackedOptions)
-    body: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+    check_known(options, TrackedOptions)
+    body = parse_transaction_options(options)
     body |= _participants(urls) | {"timeout": arguments.seconds("timeout", timeout)}
     body |= {"ask": ask} if ask else {"decide": "auto", "votes": dict.fromkeys(urls, "commit")}
-    if "retention" in body:
-        body["retention"] = arguments.seconds("retention", body["retention"])
-    check_fields(body)
     while True:
         try:
             key = secrets.token_hex(16)
@@ -272,7 +295,9 @@ async def begin_tracked(
         except TransactionExists as error:
             with suppress(Forgotten):  # its retention has just ended, so the key is free
                 view = await fetch_transaction(connection, error.fields["id"])
-                difference = _difference(body, view, any_participants=any_participants)
+                if view.get("shrunk") and not error.fields.get("shrunk"):
+                    continue  # it has shrunk since the rejection, which therefore has no comparison
+                difference = _difference(body, view, error.fields, any_participants)
                 if difference is None:
                     return view
                 text = f"key {body['key']!r} names transaction {view['id']}, which has {difference}"
@@ -290,12 +315,21 @@ def _participants(urls: object) -> dict[str, Any]:
 
 
 def _difference(
-    body: dict[str, Any], view: dict[str, Any], *, any_participants: bool
+    body: dict[str, Any], view: dict[str, Any], verdict: Mapping[str, Any], any_participants: bool
 ) -> str | None:
     """Describe how a stored transaction differs from a request, or return None.
 
     URLs cannot be compared: the cluster deletes each one with its acknowledgement.
+
+    Args:
+        verdict: fields of `TransactionExists`. Only the cluster can compare a shrunk transaction.
     """
+    if verdict.get("shrunk"):
+        if not verdict["same_ask"] or ("votes" in body and view["decision"] != "commit"):
+            return "another kind"
+        if not (any_participants or verdict["same_participants"]):
+            return "other participants"
+        return None if verdict["same_meta"] else "different meta"
     if not view["participants"]:  # `forget` has left only the decision
         return None
     if view.get("ask") != body.get("ask") or ("votes" in body and view["decision"] != "commit"):

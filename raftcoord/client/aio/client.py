@@ -211,7 +211,7 @@ class AsyncClient(Handle):
                 HTTP API.
             ttl: seconds after which the transaction is aborted if this process dies.
             **fields: `decide`, `votes`, `retention`, `callbacks`, `meta` and `key`, as in the HTTP
-                API.
+                API, and `raftcoord.client.DeliveryOptions` for the callbacks.
         """
 
         async def begin(locker: Locker) -> TransactionHandle:
@@ -250,7 +250,8 @@ class AsyncClient(Handle):
         Args:
             urls: URL by participant. With None, the participant votes and acknowledges itself.
             timeout: seconds after which an undecided transaction is aborted; at most 30 days.
-            **options: `meta`, `key` and `retention`; see `raftcoord.client.TrackedOptions`.
+            **options: `meta`, `key`, `headers`, `abort_on` and more; see
+                `raftcoord.client.TrackedOptions`.
 
         Raises:
             Forbidden: `callbacks.allow` does not allow a URL.

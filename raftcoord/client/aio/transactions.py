@@ -119,7 +119,8 @@ class AsyncTrackedTransaction(BaseTracked):
         Args:
             participant: name of the participant.
             vote: `"commit"` or `"abort"`.
-            result: JSON value of at most 1 KiB.
+            result: JSON value. If it exceeds 16 KiB, the vote counts without it, and the
+                participant is listed in `dropped_results`.
 
         Raises:
             TransactionDecided: the vote is too late. After an abort, undo the work.

@@ -32,6 +32,7 @@ class Message(msgspec.Struct, frozen=True):
         ask: `"in_order"` for a saga, `"at_once"` for TCC, otherwise None.
         uid: identifies the transaction even if its cluster is wiped and recreated.
         results: the results so far, by participant.
+        dropped_results: the participants whose results were too large to store.
     """
 
     cluster: str
@@ -45,6 +46,7 @@ class Message(msgspec.Struct, frozen=True):
     ask: str | None = None
     uid: str | None = None
     results: dict[str, Any] = {}
+    dropped_results: list[str] = []
 
 
 class _HasItems(Protocol):

@@ -6,7 +6,7 @@ import math
 import secrets
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, overload
+from typing import Any, Literal, overload
 
 from raftcoord import arguments
 from raftcoord.client.aio.client import AsyncClient
@@ -43,6 +43,12 @@ class Saga:
         timeout: seconds after which an undecided run is aborted and undone.
         ttl: seconds after which a worker can continue the run of a dead process.
         retention: seconds for which a finished run and its key are stored. Defaults to one hour.
+        retry_interval: seconds before the first retry of a function; later intervals double.
+        max_retry_interval: seconds at which the interval stops growing.
+        vote_attempts: failures of one step, in all workers, after which the run is aborted.
+        undo: with `"in_order"`, a step is undone only after all later ones are undone.
+
+    A run keeps the options that it began with. Their defaults are in `StepOptions`.
     """
 
     def __init__(
@@ -52,6 +58,10 @@ class Saga:
         timeout: Duration = SAGA_TIMEOUT,
         ttl: Duration = TTL,
         retention: Duration | None = None,
+        retry_interval: Duration | None = None,
+        max_retry_interval: Duration | None = None,
+        vote_attempts: int | None = None,
+        undo: Literal["overtake", "in_order"] | None = None,
     ) -> None:
         self._name = arguments.name("name", name)
         if not name or "/" in name:  # the workers of "a" would also take the runs of "a/b"
@@ -59,7 +69,13 @@ class Saga:
             raise Malformed(f"name is {name!r}; allowed: {allowed}", field="name", allowed=allowed)
         self._timeout = arguments.seconds("timeout", timeout, positive=True)
         self._ttl = parse_ttl(ttl)
-        self._retention = retention
+        self._options = TrackedOptions(
+            retention=retention,
+            retry_interval=retry_interval,
+            max_retry_interval=max_retry_interval,
+            vote_attempts=vote_attempts,
+            undo=undo,
+        )
         self._steps: dict[str, SagaStep] = {}
 
     @overload
@@ -82,7 +98,7 @@ class Saga:
         """Append a step. Use it as a decorator, with or without arguments.
 
         Args:
-            function: takes a `Message`, and returns a JSON value of at most 1 KiB.
+            function: takes a `Message`, and returns a JSON value of at most 16 KiB.
             name: the step's name in the cluster. Defaults to the function's name.
             retired: omit the step from new runs, but keep it for those that began with it.
         """
@@ -128,7 +144,7 @@ class Saga:
 
         Args:
             client: with an `AsyncClient`, await the call.
-            data: JSON object of at most 4 KiB, which the steps get as `message.meta`.
+            data: JSON object of at most 64 KiB, which the steps get as `message.meta`.
             key: your name for this run. Repeating the call resumes or returns the same run.
             wait: seconds after which further retries are left to `work`. With None, the call
                 returns only when all steps are done or undone.
@@ -140,7 +156,7 @@ class Saga:
         worker = self._worker(client)
         key = secrets.token_hex(16) if key is None else arguments.name("key", key)
         wait = math.inf if wait is None else arguments.seconds("wait", wait, high=math.inf)
-        options = TrackedOptions(meta=data, retention=self._retention)
+        options: TrackedOptions = {**self._options, "meta": data}
         return worker.adapter.execute(worker.run(key, options, self._timeout, wait))
 
     @overload

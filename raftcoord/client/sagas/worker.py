@@ -8,6 +8,7 @@ a retry occupies no worker.
 
 import json
 import logging
+import traceback
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
@@ -24,7 +25,7 @@ from raftcoord.client.sagas import refusals
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction, resolve
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.transactions import TrackedTransaction
-from raftcoord.client.transactions import Until, Vote, begin_tracked, has_reached
+from raftcoord.client.transactions import DROPPED, Until, Vote, begin_tracked, has_reached
 from raftcoord.client.transport.retries import is_transient
 from raftcoord.errors import (
     LimitReached,
@@ -37,7 +38,9 @@ from raftcoord.errors import (
 POLL: Final = 1.0
 """Seconds between searches for unfinished sagas, and between attempts to lock one."""
 MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
-"""Bounds of the delay after a failed step in seconds, as for the leader's requests."""
+"""Default bounds of the delay after a failed step in seconds, as for the leader's requests."""
+MAX_ERROR: Final = 200
+"""Characters of an exception that the cluster keeps."""
 Tracked = TrackedTransaction | AsyncTrackedTransaction
 F = TypeVar("F", bound=StepFunction)
 _log = logging.getLogger("raftcoord.sagas")
@@ -82,7 +85,10 @@ class _Retry:
     def failed(self, view: Mapping[str, Any]) -> None:
         position = (view["decision"], view.get("step"))
         again, self._position = position == self._position, position
-        self._delay = min(self._delay * 2, MAX_BACKOFF) if again else MIN_BACKOFF
+        options = view.get("options", {})
+        first = options.get("retry_interval", MIN_BACKOFF)
+        longest = options.get("max_retry_interval", max(first, MAX_BACKOFF))
+        self._delay = min(self._delay * 2 if again else first, longest)
         self._due = now() + self._delay * jitter.uniform(0.75, 1.0)
 
     def remaining(self, view: Mapping[str, Any]) -> float:
@@ -228,10 +234,12 @@ class SagaWorker:
                 vote, result = _vote_of(await self._call(saga, message))
             except StepRefused as refusal:
                 vote, result = "abort", refusal.result
-            except Exception:  # noqa: BLE001  # raised by user code
+            except Exception as error:  # noqa: BLE001  # raised by user code
                 then = "aborting, because it had refused" if refused else "retrying"
                 _log.exception("step %s of %s failed; %s", name, saga._view["key"], then)
                 vote = result = None
+                if not refused:
+                    await self._report(saga, name, error)
         if refused and vote != "abort":
             vote, result = "abort", refused[0]
         if vote is None or not await self._vote(saga, name, vote, result):
@@ -252,25 +260,40 @@ class SagaWorker:
         except (Malformed, LimitReached) as error:
             if result is None:
                 raise
+            if result is DROPPED:  # an older node cannot record the loss
+                return await self._vote(saga, name, vote, None)
             # The step has had its effect, and repeating it would give the same result.
             _log.warning("dropped the result of step %s of %s: %s", name, saga._view["key"], error)
-            return await self._vote(saga, name, vote, None)
+            return await self._vote(saga, name, vote, DROPPED)
         return True
+
+    async def _report(self, saga: Tracked, name: str, error: Exception) -> None:
+        """Record a failed step or undo in the cluster, if that is possible now."""
+        text = "".join(traceback.format_exception_only(error)).strip()
+        text = text[:MAX_ERROR].encode(errors="backslashreplace").decode()
+        body = {"participant": name, "error": text, "decision": saga.decision}
+        target = f"/v1/transactions/{saga.id}/failures"
+        with suppress(RaftcoordError):  # an older cluster lacks the route
+            await self.adapter.request(self.adapter.connection.request("POST", target, body))
 
     async def _finish(self, saga: Tracked, grant: BaseGrant) -> None:
         """Acknowledge the decision for each step, after its undo if the saga is aborted."""
         pending = [name for name, one in saga._view["participants"].items() if not one["acked"]]
+        in_order = saga._view.get("options", {}).get("undo") == "in_order"
         for name in reversed(pending):
             if grant.remaining() and (saga.decision == "commit" or await self._undo(saga, name)):
                 await resolve(saga.acknowledge(name))
+            elif in_order:
+                break
         if not saga.finished:
             await resolve(saga.wait(0))
 
     async def _undo(self, saga: Tracked, name: str) -> bool:
         try:
             await self._call(saga, self._message(saga, name))
-        except Exception:  # noqa: BLE001  # raised by user code
+        except Exception as error:  # noqa: BLE001  # raised by user code
             _log.exception("the undo of step %s of %s failed", name, saga._view["key"])
+            await self._report(saga, name, error)
             return False
         return True
 
@@ -295,6 +318,7 @@ class SagaWorker:
             # Copied, so that a step sees the same values with and without a crash before it.
             meta=deepcopy(view.get("meta", {})),
             results=deepcopy(saga.results),
+            dropped_results=saga.dropped_results,
             **{field: view.get(field) for field in ("decision", "reason", "key", "ask", "uid")},
         )
 

@@ -412,4 +412,7 @@ def trace_headers() -> dict[str, str]:
     if not span.is_recording():
         return {}
     ids = span.get_span_context()
-    return {"traceparent": f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"}
+    headers = {"traceparent": f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"}
+    if ids.trace_state:
+        headers["tracestate"] = ids.trace_state.to_header()
+    return headers

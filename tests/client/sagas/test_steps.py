@@ -14,7 +14,7 @@ from unittest.mock import DEFAULT, Mock
 
 import pytest
 
-from raftcoord.client import Client, Malformed, Message, Saga, StepRefused
+from raftcoord.client import Client, Malformed, Message, Saga, StepRefused, TrackedTransaction
 from raftcoord.client.sagas import worker
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.released import ROOT
@@ -27,8 +27,10 @@ class Order(Saga):
         script: by call, the values, exceptions or functions for its first attempts.
     """
 
-    def __init__(self, steps: str = "xbc", name: str = "an ä+order", **script: list[Any]) -> None:
-        super().__init__(name, timeout=10)
+    def __init__(
+        self, steps: str = "xbc", name: str = "an ä+order", options: Any = (), **script: list[Any]
+    ) -> None:
+        super().__init__(name, timeout=10, **dict(options))
         self.calls, self.script = "", script
         for one in steps:
             self.step(self.call, name=one).undo(self.call)
@@ -174,11 +176,71 @@ def test_the_response_of_a_barrier_is_a_vote(client: Client) -> None:
 
 
 def test_unstorable_results_are_dropped(client: Client, caplog: pytest.LogCaptureFixture) -> None:
-    order = Order("abcdefghijklmnopqxy", x=["x" * 2000], y=[object()])
-    order.script |= {name: ["x" * 1000] for name in "abcdefghijklmnopq"}
+    seen: list[Message] = []
+    order = Order("xyabcdef", x=["x" * 20_000], y=[object()], f=[StepRefused()], X=[seen.append])
+    order.script |= {name: ["x" * 16_000] for name in "abcde"}
     run = order.run(client)
-    assert (run.decision, len(run.results), len(order.calls)) == ("commit", 16, 19)
+    assert (order.calls, list(run.results)) == ("xyabcdefFEDCBAYX", [*"abcd"])
+    assert run.dropped_results == seen[0].dropped_results == [*"xye"]
     assert caplog.text.count("dropped the result") == 3
+
+
+def test_failures_are_recorded_and_count_across_workers(client: Client) -> None:
+    order = Order(
+        b=[OSError("gateway \ud800" + "x" * 300)] * 9, B=[KeyError(7)], options={"vote_attempts": 2}
+    )
+    run = order.run(client, wait=0)
+    order.work(client, once=True)
+    assert (run.wait(0), run.reason, order.calls) == ("abort", "attempts", "xbbBX")
+    assert [(one["decision"], one["text"][:23]) for one in run.attempts["b"]] == [
+        *[(None, r"OSError: gateway \ud800")] * 2,
+        ("abort", "KeyError: 7"),
+    ]
+
+
+def test_steps_work_with_a_node_that_lacks_failures_and_dropped_results(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = client._core.connection.request
+
+    def older(method: str, target: str, body: Any = None, **options: Any) -> Any:
+        target = target.replace("/failures", "/unknown")
+        body = {"unknown": 1} if body and "result_dropped" in body else body
+        return request(method, target, body, **options)
+
+    monkeypatch.setattr(client._core.connection, "request", older)
+    order = Order(x=[OSError(), "x" * 20_000])
+    assert (order.run(client).decision, order.calls) == ("commit", "xxbc")
+
+
+def test_no_undo_overtakes_a_failing_one_in_order(client: Client) -> None:
+    order = Order(c=[StepRefused()], B=[OSError(), OSError()], options={"undo": "in_order"})
+    assert (order.run(client).finished, order.calls) == (True, "xbcCBBBX")
+
+
+@pytest.mark.parametrize(
+    ("options", "pauses"),
+    [
+        ({"retry_interval": 100, "max_retry_interval": 250}, [100, 200, 250]),
+        ({"retry_interval": 1_000}, [1_000] * 3),
+    ],
+)
+def test_retries_follow_the_intervals_of_the_run(
+    client: Client, monkeypatch: pytest.MonkeyPatch, options: Any, pauses: list[int]
+) -> None:
+    wait, waited = TrackedTransaction.wait, []
+
+    def without_pause(saga: TrackedTransaction, seconds: float, **until: Any) -> Any:
+        waited.append(seconds)
+        return wait(saga, 0, **until)
+
+    monkeypatch.setattr(TrackedTransaction, "wait", without_pause)
+    monkeypatch.setattr(worker, "now", lambda: 0.0)
+    monkeypatch.setattr(worker, "jitter", SimpleNamespace(uniform=max))
+    saga = Saga("order", **options)
+    saga.step(Order(x=[OSError()] * 3).call, name="x")
+    saga.run(client)
+    assert list(filter(None, waited)) == pauses
 
 
 def test_stuck_sagas_do_not_block_the_worker(

@@ -3,11 +3,15 @@
 import json
 import threading
 from collections.abc import Iterator
+from datetime import timedelta
+from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
 
 import pytest
 
 from raftcoord.client import Malformed, Message, TransactionDecided, TransactionExists, receive
+from raftcoord.commands import bounds
 from raftcoord.errors import Forbidden
 from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
 from tests.client.harness import Driver
@@ -21,6 +25,7 @@ class Service(HTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.messages: list[Message] = []
+        self.headers: list[Any] = []
 
     def urls(self, **statuses: int) -> dict[str, str]:
         return {
@@ -37,6 +42,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
         message = receive(self.headers, body, SECRET)
+        self.server.headers.append(self.headers)
         self.server.messages.append(message)
         self.send_response_only(200 if message.decision else int(self.path[1:]))
         self.end_headers()
@@ -97,8 +103,8 @@ def test_participants_vote_and_acknowledge_by_id(driver: Driver, service: Servic
         await d.call(trip.retry())
         assert await d.call(trip.wait(0.01)) is None
         other = d.client.attach(service.messages[0].transaction)
-        with pytest.raises(Malformed, match="1025 bytes"):
-            await d.call(other.vote("hotel", result="x" * 1023))
+        with pytest.raises(Malformed, match="cannot be sent as JSON"):
+            await d.call(other.vote("hotel", result=object()))
         await d.call(other.vote("hotel", result="x" * 1022))
         await d.call(other.vote("clerk", result=0))
         assert await d.call(trip.wait(0.01, until="finished")) is None
@@ -110,6 +116,66 @@ def test_participants_vote_and_acknowledge_by_id(driver: Driver, service: Servic
             await d.call(trip.rollback())
 
     driver.cluster.enable_callbacks(SECRET)
+    driver.run(scenario)
+
+
+def test_options_reach_the_participant(driver: Driver, service: Service) -> None:
+    async def scenario(d: Driver) -> None:
+        headers = {"authorization": "Bearer s3cret\n"}
+        saga = await d.call(
+            d.client.saga(
+                service.urls(pay=402),
+                headers=headers,
+                abort_on={HTTPStatus.PAYMENT_REQUIRED},
+                request_timeout=timedelta(minutes=1),
+            )
+        )
+        assert await d.call(saga.wait(30, until="finished")) == "abort"
+        assert [one["status"] for one in saga.attempts["pay"]] == [402, 200]
+        state = await d.call(d.client.transaction_state(saga.id))
+        assert state["options"] == {"abort_on": [402], "request_timeout": 60}
+        plain = d.client.transaction(["a"], callbacks=service.urls(a=200), headers=headers)
+        async with d.inside(plain) as begun:
+            await d.call(begun.vote("a"))
+        await d.until(lambda: len(service.messages) == 3)
+        assert [one["Authorization"] for one in service.headers] == ["Bearer s3cret"] * 3
+        for wrong in ({"Authorization": b"s3cret"}, ["Authorization: s3cret"]):
+            with pytest.raises(Malformed, match="headers must be a") as raised:
+                await d.call(d.client.send(service.urls(a=200), headers=wrong))
+            assert "s3cret" not in repr(raised.value)
+
+    driver.cluster.enable_callbacks(SECRET)
+    driver.run(scenario)
+
+
+def test_the_callers_trace_reaches_the_participant(driver: Driver, service: Service) -> None:
+    trace = pytest.importorskip("opentelemetry.trace")
+    tracer = pytest.importorskip("opentelemetry.sdk.trace").TracerProvider().get_tracer("test")
+    state = trace.TraceState([("vendor", "7")])
+    parent = trace.NonRecordingSpan(trace.SpanContext(1, 2, True, trace.TraceFlags(1), state))
+
+    async def scenario(d: Driver) -> None:
+        with tracer.start_as_current_span("checkout", trace.set_span_in_context(parent)):
+            await d.call(d.client.send(service.urls(mail=200)))
+        await d.until(lambda: bool(service.messages))
+        assert service.headers[0]["traceparent"].startswith(f"00-{1:032x}-")
+        assert service.headers[0]["tracestate"] == "vendor=7"
+
+    driver.cluster.enable_callbacks(SECRET)
+    driver.run(scenario)
+
+
+def test_large_results_never_block_a_vote(driver: Driver, caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(d: Driver) -> None:
+        meta, largest = {"cart": "\x01" * 65_000}, "x" * (bounds.STEP_RESULT_BYTES - 2)
+        saga = await d.call(d.client.saga(dict.fromkeys("ab"), meta=meta))
+        await d.call(saga.vote("a", result=largest))
+        await d.call(saga.vote("b", result="x" * (2 << 20)))
+        assert (saga.decision, saga.results) == ("commit", {"a": largest})
+        assert saga.dropped_results == ["b"]
+        assert "dropped the result of b" in caplog.text
+        assert (await d.call(d.client.transaction_state(saga.id)))["meta"] == meta
+
     driver.run(scenario)
 
 
