@@ -6,21 +6,30 @@ This module inserts the rows. `relay` and `queue` pass them to the cluster.
 from __future__ import annotations
 
 import json
+import sys
 import uuid
 from collections.abc import Mapping
-from typing import Any, Final, LiteralString, NamedTuple
+from typing import Any, Final, LiteralString, NamedTuple, Unpack
 
 import msgspec
 
 from raftcoord import arguments
 from raftcoord.client import Misused
-from raftcoord.client.options import Duration
+from raftcoord.client.options import (
+    DeliveryOptions,
+    Duration,
+    StepOptions,
+    check_known,
+    parse_transaction_options,
+)
 from raftcoord.client.transactions import SAGA_TIMEOUT
-from raftcoord.commands import bounds
+from raftcoord.commands import Ask, bounds
 from raftcoord.contrib.postgres import drivers, schema
 from raftcoord.contrib.postgres.drivers.base import BaseDriver
 from raftcoord.errors import Malformed
 from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import body_of
+from raftcoord.server.saga_callbacks.option_fields import OptionFields
 from raftcoord.server.saga_callbacks.urls import InvalidUrl, parse
 
 KEY_PREFIX: Final = "raftcoord/outbox/"
@@ -56,6 +65,7 @@ def send(
     *,
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
+    **options: Unpack[DeliveryOptions],
 ) -> str:
     """Add a message to the connection's transaction, and return its key.
 
@@ -64,16 +74,17 @@ def send(
     Args:
         connection: a psycopg, psycopg2, SQLAlchemy or Django connection, or a SQLAlchemy session.
         urls: URL of each receiver, by name.
-        meta: content of the message, a JSON object of up to 4 KiB.
+        meta: content of the message, a JSON object of up to 64 KiB.
         order: a name such as "order/42". Messages and sagas with the same name run one after the
             other, in the order of their commits. The call waits for other open transactions that
             have used the name.
+        **options: see `DeliveryOptions`. The row holds `headers` in plain text until it is deleted.
 
     Raises:
         Malformed: an argument is invalid. The transaction is unaffected.
         Misused: the connection is in autocommit mode without a transaction, or lacks rights.
     """
-    return _add(connection, _message(urls, meta, order))
+    return _add(connection, _message(urls, meta, order, options))
 
 
 async def async_send(
@@ -82,14 +93,15 @@ async def async_send(
     *,
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
+    **options: Unpack[DeliveryOptions],
 ) -> str:
     """Add a message like `send`, on an asynchronous connection.
 
     Args:
         connection: an asynchronous psycopg, asyncpg or SQLAlchemy connection, or an `AsyncSession`.
-        urls, meta, order: as for `send`.
+        urls, meta, order, **options: as for `send`.
     """
-    return await _async_add(connection, _message(urls, meta, order))
+    return await _async_add(connection, _message(urls, meta, order, options))
 
 
 def saga(
@@ -100,6 +112,7 @@ def saga(
     order: str | None = None,
     timeout: Duration = SAGA_TIMEOUT,
     retention: Duration = bounds.RETENTION / 1000,
+    **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga to the connection's transaction, and return its key.
 
@@ -114,8 +127,9 @@ def saga(
         urls, meta: as for `Client.saga`.
         timeout: as for `Client.saga`. It counts from the time at which the saga begins.
         retention: as for `Client.saga`, but at least 600 seconds.
+        **options: see `StepOptions`.
     """
-    return _add(connection, _saga(urls, meta, order, timeout, retention))
+    return _add(connection, _saga(urls, meta, order, timeout, retention, options))
 
 
 async def async_saga(
@@ -126,9 +140,10 @@ async def async_saga(
     order: str | None = None,
     timeout: Duration = SAGA_TIMEOUT,
     retention: Duration = bounds.RETENTION / 1000,
+    **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga like `saga`, on a connection as for `async_send`."""
-    return await _async_add(connection, _saga(urls, meta, order, timeout, retention))
+    return await _async_add(connection, _saga(urls, meta, order, timeout, retention, options))
 
 
 def _add(connection: Any, row: _Row) -> str:
@@ -165,16 +180,26 @@ def _has_not_begun(connection: Any) -> bool:
     return hasattr(connection, "in_transaction") and not connection.in_transaction()
 
 
-def _message(urls: Any, meta: Any, order: Any) -> _Row:
+def _message(urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> _Row:
+    check_known(options, DeliveryOptions)
     request = _validate(urls, meta, needs_urls=True)
-    if order is not None:
-        return _queued("message", request, order)
+    chosen = _validate_options(options, None, urls)
+    if order is not None or chosen:  # `raftcoord.outbox` has a column for neither
+        return _queued("message", request | chosen, order)
     values = _new_key(), json.dumps(request["urls"]), json.dumps(request["meta"])
     return _Row("outbox", schema.OUTBOX, _INSERT, values)
 
 
-def _saga(urls: Any, meta: Any, order: Any, timeout: Duration, retention: Duration) -> _Row:
-    request = _validate(urls, meta, needs_urls=False)
+def _saga(
+    urls: Any,
+    meta: Any,
+    order: Any,
+    timeout: Duration,
+    retention: Duration,
+    options: Mapping[str, Any],
+) -> _Row:
+    check_known(options, StepOptions)
+    request = _validate(urls, meta, needs_urls=False) | _validate_options(options, "in_order", urls)
     for field, value, low, high in (
         ("timeout", timeout, 1, bounds.ASK_TIMEOUT),
         ("retention", retention, MIN_RETENTION, bounds.RETENTION_MAX),
@@ -215,13 +240,28 @@ def _validate(urls: Any, meta: Any, *, needs_urls: bool) -> dict[str, Any]:
         except InvalidUrl as error:
             text = f"the URL of {name} {error}"
             raise Malformed(text, field="urls", allowed="http and https URLs") from None
-    return {"urls": dict(urls), "meta": to_json_value("meta", dict(meta))}
+    meta = to_json_value("meta", dict(meta), bounds.TRANSACTION_META_BYTES)
+    return {"urls": dict(urls), "meta": meta}
 
 
-def to_json_value(field: str, value: Any) -> Any:
-    """Return a value as the cluster will decode it. Raises Malformed if it cannot store it."""
+def _validate_options(
+    options: Mapping[str, Any], ask: Ask | None, urls: Mapping[str, str | None]
+) -> dict[str, Any]:
+    """Check the options by the server's rules, and return them as JSON values by name."""
+    chosen = parse_transaction_options(options)
+    body = body_of(OptionFields).decode(msgspec.msgpack.encode(chosen), msgpack=True)
+    body.options(ask, has_urls=any(urls.values()))
+    return chosen
+
+
+def to_json_value(field: str, value: Any, limit: int = sys.maxsize) -> Any:
+    """Return a value as the cluster will decode it.
+
+    Raises:
+        Malformed: it is not JSON, nested too deep, or has more than `limit` bytes as MessagePack.
+    """
     try:
         text = json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False)
     except (TypeError, ValueError, RecursionError) as error:
         raise Malformed(f"{field} is not JSON: {error}", field=field, allowed="JSON") from None
-    return fields.any_value(field, json.loads(text))
+    return fields.any_value(field, json.loads(text), limit)

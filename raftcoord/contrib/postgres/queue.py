@@ -1,4 +1,4 @@
-"""Delivery of `raftcoord.queue`: the outbox's sagas, and its messages that have an order.
+"""Delivery of `raftcoord.queue`: the outbox's sagas, and its messages with an order or options.
 
 Only the first row of each order is passed to the cluster. It stays in the table until its
 transaction is finished, and its deletion makes the next row due. These rows have a table of their
@@ -80,7 +80,7 @@ class _First:
     """A claimed row that no other row of its order precedes.
 
     Attributes:
-        name: its order; None for a saga without one.
+        name: its order; None if it has none.
         age: seconds since it was passed to the cluster.
         has_next: another row waits for it.
         is_done: the row can be deleted.

@@ -1,4 +1,4 @@
-"""Delivery of `raftcoord.outbox`: the messages that have no order.
+"""Delivery of `raftcoord.outbox`: the messages that have neither an order nor options.
 
 `deliver` passes a row to the cluster and then deletes it; after a crash in between, it passes the
 row again with the same key.
@@ -15,9 +15,16 @@ from raftcoord.contrib.postgres.databases import has_table, run_alone
 from raftcoord.contrib.postgres.drivers.base import Rows
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated
 from raftcoord.contrib.postgres.schema import DURABLE
-from raftcoord.errors import BodyTooLarge, Forbidden, Malformed, RaftcoordError, TransactionExists
+from raftcoord.errors import (
+    BodyTooLarge,
+    Forbidden,
+    Malformed,
+    RaftcoordError,
+    TransactionExists,
+    UpgradeUnfinished,
+)
 
-REJECTIONS: Final = (Malformed, Forbidden, BodyTooLarge, TransactionExists)
+REJECTIONS: Final = (Malformed, Forbidden, BodyTooLarge, TransactionExists, UpgradeUnfinished)
 """Errors that concern one row, and so do not end a delivery."""
 BATCH: Final = 100
 REJECTIONS_READ: Final = 10_000

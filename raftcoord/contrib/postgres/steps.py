@@ -12,19 +12,15 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, NoReturn
 
-import msgspec
-
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
 from raftcoord.client.sagas import refusals
-from raftcoord.commands import bounds
 from raftcoord.contrib.postgres import drivers, schema
 from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
 from raftcoord.contrib.postgres.outbox import KEY_PREFIX, to_json_value
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.wrappers import is_django
-from raftcoord.errors import Malformed
 
 _TRANSITIONS: Final = {
     ("do", "new"): ("done", True),
@@ -69,7 +65,8 @@ class Step:
         do: do the work, reserve it (TCC), or process the reliable message.
         undo: undo the work, which is known to be done.
         confirm: confirm the reservation (TCC).
-        result: JSON value of up to 1 KiB. Set it during `do`; later requests find it here.
+        result: JSON value. Set it during `do`; later requests find it here, even if it exceeds
+            the 16 KiB that the cluster keeps for the other participants.
     """
 
     def __init__(self, message: Message, state: str, result: str, unfinished: int) -> None:
@@ -146,10 +143,6 @@ class Step:
         """Return the values for `_RECORD`. Raises Malformed if the result is invalid."""
         if self.do:
             result = to_json_value("result", self._refusal if self._is_refused else self.result)
-            if (size := len(msgspec.json.encode(result))) > bounds.RESULT_BYTES:
-                allowed = f"at most {bounds.RESULT_BYTES} bytes"
-                text = f"result has {size} bytes as JSON; allowed: {allowed}"
-                raise Malformed(text, field="result", allowed=allowed)
             self._stored = json.dumps(result, separators=(",", ":"))  # ASCII fits every encoding
         return *_identify(self.message), self._state, self._stored
 
@@ -199,7 +192,7 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
 
     Raises:
         Misused: the connection or the block is unsuitable; the message says what to change.
-        Malformed: the result is not JSON, or too large.
+        Malformed: the result is not JSON.
         The driver's error: the database failed. Respond with 500, so that the leader retries.
     """
     db = drivers.blocking(connection)

@@ -130,7 +130,7 @@ def test_invalid_messages_are_rejected_at_once(db: Connection, urls: Urls) -> No
         (urls, [1], "meta must be a dict"),
         (urls, {"a": object()}, "meta is not JSON"),
         (urls, {"a": float("nan")}, "meta is not JSON"),
-        (urls, {"a": "x" * 4_096}, "at most 4096"),
+        (urls, {"a": "x" * 65_536}, "at most 65536"),
     ]
     for receivers, meta, text in cases:
         with pytest.raises(Malformed, match=text):

@@ -2,14 +2,18 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from psycopg import Connection
 
 from raftcoord.client import Client, Malformed, Message, OutcomeUnknown, Unavailable
+from raftcoord.commands import bounds
 from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import queue, relay
+from raftcoord.errors import LimitReached, UpgradeUnfinished
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.participants import serving
@@ -221,6 +225,54 @@ def test_a_saga_never_runs_twice(
     assert [one["id"] for one in listed if one["id"] != 1] == []
 
 
+def test_options_and_large_meta_reach_the_cluster(
+    server: Server, db: Connection, raftcoord_client: Client, receiver: Receiver
+) -> None:
+    large = "ä" * 30_000
+    with db.transaction():
+        postgres.send(db, receiver.urls, meta={"n": large}, retry_interval=timedelta(minutes=1))
+    receiver.add_saga(db, 2, undo="in_order", abort_on=402, headers={"X-Tenant": "7"})
+    parts = postgres.recover(raftcoord_client, db)
+    assert [raftcoord_client.transaction_state(one.transaction)["options"] for one in parts] == [
+        {"retry_interval": 60},
+        {"undo": "in_order", "abort_on": [402]},
+    ]
+    assert server.do("table raftcoord.queue") == []
+    wait_for(lambda: {*receiver.seen} == {large, 2}, "delivery")
+    with pytest.raises(TypeError, match="unknown option undo="):
+        postgres.send(db, receiver.urls, undo="in_order")
+
+
+def test_a_row_that_needs_an_upgrade_holds_back_no_other(
+    db: Connection, raftcoord_client: Client, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receiver.add_saga(db, 1, undo="in_order")
+    receiver.add(db, 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(raftcoord_client, "saga", Mock(side_effect=UpgradeUnfinished("", level=3)))
+        assert outcomes(raftcoord_client, db) == ["sent", "rejected"]
+    assert outcomes(raftcoord_client, db) == ["sent"]
+
+
+def test_rows_stay_while_the_cluster_is_full(
+    server: Server,
+    db: Connection,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    receiver: Receiver,
+) -> None:
+    receiver.add_saga(db, 1, order="a")
+    receiver.add(db, 2)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(bounds, "TRACKED_BYTES", 0)
+        with pytest.raises(LimitReached):
+            postgres.recover(raftcoord_client, db)
+    # With `began` set, a long outage would make the saga look as if it might have run.
+    assert server.do("select transaction, began, error from raftcoord.queue") == [(None,) * 3] * 2
+    drain(raftcoord_client, db, server)
+    wait_for(lambda: receiver.seen == [1, 2], "delivery")
+
+
 def test_a_row_of_a_newer_version_is_kept(
     server: Server, db: Connection, raftcoord_client: Client, receiver: Receiver
 ) -> None:
@@ -237,6 +289,9 @@ def test_invalid_options_are_rejected_at_once(db: Connection, receiver: Receiver
         ({"order": "a" * 257}, "order"),
         ({"timeout": 0}, "timeout"),
         ({"retention": 60}, "retention"),
+        ({"abort_on": [200]}, "abort_on contains 200"),
+        ({"headers": {"Host": "a"}}, "cannot set 'Host'"),
+        ({"retry_interval": 9, "max_retry_interval": 8}, "at least retry_interval"),
         ({"retention": 31 * 86_400}, "retention"),
     ]:
         with pytest.raises(Malformed, match=text):

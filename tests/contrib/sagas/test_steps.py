@@ -95,7 +95,7 @@ def test_concurrent_requests(server: Server, db: Connection, level: IsolationLev
     assert effects(server) == {STOCK: "do", (0, "a"): "do undo"}
 
 
-@pytest.mark.parametrize("fault", ["caught", "rollback", "Rollback", "closed", "early", "large"])
+@pytest.mark.parametrize("fault", ["caught", "rollback", "Rollback", "closed", "early", "no JSON"])
 def test_a_failed_block_has_no_response(server: Server, db: Connection, fault: str) -> None:
     with pytest.raises((psycopg.Error, Misused, Malformed)), postgres.step(db, DO) as step:
         db.execute(INSERT, (*STOCK, "failed"))
@@ -109,12 +109,23 @@ def test_a_failed_block_has_no_response(server: Server, db: Connection, fault: s
                 db.close()
             case "early":
                 _ = step.response
-            case "large":
-                step.result = "x" * 1_023
+            case "no JSON":
+                step.result = object()
     with pytest.raises(Misused, match="has not committed"):
         _ = step.response
     with server.connect(autocommit=True) as other:
         assert (apply(other, DO).status, effects(server)) == (200, {STOCK: "do"})
+
+
+def test_a_large_result_is_kept_for_repeats_and_the_undo(db: Connection) -> None:
+    result = "ä" * 100_000
+    with postgres.step(db, DO) as first:
+        first.result = result
+    with postgres.step(db, DO) as repeat:
+        assert not repeat.do
+    assert (repeat.response.status, repeat.response.body) == (200, first.response.body)
+    with postgres.step(db, UNDO) as step:
+        assert (step.undo, step.result) == (True, result)
 
 
 def test_work_committed_by_sql_is_not_repeated(server: Server, db: Connection) -> None:
