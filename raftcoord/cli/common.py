@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 from urllib.parse import urlencode
 
@@ -252,11 +252,15 @@ def _text(value: object) -> str:
 
 def pages(client: Client, name: str, **query: str | None) -> list[Any]:
     """Fetch all pages of an API list and return their entries."""
-    entries: list[Any] = []
+    return [entry for page in each_page(client, name, **query) for entry in page]
+
+
+def each_page(client: Client, name: str, **query: str | None) -> Iterator[list[Any]]:
+    """Yield the entries of each page of an API list."""
     parameters: dict[str, Any] = {word: value for word, value in query.items() if value}
     while True:
         page = get(client, f"/v1/{name}?{urlencode({'limit': 1000, **parameters})}")
-        entries += page[name]
+        yield page[name]
         if page["next"] is None:
-            return entries
+            return
         parameters["after"] = page["next"]

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import json
 import shutil
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import click
 from rich.cells import cell_len
 
-from raftcoord.cli.common import AS_JSON, echo_json, get, getter, pages, show, with_client
+from raftcoord.cli.common import (
+    AS_JSON,
+    each_page,
+    echo_json,
+    get,
+    getter,
+    pages,
+    show,
+    with_client,
+)
 from raftcoord.cli.postgres import recover
 from raftcoord.client import Client
 from raftcoord.errors import (
+    Forgotten,
     Malformed,
     OutcomeLost,
     StateError,
@@ -38,7 +50,14 @@ _FORGETTING = {
     "lost": "The record will be deleted and its key can be used again. Participants in doubt will"
     " assume an abort: first finish or undo every part by hand.",
 }
-"""Consequences of `forget`, for each state in which it has an effect."""
+"""Consequences of `forget`, for each state in which it gives up on participants."""
+_SHRINKING = (
+    "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
+    " until its retention ends, so it cannot run twice."
+)
+_CONCURRENT_RETRIES = 64
+_UNFINISHED = ("open", "committed", "undoing")
+_BY_KEY = click.option("--by-key", is_flag=True, help="Treat a number as a key, not as an id.")
 
 
 @click.group()
@@ -53,7 +72,7 @@ def _with_transaction(command: Callable[..., None]) -> Callable[..., None]:
     """Decorate a command: pass a client and the transaction that its argument names."""
 
     @click.argument("name", metavar="ID_OR_KEY")
-    @click.option("--by-key", is_flag=True, help="Treat a number as a key, not as an id.")
+    @_BY_KEY
     @AS_JSON
     @with_client
     @functools.wraps(command)
@@ -126,7 +145,8 @@ def _print_table(rows: list[dict[str, object]]) -> None:
 
 def _summary(record: Record) -> dict[str, object]:
     step, *others = _awaited(record) or [""]
-    callback = record["participants"].get(step, {}).get("callback", {})
+    part = record["participants"].get(step, {})
+    callback = part.get("callback", {})
     return {
         "id": record["id"],
         "key": record.get("key"),
@@ -135,14 +155,20 @@ def _summary(record: Record) -> dict[str, object]:
         "age": _duration(record.get("age")),
         "tries": callback.get("attempts"),
         "next": _next_attempt(callback),
-        "detail": callback.get("error") or _outcome(record),
+        "detail": callback.get("error") or _last_failure(record, part) or _outcome(record),
     }
+
+
+def _last_failure(record: Record, part: Record) -> str | None:
+    """Return the error of a participant's last attempt, unless the transaction has moved on."""
+    last = part.get("attempts", [{}])[-1]
+    return last["text"] if last.get("failed") and last["decision"] == record["decision"] else None
 
 
 @tx.command("show")
 @_with_transaction
 def show_transaction(client: Client, record: Record, as_json: bool) -> None:
-    """Show a transaction, and each participant's vote, result and failed requests."""
+    """Show a transaction, and each participant's vote, result and latest attempts."""
     if as_json:
         show(record, as_json, {})
         return
@@ -156,7 +182,9 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         step=record.get("step"),
         age=_duration(record.get("age")),
         time_left=_duration(record.get("expires_in")),
+        options=_json(record, "options"),
         meta=_json(record, "meta"),
+        details=record.get("shrunk") and "deleted to save memory; only the above is left",
     )
     for name, part in record["participants"].items():
         acked = "acknowledged" if part["acked"] else "not acknowledged"
@@ -171,18 +199,97 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
             last_error=callback.get("error"),
             next_try=_next_attempt(callback),
         )
+        for attempt in part.get("attempts", ()):
+            _print_fields("  ", attempt=_attempt(attempt))
+
+
+def _attempt(attempt: Record) -> str:
+    """Describe an attempt, such as `2m3s ago: undo failed with 503: try later`."""
+    what = {None: "vote", "commit": "commit", "abort": "undo"}[attempt["decision"]]
+    status = f" with {attempt['status']}" if attempt["status"] else ""
+    text = f": {attempt['text']}" if attempt["text"] else ""
+    outcome = "failed" if attempt["failed"] else "done"
+    return f"{_duration(attempt['ago'])} ago: {what} {outcome}{status}{text}"
 
 
 @tx.command()
-@_with_transaction
-def retry(client: Client, record: Record, as_json: bool) -> None:
-    """Repeat the failed requests to participants now, without waiting for the backoff."""
+@click.argument("name", metavar="[ID_OR_KEY]", required=False)
+@_BY_KEY
+@click.option("--all", "everything", is_flag=True, help="Retry every failing transaction.")
+@click.option("--prefix", help="Retry those whose key starts with this text.")
+@click.option("--participant", help="Retry those in which this participant fails.")
+@click.option("--url", help="Retry those in which a URL fails that starts with this text.")
+@click.option("--state", type=click.Choice(_UNFINISHED), help="Retry those in this state.")
+@AS_JSON
+@with_client
+def retry(
+    client: Client,
+    name: str | None,
+    by_key: bool,
+    everything: bool,
+    as_json: bool,
+    **filters: str | None,
+) -> None:
+    """Repeat the failed requests to participants now, without waiting for the backoff.
+
+    Name one transaction, or select several: they must match all the filters that are given.
+    """
+    if (name is not None) == (everything or any(filters.values())):
+        raise click.UsageError("pass either ID_OR_KEY, or --all or a filter such as --url")
+    if name is not None:
+        _retry_one(client, _find(client, name, by_key=by_key), as_json)
+        return
+    count = _retry_matching(client, **filters)
+    if as_json:
+        echo_json({"retried": count})
+    else:
+        click.echo(f"Retried {count} transaction{'' if count == 1 else 's'}.")
+
+
+def _retry_one(client: Client, record: Record, as_json: bool) -> None:
     parts = record["participants"].items()
     names = ", ".join(name for name, part in parts if _next_attempt(part.get("callback", {})))
     if not names:
         raise _nothing_to_do(record, "has no request to retry")
     text = f"The leader calls {names} now."
     _report(_post(client, record["id"], "retry"), text, as_json)
+
+
+def _retry_matching(
+    client: Client, prefix: str | None, participant: str | None, url: str | None, state: str | None
+) -> int:
+    """Retry the failing transactions that match, a page at a time, and return their number."""
+
+    def matches(name: str, callback: Record) -> bool:
+        is_failing = callback.get("error") and callback.get("active", True)
+        is_named = participant in (None, name)
+        return bool(is_failing) and is_named and callback["url"].startswith(url or "")
+
+    retried: set[int] = set()  # a retry can move a transaction to a state that is listed later
+    for wanted in (state,) if state else _UNFINISHED:
+        for page in each_page(client, "transactions", state=wanted, prefix=prefix):
+            numbers = [
+                record["id"]
+                for record in page
+                if record["id"] not in retried
+                and any(
+                    matches(name, part.get("callback", {}))
+                    for name, part in record["participants"].items()
+                )
+            ]
+            for start in range(0, len(numbers), _CONCURRENT_RETRIES):
+                batch = numbers[start : start + _CONCURRENT_RETRIES]
+                client._core.background.run(_retry_together(client, batch))
+            retried.update(numbers)
+    return len(retried)
+
+
+async def _retry_together(client: Client, numbers: list[int]) -> None:
+    async def retry_one(number: int) -> None:
+        with suppress(Forgotten):  # it has finished since it was listed
+            await client._core.connection.request("POST", f"{_PATH}/{number}/retry")
+
+    await asyncio.gather(*map(retry_one, numbers))
 
 
 @tx.command()
@@ -198,26 +305,32 @@ def rollback(client: Client, record: Record, as_json: bool) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @_with_transaction
 def forget(client: Client, record: Record, yes: bool, as_json: bool) -> None:
-    """Give up on a committed, undoing or lost transaction.
+    """Give up on a committed, undoing or lost transaction, or shrink a finished one.
 
-    Its participants get no more requests, so you must finish their parts. This cannot be undone.
+    If you give up, its participants get no more requests, so you must finish their parts. Shrinking
+    frees the memory of its details. Neither can be undone.
     """
     number, state = record["id"], _state(record)
     if state == "open":
         raise TransactionOpen(f"transaction {number} is open; run `raftcoord tx rollback` first")
-    if state not in _FORGETTING:
-        raise _nothing_to_do(record, "needs no more acknowledgements")
+    if state != "lost" and not record["participants"]:
+        raise _nothing_to_do(record, "has no details left")
     names = ", ".join(name for name, part in record["participants"].items() if not part["acked"])
-    click.echo(click.wrap_text(printable(_FORGETTING[state].format(names=names))), err=True)
+    consequence = _FORGETTING.get(state, _SHRINKING).format(names=names)
+    click.echo(click.wrap_text(printable(consequence)), err=True)
     if not yes:
         if not sys.stdin.isatty():
             raise Malformed("nothing was changed: pass --yes to confirm without a terminal")
         click.confirm(f"Forget transaction {number}?", abort=True, err=True)
     response = _post(client, number, "forget")
+    if state not in _FORGETTING and not get(client, f"{_PATH}/{number}").get("shrunk"):
+        raise _nothing_to_do(record, "is unchanged: shrinking needs feature level 4")
     if as_json:
         echo_json(response)
-    else:
+    elif state in _FORGETTING:
         click.echo(f"Gave up on transaction {number}.")
+    else:
+        click.echo(f"Shrank transaction {number}: its details are deleted.")
 
 
 @tx.command("resolve")

@@ -6,10 +6,18 @@ import pytest
 from click.testing import CliRunner, _NamedTextIOWrapper
 
 from raftcoord.cli import main
-from raftcoord.commands import BeginTransaction, CallbackNote, NoteCallbacks
+from raftcoord.commands import (
+    AttemptReport,
+    BeginTransaction,
+    CallbackNote,
+    NoteCallbacks,
+    ReportFailure,
+)
+from raftcoord.machine.transactions import listing
+from raftcoord.testing.server import InMemoryServer
 from tests.cli.test_views import Cli
 from tests.client.harness import InspectedCluster
-from tests.server.operations.stuck_sagas import ERROR, LOST, OPEN, UNDOING, apply, stuck_sagas
+from tests.server.operations.stuck_sagas import DAY, ERROR, LOST, OPEN, UNDOING, apply, stuck_sagas
 
 
 @pytest.fixture
@@ -63,6 +71,55 @@ def test_show_finds_a_saga_by_id_or_key(cli: Cli) -> None:
         assert "no transaction has the key" in cli.run("tx", "rollback", *words, code=1)
 
 
+def test_attempts_are_shown_with_and_without_a_url(cli: Cli) -> None:
+    shown = lines(cli.run("tx", "show", "order/undo"))
+    assert "attempt 1m30s ago: undo failed with 503: <b>closed" in shown
+    begin = BeginTransaction(("charge",), DAY, key="steps/1", ask="in_order")
+    failure = ReportFailure(UNDOING + 1, "charge", AttemptReport(text="OSError: \x1b[2J"))
+    cli.here.do(lambda server: [apply(server, command) for command in (begin, failure)])
+    assert r"ago: vote failed: OSError: \x1b[2J" in cli.run("tx", "show", "steps/1")
+    assert r"OSError: \x1b[2J" in cli.run("tx", "ls", "steps/")
+
+
+@pytest.mark.parametrize(
+    ("words", "retried"),
+    [
+        ("--all", [OPEN, UNDOING]),
+        ("--prefix order/u", [UNDOING]),
+        ("--state open --participant payment", [OPEN]),
+        ("--url https://payment.", [OPEN, UNDOING]),
+        ("--url https://mail.", []),
+        ("--participant mail", []),
+    ],
+)
+def test_retry_selects_failing_transactions_on_all_pages(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, words: str, retried: list[int]
+) -> None:
+    monkeypatch.setattr(listing, "MAX_SCANNED", 1)
+    assert f"Retried {len(retried)} transaction" in cli.run("tx", "retry", *words.split())
+    callbacks = {
+        one["id"]: one["participants"]["payment"]["callback"] for one in cli.json("tx", "ls")
+    }
+    assert [number for number, one in callbacks.items() if one["next_in"] == 0] == retried
+
+
+def test_retry_reaches_more_transactions_than_one_page_and_batch(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill(server: InMemoryServer) -> None:
+        for number in range(UNDOING + 1, UNDOING + 101):
+            urls = {"a": "https://a.example/"}
+            apply(server, BeginTransaction(("a",), DAY, callbacks=urls, ask="in_order"))
+            apply(server, NoteCallbacks((CallbackNote(number, "a", 9, DAY, ERROR, True),)))
+
+    cli.here.do(fill)
+    monkeypatch.setattr(listing, "MAX_SCANNED", 70)
+    assert cli.json("tx", "retry", "--participant", "a") == {"retried": 100}
+    assert cli.run("tx", "ls").count(" now ") == 100
+    for words in ([], ["order/open", "--all"], ["--prefix", ""]):
+        assert "either ID_OR_KEY" in cli.run("tx", "retry", *words, code=64)
+
+
 def test_keys_and_errors_stay_text(cli: Cli) -> None:
     note = CallbackNote(UNDOING, "payment", 1, 0, "\x1b[2J")
     cli.here.do(lambda server: apply(server, NoteCallbacks((note,))))
@@ -82,7 +139,7 @@ def test_a_saga_is_retried_rolled_back_and_forgotten(cli: Cli) -> None:
     assert cli.json("tx", "show", key)["undoing"]
     cli.run("tx", "forget", key, "--yes")
     assert "is aborted and has no request" in cli.run("tx", "retry", key, code=1)
-    assert "needs no more" in cli.run("tx", "forget", key, code=1)
+    assert "cannot run twice" in " ".join(cli.run("tx", "forget", key, code=64).split())
 
 
 @pytest.mark.usefixtures("terminal")
