@@ -19,9 +19,10 @@ wait (RFC 5681 §3.1), and decay while they are not used (RFC 7661). An idle gro
 import asyncio
 from collections import deque
 from collections.abc import Callable, Hashable
+from functools import lru_cache
 from typing import NamedTuple
 
-from raftcoord.server.saga_callbacks.urls import endpoint, receiver
+from raftcoord.server.saga_callbacks.urls import CACHED_URLS, endpoint, receiver
 
 MIN_PER_ENDPOINT = 16
 MIN_PER_PARTICIPANT = 64
@@ -132,6 +133,7 @@ class RequestSlots:
         self._participant = (min(max(MIN_PER_PARTICIPANT, 4 * per_url), half), half)
         self._receiver = max(total * 3 // 4, half)
         self._node = _GroupSpec(None, total, total)
+        self._cached_specs = lru_cache(CACHED_URLS)(self._specs)
         self._groups: dict[Hashable, _Group] = {}
         self._ready: deque[Ticket] = deque()
         self._started = 0
@@ -140,23 +142,17 @@ class RequestSlots:
         self, url: str, participant: str, start: Callable[[Ticket], None], *, voting: bool
     ) -> Ticket:
         """Queue a request. `start` may be called before this returns; call `release` at the end."""
-        path, origin = endpoint(url), receiver(url)
-        specs = (
-            _GroupSpec((path,) if self._per_url else (path, participant, voting), *self._endpoint),
-            _GroupSpec((origin, participant), *self._participant),
-            _GroupSpec(origin, self._receiver, self._receiver),
-            self._node,
-        )
-        ticket = Ticket(specs, start)
+        ticket = Ticket(self._cached_specs(url, participant, voting=voting), start)
         self._advance(ticket)
         return ticket
 
     def release(self, ticket: Ticket, health: Health | None) -> None:
         """Pass the slots of a request on. `health` is None if nothing was sent."""
-        now = self._loop.time()
-        for group, concurrency in reversed(ticket.held):
-            if health is not None:
+        if health is not None:
+            now = self._loop.time()
+            for group, concurrency in ticket.held[:2]:
                 group.adapt(health, concurrency, now)
+        for group, _ in reversed(ticket.held):
             group.used -= 1
             while group.waiting and group.used + 1 <= group.limit:
                 self._advance(group.waiting.popleft())
@@ -171,6 +167,15 @@ class RequestSlots:
     def close(self) -> None:
         """Drop the requests that are about to start. Release no slot afterwards."""
         self._ready.clear()
+
+    def _specs(self, url: str, participant: str, *, voting: bool) -> tuple[_GroupSpec, ...]:
+        path, origin = endpoint(url), receiver(url)
+        return (
+            _GroupSpec((path,) if self._per_url else (path, participant, voting), *self._endpoint),
+            _GroupSpec((origin, participant), *self._participant),
+            _GroupSpec(origin, self._receiver, self._receiver),
+            self._node,
+        )
 
     def _advance(self, ticket: Ticket) -> None:
         for spec in ticket.specs[len(ticket.held) :]:

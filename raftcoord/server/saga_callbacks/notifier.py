@@ -16,6 +16,7 @@ network has the same effect, which is why participants need a barrier (docs/call
 """
 
 import asyncio
+import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -46,6 +47,8 @@ from raftcoord.server.saga_callbacks.outages import OutageLog
 from raftcoord.server.saga_callbacks.requester import Outcome, Requester
 from raftcoord.server.saga_callbacks.sender import Sender
 from raftcoord.server.saga_callbacks.urls import AllowList
+
+_log = logging.getLogger("raftcoord.callbacks")
 
 POLL_NOTE_INTERVAL = 60.0
 """Seconds between the notes about a participant that keeps responding that it needs more time."""
@@ -83,6 +86,7 @@ class _Plan:
         number: identifies the valid entry in the `_due` heap; 0 while an attempt is queued or in
             progress.
         sending: an attempt is in progress.
+        activated: the transaction advanced during the attempt, and may need another request.
         retry: a caller requested a retry during the attempt, so a failure skips the backoff.
         quiet_until: event-loop time before which a request for more time is not noted again.
     """
@@ -92,6 +96,7 @@ class _Plan:
     unrecorded: int = 0
     number: int = 0
     sending: bool = False
+    activated: bool = False
     retry: bool = False
     quiet_until: float = float("-inf")
 
@@ -189,8 +194,10 @@ class DecisionNotifier:
         self._active = False
         self._slots.close()
         self._notes.close()
-        for pending in (*self._timers.values(), *self._in_flight):
-            pending.cancel()
+        for timer in self._timers.values():
+            timer.cancel()
+        for task in self._in_flight:
+            task.cancel()
         self._clear()
 
     # Scheduling.
@@ -217,6 +224,7 @@ class DecisionNotifier:
         callback, plan = transactions.callbacks.table[key], self._plans.get(key)
         voting = transactions.table[key[0]].decision is None
         if plan is not None and plan.sending:
+            plan.activated = True
             plan.retry |= again
             return  # `_deliver` schedules the next request
         if plan is None or plan.voting != voting:
@@ -349,7 +357,8 @@ class DecisionNotifier:
                 self._plan_in(pause, key, plan)
                 return health
         del self._plans[key]
-        self._plan_active(key[0])
+        if plan.activated:
+            self._plan_active(key[0])
         return health
 
     async def _settle(self, attempt: Attempt, plan: _Plan, outcome: Outcome) -> float | None:
@@ -364,7 +373,7 @@ class DecisionNotifier:
         if outcome.verdict is not None:
             await self._notes.finish(*key, voting=plan.voting)
             problem = await self._record(attempt, outcome.verdict, outcome.report)
-            if not self._is_wanted(key, plan):
+            if not problem or not self._is_wanted(key, plan):
                 return None
             plan.unrecorded += 1
             report = AttemptReport(outcome.report.status, problem[: bounds.CALLBACK_ERROR])
@@ -394,7 +403,7 @@ class DecisionNotifier:
         self._notes.add(note, urgent=unblocks or _is_exhausted(attempt, plan))
 
     async def _record(self, attempt: Attempt, verdict: Verdict, report: AttemptReport) -> str:
-        """Write a vote or acknowledgement to the log. Return the problem, in case that failed."""
+        """Write a vote or acknowledgement to the log. Return "", or else the problem."""
         number, name, record = attempt[:3]
         kept = report if self._keeps_reports() else None
         command: AnyCommand
@@ -407,10 +416,14 @@ class DecisionNotifier:
             reply = (await self._log.submit(command, caller=CLUSTER_CALLER)).reply
         except RaftcoordError as error:
             return f"delivered, but the response may not be recorded: {error.detail}"
+        except Exception as bug:  # noqa: BLE001  # the callback must not stall
+            _log.exception("a response was not recorded: transaction %d, %s", number, name)
+            return f"internal error: {type(bug).__name__}"
         if isinstance(reply, LimitReached) and verdict.result:
             # The participant has done its part, so its vote counts even without the result.
             return await self._record(attempt, Verdict(verdict.vote, DROPPED_RESULT), report)
-        return "delivered, but the response was not recorded"
+        is_rejected = isinstance(reply, RaftcoordError)
+        return "delivered, but the response was not recorded" if is_rejected else ""
 
 
 def _may_be_overtaken(attempt: Attempt) -> bool:

@@ -14,6 +14,8 @@ PORTS = {"http": 80, "https": 443}
 LOOPBACK_URLS = ("http://localhost:*", "http://127.0.0.1:*", "http://[::1]:*")
 LOOPBACK_NETWORKS = ("127.0.0.1/32", "::1/128")
 """Values of `callbacks.allow` and `callbacks.private` for participants on the same machine."""
+CACHED_URLS = 1_024
+"""URLs whose derived values are cached. Most transactions use the same few."""
 _ANY_PORT = re.compile(r"^(\w+://(?:[\w.-]+|\[[\w:.]+\])):\*(?=/|$)")
 
 
@@ -57,17 +59,22 @@ class AllowList:
 
     def __init__(self, prefixes: Iterable[str]) -> None:
         self._all: list[tuple[URL, bool]] = []
+        self._cached = lru_cache(CACHED_URLS)(self._allows)
         self.extend(prefixes)
 
     def extend(self, prefixes: Iterable[str]) -> None:
         """Allow further prefixes."""
         self._all += [(parse_prefix(text), bool(_ANY_PORT.match(text))) for text in prefixes]
+        self._cached.cache_clear()
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
     def allows(self, text: str) -> bool:
         """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
+        return self._cached(text)
+
+    def _allows(self, text: str) -> bool:
         url = parse(text)
         return any(_has_prefix(url, prefix, any_port) for prefix, any_port in self._all)
 
@@ -95,7 +102,6 @@ def endpoint(text: str) -> str:
     return text.partition("?")[0]
 
 
-@lru_cache(maxsize=1_024)
 def receiver(text: str) -> str:
     """Return the URL's origin."""
     url = URL(text)

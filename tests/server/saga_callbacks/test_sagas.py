@@ -215,3 +215,14 @@ async def test_an_undo_gets_large_data_and_the_names_of_dropped_results() -> Non
     first, *_, undo = (message for _, _, message in leader.sender.received)
     assert "dropped_results" not in first
     assert (undo["meta"], undo["results"], undo["dropped_results"]) == (meta, {"a": prices}, ["b"])
+
+
+@in_skipped_time
+async def test_an_undo_follows_a_vote_that_arrives_after_the_abort() -> None:
+    leader = SagaLeader()
+    leader.respond("a")
+    await leader.begin("a")
+    await asyncio.sleep(0.005)
+    await leader.submit(RollbackTransaction(1))
+    assert (await leader.after(0)).state == "finished"
+    assert (leader.requests(), leader.sender.max_concurrent) == (["do a", "abort a"], 1)
