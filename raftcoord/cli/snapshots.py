@@ -96,7 +96,7 @@ def _record(url: str, ca: str | None) -> None:
     """Tell the cluster that its backup is stored. The backup is valid even if this fails."""
     try:
         with Client(url, ca=ca) as client:
-            client._core.request("POST", "/v1/snapshot/saved", key=client._core.owners.unique_id())
+            client._core.request("POST", "/v1/snapshot/saved", key=True)
     except (NotFound, UpgradeUnfinished):
         pass  # below feature level 4, the cluster keeps no record
     except RaftcoordError as error:

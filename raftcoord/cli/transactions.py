@@ -346,7 +346,7 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
 
 def _post(client: Client, number: int, action: str) -> Any:
     core = client._core
-    return core.request("POST", f"{_PATH}/{number}/{action}", key=core.owners.unique_id()).value
+    return core.request("POST", f"{_PATH}/{number}/{action}", key=True).value
 
 
 def _report(response: Record, text: str, as_json: bool) -> None:

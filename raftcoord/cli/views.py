@@ -182,7 +182,7 @@ def list_sessions(client: Client, as_json: bool) -> None:
 @with_client
 def end(client: Client, number: int) -> None:
     """End a session and release everything it holds."""
-    client._core.request("DELETE", f"/v1/sessions/{number}", key=client._core.owners.unique_id())
+    client._core.request("DELETE", f"/v1/sessions/{number}", key=True)
 
 
 @click.command()

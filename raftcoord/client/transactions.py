@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import secrets
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, Literal
@@ -91,12 +90,12 @@ class TransactionHandle:
         check_fields(body)
         body |= parse_transaction_options(fields)
         while True:
-            key = locker.owners.unique_id()
+            key = object()
             lease = await locker.leases.get(ttl, key)
             body["session"] = lease.id
             try:
                 response = await locker.connection.request(
-                    "POST", "/v1/transactions", body, key=key
+                    "POST", "/v1/transactions", body, key=True
                 )
             except SessionGone:
                 lease.end("the cluster ended its session")
@@ -290,8 +289,8 @@ async def begin_tracked(
     body |= {"ask": ask} if ask else {"decide": "auto", "votes": dict.fromkeys(urls, "commit")}
     while True:
         try:
-            key = secrets.token_hex(16)
-            return dict((await connection.request("POST", "/v1/transactions", body, key=key)).value)
+            response = await connection.request("POST", "/v1/transactions", body, key=True)
+            return dict(response.value)
         except TransactionExists as error:
             with suppress(Forgotten):  # its retention has just ended, so the key is free
                 view = await fetch_transaction(connection, error.fields["id"])

@@ -128,6 +128,7 @@ class Locker:
                 raise OutcomeUnknown(text, reason="no-answer", idempotency_key=None) from None
             raise
         finally:
+            attempt.retire_key()
             if attempt.lease is not None:
                 attempt.lease.detach(attempt)
         return held
@@ -290,7 +291,7 @@ class _Acquire:
                 await self._back_off_unsure(error, lease, sent)
             except LockHeld as error:
                 self.unsure = self.unsure or error.repeated
-                self._key = None
+                self.retire_key()
                 if now() >= self._until:
                     raise LockTimeout(error.detail, **error.fields) from None
             else:
@@ -334,7 +335,8 @@ class _Acquire:
             left = self._until - now() if self._wait else 0.0
             self._body = spec.request_body(lease.id, self._owner, left)
             if self._keyed:
-                self._key = self._locker.owners.unique_id()
+                self.retire_key()
+                self._key = self._locker.connection.lanes.take()
             else:
                 self._body["reentrant"] = self.unsure
         target = path_of(spec.kind, spec.names[0], "acquire")
@@ -371,6 +373,12 @@ class _Acquire:
         if isinstance(error, AlreadyHeld) and self._keyed:
             # The grant is not in the registry, so no caller is using it.
             await release(self._locker.connection, grant_from_error(self._spec.kind, error, lease))
+            self.retire_key()
+
+    def retire_key(self) -> None:
+        """Stop using the current idempotency key. The next request gets a new one."""
+        if self._key is not None:
+            self._locker.connection.lanes.retire(self._key)
             self._key = None
 
     async def _granted(self, lease: Lease, value: dict[str, Any], sent: float) -> HeldLock | None:
@@ -395,7 +403,8 @@ class _Acquire:
         )
         if self.unsure and held.remaining() <= 0:  # an earlier grant that is about to expire
             await release(self._locker.connection, held)
-            self.unsure, self._key = False, None
+            self.unsure = False
+            self.retire_key()
             return None
         return held
 

@@ -56,7 +56,7 @@ class OwnerNames:
         return cls(name and f"{name}/{secrets.token_hex(8)}")
 
     def unique_id(self) -> str:
-        """Return a new unique string, for an idempotency key or the owner of a slot."""
+        """Return a new unique string, such as the owner of a slot."""
         return f"{self._prefix}:{next(self._numbers)}"
 
     def caller(self, spec: LockSpec) -> Caller:

@@ -14,19 +14,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import secrets
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from copy import copy
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider, peer_url
+from raftcoord.client.transport.lanes import KeyLanes
 from raftcoord.client.transport.retries import (
     Backoff,
     is_node_specific,
@@ -124,6 +124,7 @@ class ClusterConnection:
         credential: str | None = None,
     ) -> None:
         self.retry_timeout = retry_timeout
+        self.lanes = KeyLanes()
         self._process = os.getpid()
         self._urls = urls
         self._leader_url: str | None = None
@@ -150,7 +151,7 @@ class ClusterConnection:
         target: str,
         body: Any = None,
         *,
-        key: str | None = None,
+        key: str | Literal[True] | None = None,
         once: bool = False,
         retry_timeout: float | None = None,
         wait: float = 0.0,
@@ -163,9 +164,9 @@ class ClusterConnection:
         Args:
             target: percent-encoded path and query.
             body: JSON value of the request.
-            key: idempotency key, with which the cluster executes the request only once. PUT and
-                DELETE get one by default, because repeating them could undo another client's
-                change.
+            key: idempotency key, with which the cluster executes the request only once; True for a
+                new one. PUT and DELETE get one by default, because repeating them could undo
+                another client's change.
             once: never resend the request if it may have been executed, and add no default key.
             retry_timeout: overrides the connection's value.
             wait: seconds for which the node may hold the request.
@@ -178,8 +179,19 @@ class ClusterConnection:
             OutcomeUnknown: no response arrived, and retries were unsafe or failed.
             RaftcoordError: the node responded with this error.
         """
+        if key is True or (key is None and not once and _needs_key(method, target)):
+            with self.lanes.key() as new:
+                return await self.request(
+                    method,
+                    target,
+                    body,
+                    key=new,
+                    retry_timeout=retry_timeout,
+                    wait=wait,
+                    version=version,
+                    if_absent=if_absent,
+                )
         repeatable = method == "GET" or target.endswith(_REPEATABLE)
-        key = key or (None if once else _default_key(method, target))
         headers = _headers(key, version, if_absent=if_absent)
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
         until, backoff, unsure = 0.0, Backoff(), False
@@ -468,10 +480,9 @@ class ClusterConnection:
         await self._dialer.close()
 
 
-def _default_key(method: str, target: str) -> str | None:
-    """Return an idempotency key if the request needs one by default."""
-    needed = method in ("PUT", "DELETE") and not target.startswith(_SESSIONS)
-    return secrets.token_hex(16) if needed else None
+def _needs_key(method: str, target: str) -> bool:
+    """Return whether the request needs an idempotency key by default."""
+    return method in ("PUT", "DELETE") and not target.startswith(_SESSIONS)
 
 
 def _headers(key: str | None, version: int | None, *, if_absent: bool) -> dict[str, str]:
