@@ -10,12 +10,14 @@ not checked (`Command.essential`), so a full cluster can always be emptied.
   the rest, and small owners continue to work.
 
 A new cluster starts with the default budget. An upgraded or restored one may hold more than that,
-so it has none until an operator sets one. The settings are counters.
+so neither it nor the features' defaults apply until an operator sets a budget. The settings are
+counters.
 
 Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory Packet Switches
 (IEEE/ACM Transactions on Networking 1998).
 """
 
+from collections.abc import Mapping
 from typing import Final, Self, get_args
 
 from msgspec import Struct
@@ -47,7 +49,7 @@ class Usage(Struct, frozen=True, gc=False):
     Args:
         limit: its own limit; None if only the budget limits it.
         free: space left for it under both its limit and the budget; None if it has neither.
-        largest: the owner that holds the most, if it has owners.
+        owners: owner → bytes. This is the live index, so do not iterate across a pause.
     """
 
     name: str
@@ -55,8 +57,7 @@ class Usage(Struct, frozen=True, gc=False):
     rows: int
     limit: int | None
     free: int | None
-    largest: str | None
-    largest_used: int
+    owners: Mapping[str, int]
 
 
 def set_default_budget(store: Store) -> None:
@@ -78,6 +79,11 @@ class Budget(Resource):
         return self._store.bytes
 
     @property
+    def is_chosen(self) -> bool:
+        """Whether the cluster has a budget, or an operator has decided against one."""
+        return _COUNTERS[MEMORY] in self._store.counters
+
+    @property
     def shrinks(self) -> bool:
         """Whether the oldest finished transactions may shrink under pressure."""
         return bool(self._store.counters.get(_SHRINK))
@@ -85,7 +91,7 @@ class Budget(Resource):
     def limit(self, name: str) -> int | None:
         """Return the budget or a feature's limit in bytes, or None if there is none."""
         chosen = self._store.counters.get(_COUNTERS.get(name, ""))
-        if chosen is None and name != MEMORY:
+        if chosen is None and self.is_chosen:
             return bounds.MEMORY_LIMITS.get(name)
         return chosen or None
 
@@ -100,15 +106,12 @@ class Budget(Resource):
         return free is not None and used * 100 >= (used + free) * PRESSURE_PERCENT
 
     def usage(self) -> list[Usage]:
-        """Return the use of each feature. This takes time in proportion to the owners."""
+        """Return the use of each feature."""
         found = []
         for name, account in self._store.accounts.items():
             rows = sum(len(it) for it in self._store.tables.values() if it.account is account)
-            shares = account.by_owner
-            largest = max(shares, key=shares.__getitem__, default=None)
-            held = 0 if largest is None else shares[largest]
             limit, free = self.limit(name), self.free(name)
-            found.append(Usage(name, account.bytes, rows, limit, free, largest, held))
+            found.append(Usage(name, account.bytes, rows, limit, free, account.by_owner))
         return found
 
     # Admission.

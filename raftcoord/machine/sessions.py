@@ -90,7 +90,7 @@ class Sessions(Resource):
             Session,
             survives_restore=False,
             ordered=True,
-            cost=Cost("sessions", 600, lambda _, it: it.identity, lambda it: it.meta),
+            cost=Cost("sessions", 520, lambda _, it: it.identity, lambda it: it.meta),
         )
         self.revoked: Table[int, tuple[Revoked, ...]] = Table(
             store,

@@ -56,6 +56,9 @@ def check_indexes(machine: Machine) -> None:
         assert getattr(copy.keys, index) == getattr(machine.keys, index)
     assert copy.keys._size() == machine.keys._size()
     assert copy.next_deadline() == machine.next_deadline()
+    for name, account in machine._store.accounts.items():
+        recounted = copy._store.accounts[name]
+        assert (account.bytes, account.by_owner) == (recounted.bytes, recounted.by_owner), name
     deadlines = machine._deadlines
     found = {id(entry) for entry in deadlines.heap + deadlines._former}
     assert all(id(entry) in found for entry in deadlines.armed.values())

@@ -106,7 +106,7 @@ class Elections(Resource):
             Election,
             survives_restore=True,
             ordered=True,
-            cost=Cost("locks", 400, payload=lambda it: (it.term.meta, it.value and it.value.value)),
+            cost=Cost("locks", 270, payload=lambda it: (it.term.meta, it.value and it.value.value)),
         )
         self.vacancies: Table[int, str] = Table(
             store,

@@ -1,0 +1,72 @@
+"""The counted bytes are close to those that CPython allocates, and snapshots load at any size."""
+
+import gc
+import tracemalloc
+from uuid import UUID
+
+import pytest
+
+from raftcoord import commands as c
+from raftcoord.machine import Machine
+from raftcoord.machine.store import snapshot
+from raftcoord.machine.store.feed import Feed
+from raftcoord.machine.store.tables import Store, Table
+from tests.machine.resources.test_budget import HOUR, Cluster
+
+RECORDS = 1_200
+META = {"host": "web-17.example", "pid": 4711, "tags": ["eu-west", "blue"]}
+
+
+def acquire(name, owner="worker-1", **options):
+    return c.AcquireLock(name, owner, ttl=HOUR, **options)
+
+
+def keyed_cycle(cluster, number):
+    grant = cluster.call(acquire(f"orders/{number:08}"), key=str(UUID(int=2 * number)))
+    release = c.ReleaseLock(grant.name, grant.owner, grant.token)
+    return cluster.call(release, key=str(UUID(int=2 * number + 1)))
+
+
+CASES = {
+    "slots": lambda cluster, n: cluster.call(c.ClaimSlot("webhooks", f"evt_{n:020}", "web", HOUR)),
+    "sessions": lambda cluster, n: cluster.call(c.OpenSession(HOUR)),
+    "sessions-with-meta": lambda cluster, n: cluster.call(c.OpenSession(HOUR, META)),
+    "locks": lambda cluster, n: cluster.call(acquire(f"orders/{n:08}", meta=META)),
+    "readers": lambda cluster, n: cluster.call(acquire(f"{n // 10}", f"w-{n}", mode="shared")),
+    "waiters": lambda cluster, n: cluster.call(acquire(f"{n // 100}", f"w-{n}", wait=HOUR)),
+    "elections": lambda cluster, n: cluster.call(acquire(f"{c.ELECTION_PREFIX}{n:08}", f"w-{n}")),
+    "keys": keyed_cycle,
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_counted_bytes_are_within_a_quarter(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Feed, "add", lambda *arguments: None)  # it has a fixed limit of its own
+    cluster = Cluster()
+    gc.collect()
+    tracemalloc.start()
+    try:
+        for number in range(RECORDS):
+            assert isinstance(CASES[case](cluster, number), c.Reply)
+        gc.collect()
+        allocated, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert cluster.machine.budget.used == pytest.approx(allocated, rel=0.25)
+
+
+def test_snapshot_of_large_rows_loads() -> None:
+    class WithBlobs(Machine):
+        def __init__(self, *levels) -> None:
+            super().__init__(*levels)
+            self.blobs = Table(self._store, "blobs", int, bytes, survives_restore=True)
+
+    machine, copy = WithBlobs(), WithBlobs()
+    store: Store = machine._store
+    blob = bytes(snapshot.FRAME_LIMIT // snapshot.ROWS_PER_FRAME + 1)
+    for number in range(snapshot.ROWS_PER_FRAME + 2):
+        store.put(machine.blobs, number, blob if number else b"small")
+    store.commit()
+    copy.restore(machine.pack())
+    assert copy.blobs.rows == machine.blobs.rows
+    assert copy.budget.used == machine.budget.used
