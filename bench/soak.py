@@ -1,17 +1,20 @@
-"""Soak test for memory leaks and spurious elections: `python3 -m bench.soak`.
+"""Soak test for hidden ceilings, memory leaks and spurious elections: `python3 -m bench.soak`.
 
-Clients run a mix of operations against three nodes at full speed and leave no state behind, so
-growth after the warm-up is a leak. Each minute, the nodes' memory and the leader's term are saved
-to a file. `--report PAGE FILE.json` writes that file's figures into a page.
+Three nodes with default settings start with the steady state of a production mix, and then serve
+that mix: 1,000 writes with an Idempotency-Key, 10 slots and 150 sagas per second. Records expire as
+fast as they arrive, so growth after the warm-up is a leak. The test fails on growth, on an election
+and on any rejected request. Each minute's figures are saved to a file, which
+`--report PAGE FILE.json` writes into a page.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from time import monotonic
+from typing import Any
 
 from cluster import bootstrap
 
@@ -22,27 +25,23 @@ import msgspec
 from msgspec import Struct, field
 
 from bench.folders import DATA, data_folder
+from bench.load.participants import participants
 from bench.machine_info import describe
 from bench.report.line_chart import line_chart
 from bench.report.pages import markdown, put
 from bench.report.tables import Grid, number
 from bench.report.terminal import console, table
-from bench.scenarios.loads import Operation
-from bench.scenarios.scenario import Plan
+from bench.scenarios.steady.mix import KINDS, RATES, Kind
+from bench.scenarios.steady.preload import PreloadedRaftcoord
+from bench.scenarios.steady.traffic import OVERDUE, Traffic
 from bench.stats import median
-from bench.systems.nodes import System, fetch_json, running
+from bench.systems.nodes import HOST, Node, System, fetch_json, running
 from bench.systems.processes import BenchError
-from bench.systems.raftcoord import Raftcoord
 
-OPERATIONS = (
-    Operation("lock", 64),
-    Operation("settled", 64),
-    Operation("lock", 64, client=True),
-    Operation("session", 64, "follower"),
-    Operation("queue", 64),
-    Operation("lock", 256, "follower"),
-)
-"""Operations that alternate every tenth of a minute."""
+IN_TURN: tuple[tuple[Kind, ...], ...] = (("keys", "slots"), ("sagas", "slots"))
+"""Parts of the mix, for a machine that cannot drive all of it at once."""
+SAMPLING = 0.2
+"""Seconds between two measurements of the memory."""
 WARM = 10
 """Minutes of warm-up, after which memory should be stable."""
 GROWTH = 0.05
@@ -60,6 +59,8 @@ class Minute(Struct, frozen=True):
         longest: the longest operation in milliseconds.
         term: the leader's term.
         errors: count for each reason.
+        peak: the highest memory of any node together with its snapshot's child process, in MiB.
+        cores: processor time of all nodes without those children, per second.
     """
 
     resident: dict[str, float]
@@ -67,14 +68,25 @@ class Minute(Struct, frozen=True):
     longest: float
     term: int
     errors: dict[str, int] = field(default_factory=dict)
+    peak: float = 0.0
+    cores: float = 0.0
 
 
 class Soak(Struct):
-    """A saved run. `surroundings` describes the machine, and `began` is the first term."""
+    """A saved run.
+
+    Attributes:
+        surroundings: describes the machine.
+        began: the first term.
+        records: number of preloaded records of each kind.
+        is_in_turn: the parts of the mix ran one after another.
+    """
 
     surroundings: dict[str, object]
     began: int
     minutes: list[Minute] = field(default_factory=list)
+    records: dict[str, int] = field(default_factory=dict)
+    is_in_turn: bool = False
 
     @property
     def elections(self) -> int:
@@ -112,45 +124,80 @@ class Soak(Struct):
             yield f"{times} × {reason}"
 
 
-def run(system: System, minutes: int, done: Callable[[Soak], None], length: float = 60.0) -> Soak:
+async def run(
+    system: PreloadedRaftcoord,
+    minutes: int,
+    done: Callable[[Soak], None],
+    *,
+    is_in_turn: bool = False,
+    length: float = 60.0,
+) -> Soak:
     """Put load on a running system, and call `done` after each "minute" of `length` seconds."""
-    found = Soak(describe(system.folder), _term(system))
-    begun, turn = monotonic(), 0
-    plan = Plan(seconds=length / 10)
-    while len(found.minutes) < minutes:
-        ends, count, longest = begun + (len(found.minutes) + 1) * length, 0.0, 0.0
-        errors: dict[str, int] = {}
-        while not count or monotonic() < ends:
-            sample = OPERATIONS[turn % len(OPERATIONS)].measure(plan, system, turn)
-            count += sample.value * plan.seconds
-            longest = max(longest, sample.longest or 0.0)
-            for reason, times in sample.errors.items():
-                errors[reason] = errors.get(reason, 0) + times
-            turn += 1
-        resident = {node.child.name: node.child.resident() for node in system.nodes}
-        found.minutes.append(Minute(resident, round(count), longest, _term(system), errors))
-        done(found)
+    found = Soak(describe(system.folder), _term(system), [], system.records, is_in_turn)
+    parts = IN_TURN if is_in_turn else (KINDS,)
+    async with participants(HOST) as urls:
+        traffic = Traffic(urls, system.scale)
+        try:
+            await traffic.connect([node.port for node in system.nodes])
+            for minute in range(minutes):
+                kinds = parts[minute * len(parts) // minutes]
+                found.minutes.append(await _minute(system, traffic, kinds, length))
+                done(found)
+        finally:
+            traffic.close()
     return found
 
 
+async def _minute(
+    system: PreloadedRaftcoord, traffic: Traffic, kinds: Sequence[Kind], length: float
+) -> Minute:
+    peak, before = 0.0, system.cpu_seconds()
+    sending = asyncio.create_task(traffic.run(kinds, length))
+    while not sending.done():
+        peak = max(peak, *(node.child.resident_with_children() for node in system.nodes))
+        await asyncio.wait([sending], timeout=SAMPLING)
+    sending.result()
+    limit = max(round(RATES["sagas"] * system.scale * OVERDUE), 1)
+    unfinished = _get(system.nodes[0], f"/v1/transactions?state=open&limit={min(limit, 1_000)}")
+    if unfinished["next"] is not None:
+        traffic.fail("sagas: the leader has fallen behind with their steps")
+    return Minute(
+        {node.child.name: node.child.resident() for node in system.nodes},
+        traffic.done.total(),
+        traffic.longest * 1000,
+        _term(system),
+        dict(traffic.errors),
+        peak,
+        (system.cpu_seconds() - before) / length,
+    )
+
+
 def _term(system: System) -> int:
-    leader, _ = system.roles()
-    status = fetch_json("GET", leader.port, "/v1/status")
-    if status is None:
-        raise BenchError(f"{leader.child.name} does not report its term")
-    return int(status["term"])
+    return max(int(_get(node, "/v1/status")["term"]) for node in system.nodes)
+
+
+def _get(node: Node, path: str) -> Any:
+    response = fetch_json("GET", node.port, path, timeout=OVERDUE)
+    if response is None:
+        raise BenchError(f"{node.child.name} does not respond to {path}")
+    return response
 
 
 def sentence(found: Soak) -> str:
-    """Summarize the run in one sentence."""
+    """Summarize the run."""
     done = sum(minute.done for minute in found.minutes)
     grown = found.growth()
     most = "" if grown is None else f", and no node grew by more than {max(*grown.values(), 0):.1%}"
     machine = f"{found.surroundings['cpu']}, {found.surroundings['cores']} cores"
+    errors = sum(sum(minute.errors.values()) for minute in found.minutes)
+    preloaded = ", ".join(f"{count:,} {kind}" for kind, count in found.records.items())
     return (
-        f"{len(found.minutes)} minutes on {machine}: {done:,} operations,"
+        f"{len(found.minutes)} minutes on {machine}: {done:,} operations, {errors:,} errors,"
         f" {found.elections} elections"
         f"{most}{'' if grown is None else f' after the first {WARM} minutes'}."
+        f"{' The keyed writes and the sagas ran one after another.' if found.is_in_turn else ''}"
+        f" Preloaded: {preloaded or 'nothing'}. A node and its snapshot's child process took at"
+        f" most {max(minute.peak for minute in found.minutes):,.0f} MiB together."
     )
 
 
@@ -162,14 +209,15 @@ def grid(found: Soak) -> Grid:
         [
             str(at),
             *(number(minute.resident[node]) for node in nodes),
+            number(minute.peak),
             f"{minute.done:,}",
             number(minute.longest),
         ]
         for at, minute in enumerate(found.minutes, 1)
         if at == 1 or at % every == 0 or at == len(found.minutes)
     ]
-    heads = ["minute", *(f"{node}, MiB" for node in nodes), "operations", "longest, ms"]
-    return Grid(heads, rows)
+    heads = ["minute", *(f"{node}, MiB" for node in nodes), "peak, MiB"]
+    return Grid([*heads, "operations", "longest, ms"], rows)
 
 
 def _page(found: Soak, page: Path) -> None:
@@ -202,7 +250,11 @@ def main(argv: Sequence[str]) -> int:
     """Run the command. Return 0 on success, 1 on failure, 130 if interrupted."""
     parser = argparse.ArgumentParser(prog="python3 -m bench.soak", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, help="an earlier run, instead of a new one")
-    parser.add_argument("--minutes", type=int, default=60)
+    parser.add_argument("--minutes", type=int, default=30)
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for all rates")
+    parser.add_argument(
+        "--in-turn", action="store_true", help="run the keyed writes first, then the sagas"
+    )
     parser.add_argument("--json", type=Path, default=DATA / "soak.json", metavar="FILE")
     parser.add_argument("--report", type=Path, metavar="PAGE", help="write it into a page")
     options = parser.parse_args(argv)
@@ -211,7 +263,11 @@ def main(argv: Sequence[str]) -> int:
         options.json.write_bytes(msgspec.json.encode(found))
         last = found.minutes[-1]
         sizes = ", ".join(f"{node} {number(size)} MiB" for node, size in last.resident.items())
-        words = f"minute {len(found.minutes)}: {sizes}; {last.done:,} operations, term {last.term}"
+        words = (
+            f"minute {len(found.minutes)}: {sizes}, peak {number(last.peak)} MiB;"
+            f" {last.done:,} operations, {sum(last.errors.values()):,} errors,"
+            f" {last.cores:.2f} cores, term {last.term}"
+        )
         print(f"bench: {words}", file=sys.stderr, flush=True)
 
     try:
@@ -219,9 +275,11 @@ def main(argv: Sequence[str]) -> int:
             found = _read(options.file)
         else:
             with data_folder(DATA) as folder:
-                system = Raftcoord(folder / "raftcoord")
+                system = PreloadedRaftcoord(folder / "raftcoord", options.scale)
+                print("bench: preloading the steady state takes minutes", file=sys.stderr)
                 with running([system]):
-                    found = run(system, max(1, options.minutes), say)
+                    minutes = max(1, options.minutes)
+                    found = asyncio.run(run(system, minutes, say, is_in_turn=options.in_turn))
         if options.report:
             _page(found, options.report)
         else:

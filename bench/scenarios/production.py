@@ -1,7 +1,6 @@
 """Lock cycles as production sends them: TLS, a credential, an idempotency key and proxy headers.
 
-Each sample starts its own cluster. Access control thus stays off for the other scenarios, and the
-keys of earlier samples do not count against the limits on idempotency keys.
+Each sample starts its own cluster. Access control thus stays off for the other scenarios.
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System
 from bench.systems.processes import BenchError
 from bench.systems.tls import TlsEtcd, TlsRaftcoord
-from raftcoord.commands import bounds
 
 WITH_TLS: dict[str, type[System]] = {kind.name: kind for kind in (TlsRaftcoord, TlsEtcd)}
 CASES: tuple[tuple[Where, int], ...] = (("leader", 1), ("leader", 64), ("follower", 64))
@@ -31,11 +29,6 @@ def measure(plan: Plan, operation: Operation, system: System, number: int) -> Sa
 
 def rejection(sample: Sample) -> str | None:
     """Return why not all requests of a sample succeeded, or None if they did."""
-    if any("limit-reached" in reason for reason in sample.errors):
-        return (
-            f"an identity may use only {bounds.KEYS:,} idempotency keys in ten minutes;"
-            " lower --seconds"
-        )
     if sample.refused:
         return f"{sample.refused:.2%} were rejected as overloaded"
     return next((reason for reason in sample.errors if reason != LEADER_CHANGED), None)

@@ -6,8 +6,10 @@ On Linux they also die if the benchmark is killed.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -137,6 +139,16 @@ class Child:
         except OSError:
             return 0.0
         return pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
+
+    def resident_with_children(self) -> float:
+        """Return `resident` plus the pages that forked children no longer share with it, in MiB."""
+        total = self.resident()
+        with contextlib.suppress(OSError):  # a child may end at any time
+            pid = self.pid
+            for child in Path(f"/proc/{pid}/task/{pid}/children").read_text("ascii").split():
+                sizes = Path(f"/proc/{child}/smaps_rollup").read_text("ascii")
+                total += sum(map(int, re.findall(r"Private_\w+: +(\d+) kB", sizes))) / 1024
+        return total
 
     def log_tail(self, lines: int = 8) -> str:
         """Return the last lines of the log."""

@@ -40,7 +40,7 @@ def test_each_request_has_a_credential_a_new_key_and_proxy_headers() -> None:
 @pytest.mark.parametrize(
     ("sample", "message"),
     [
-        (Sample(9, errors={'acquire: 429 {"type":"limit-reached"}': 1}), "100,000 .* --seconds"),
+        (Sample(9, errors={'acquire: 429 {"type":"limit-reached"}': 1}), "limit-reached"),
         (Sample(9, errors={"release: 403 forbidden": 1}), "release: 403"),
         (Sample(9, refused=0.01), "1.00% were rejected as overloaded"),
     ],

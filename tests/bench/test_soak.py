@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -9,28 +10,32 @@ import pytest
 from msgspec import json
 
 from bench.report.pages import fill
+from bench.scenarios.steady.preload import PreloadedRaftcoord
 from bench.soak import WARM, Minute, Soak, main, run
 from bench.systems.nodes import running
-from bench.systems.raftcoord import Raftcoord
 from tests.bench.samples import results
 
 HERE: dict[str, object] = {"cpu": "Abacus", "cores": 2}
 
 
 def made(sizes: list[float], term: int = 3, errors: dict[str, int] | None = None) -> Soak:
-    minutes = [Minute({"n1": 70.0, "n2": size}, 1000, 9.0, term, errors or {}) for size in sizes]
+    minutes = [
+        Minute({"n1": 70.0, "n2": size}, 1000, 9.0, term, errors or {}, 90.0) for size in sizes
+    ]
     return Soak(HERE, 3, minutes)
 
 
-def test_soak_runs_all_operations(tmp_path: Path) -> None:
+def test_soak_serves_the_mix_on_the_steady_state(tmp_path: Path) -> None:
     said: list[int] = []
-    system = Raftcoord(tmp_path / "nodes")
+    system = PreloadedRaftcoord(tmp_path / "nodes", 0.01)
     with running([system]):
-        found = run(system, 2, lambda soak: said.append(len(soak.minutes)), length=3.0)
+        found = asyncio.run(run(system, 2, lambda soak: said.append(len(soak.minutes)), length=2.0))
     assert said == [1, 2]
-    assert not list(found.faults())
-    assert all(minute.done > 0 for minute in found.minutes)
-    assert all(20 < size < 500 for size in found.minutes[-1].resident.values())
+    assert found.records == {"keys": 6_000, "slots": 8_640, "sagas": 5_400}
+    assert not any(minute.errors for minute in found.minutes)
+    assert sum(minute.done for minute in found.minutes) > 0
+    last = found.minutes[-1]
+    assert all(20 < size <= last.peak + 5 < 500 for size in last.resident.values())
 
 
 def test_growing_node_is_reported() -> None:
@@ -54,8 +59,8 @@ def test_a_page_is_written_and_stays(tmp_path: Path, capsys: pytest.CaptureFixtu
     file.write_bytes(json.encode(made([70.0] * 30)))
     assert main([str(file), "--report", str(page)]) == 0
     text = page.read_text(encoding="utf-8")
-    assert "30 minutes on Abacus, 2 cores: 30,000 operations, 0 elections, and no node grew" in text
-    assert "| 30 | 70.0 | 70.0 | 1,000 | 9.00 |" in text
+    assert "30 minutes on Abacus, 2 cores: 30,000 operations, 0 errors, 0 elections, and no" in text
+    assert "| 30 | 70.0 | 70.0 | 90.0 | 1,000 | 9.00 |" in text
     assert "\nold\n" in text
     root = ElementTree.parse(tmp_path / "page" / "soak.svg").getroot()
     name = "{http://www.w3.org/2000/svg}"

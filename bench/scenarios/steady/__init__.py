@@ -1,0 +1,1 @@
+"""Steady production traffic on a full state, for `bench.soak`."""
