@@ -19,8 +19,9 @@ wait (RFC 5681 §3.1), and decay while they are not used (RFC 7661). An idle gro
 import asyncio
 from collections import deque
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 from raftcoord.server.saga_callbacks.urls import CACHED_URLS, endpoint, receiver
 
@@ -33,9 +34,11 @@ PENALTY = 10
 STARTS_PER_TURN = 32
 """Requests started per event-loop iteration, so that a backlog cannot delay Raft's heartbeats."""
 
+T = TypeVar("T")
+
 
 class Health(NamedTuple):
-    """What one request has shown about its participant. Durations are in seconds.
+    """A participant's health as seen by one request. Durations are in seconds.
 
     Attributes:
         overloaded: there was no response, or one that signals overload.
@@ -53,27 +56,24 @@ class _GroupSpec(NamedTuple):
     highest: int
 
 
-class Ticket:
+@dataclass(slots=True, eq=False)
+class Ticket(Generic[T]):
     """A request's claim to its slots.
 
     Attributes:
-        start: called once the request has all its slots.
-        held: the groups whose slot it has, each with its number of used slots at that time.
+        held: the groups in which it has a slot, each with its number of used slots at that time.
     """
 
-    __slots__ = ("held", "specs", "start")
-
-    def __init__(self, specs: tuple[_GroupSpec, ...], start: Callable[["Ticket"], None]) -> None:
-        self.specs = specs
-        self.start = start
-        self.held: list[tuple[_Group, int]] = []
+    request: T
+    specs: tuple[_GroupSpec, ...]
+    held: tuple[tuple["_Group[T]", int], ...] = ()
 
     @property
     def is_waiting(self) -> bool:
         return len(self.held) < len(self.specs)
 
 
-class _Group:
+class _Group(Generic[T]):
     """Slots with one limit, and the requests that wait for them, first in, first out.
 
     Attributes:
@@ -88,7 +88,7 @@ class _Group:
         self.spec = spec
         self.limit: float = spec.lowest
         self.used = 0
-        self.waiting: deque[Ticket] = deque()
+        self.waiting: deque[Ticket[T]] = deque()
 
     def adapt(self, health: Health, concurrency: int, now: float) -> None:
         """Adjust the limit after a request that began as one of `concurrency`."""
@@ -116,17 +116,21 @@ class _Group:
         return 1 / 8 if health.latency <= health.timeout / 2 else 0
 
 
-class RequestSlots:
+class RequestSlots(Generic[T]):
     """Slots of one leader.
 
     Args:
+        start: called with a ticket once it has its slots. Call `release` when its request ends.
         total: slots of the node.
         per_url: fixed slots of a URL without its query, which replace those of its endpoints; 0
             for adaptive ones.
     """
 
-    def __init__(self, total: int = MAX_CONCURRENT, per_url: int = 0) -> None:
+    def __init__(
+        self, start: Callable[[Ticket[T]], None], total: int = MAX_CONCURRENT, per_url: int = 0
+    ) -> None:
         self._loop = asyncio.get_running_loop()
+        self._start = start
         self._per_url = per_url
         half = max(total // 2, per_url, 1)
         self._endpoint = (per_url, per_url) if per_url else (min(MIN_PER_ENDPOINT, half), half)
@@ -134,19 +138,17 @@ class RequestSlots:
         self._receiver = max(total * 3 // 4, half)
         self._node = _GroupSpec(None, total, total)
         self._cached_specs = lru_cache(CACHED_URLS)(self._specs)
-        self._groups: dict[Hashable, _Group] = {}
-        self._ready: deque[Ticket] = deque()
+        self._groups: dict[Hashable, _Group[T]] = {}
+        self._ready: deque[Ticket[T]] = deque()
         self._started = 0
 
-    def acquire(
-        self, url: str, participant: str, start: Callable[[Ticket], None], *, voting: bool
-    ) -> Ticket:
-        """Queue a request. `start` may be called before this returns; call `release` at the end."""
-        ticket = Ticket(self._cached_specs(url, participant, voting=voting), start)
+    def acquire(self, request: T, url: str, participant: str, *, voting: bool) -> Ticket[T]:
+        """Start a request now, or queue it."""
+        ticket = Ticket(request, self._cached_specs(url, participant, voting=voting))
         self._advance(ticket)
         return ticket
 
-    def release(self, ticket: Ticket, health: Health | None) -> None:
+    def release(self, ticket: Ticket[T], health: Health | None) -> None:
         """Pass the slots of a request on. `health` is None if nothing was sent."""
         if health is not None:
             now = self._loop.time()
@@ -159,7 +161,7 @@ class RequestSlots:
             if not group.used:
                 del self._groups[group.spec.name]
 
-    def is_healthy(self, ticket: Ticket, seconds: float) -> bool:
+    def is_healthy(self, ticket: Ticket[T], seconds: float) -> bool:
         """Return whether a request's participant has responded lately, and without overload."""
         group, since = self._groups.get(ticket.specs[1].name), self._loop.time() - seconds
         return group is not None and group.overloaded_at < since <= group.responded_at
@@ -177,7 +179,7 @@ class RequestSlots:
             self._node,
         )
 
-    def _advance(self, ticket: Ticket) -> None:
+    def _advance(self, ticket: Ticket[T]) -> None:
         for spec in ticket.specs[len(ticket.held) :]:
             group = self._groups.get(spec.name)
             if group is None:
@@ -186,7 +188,7 @@ class RequestSlots:
                 group.waiting.append(ticket)
                 return
             group.used += 1
-            ticket.held.append((group, group.used))
+            ticket.held += ((group, group.used),)
         self._ready.append(ticket)
         self._start_ready()
 
@@ -195,8 +197,7 @@ class RequestSlots:
             if not self._started:
                 self._loop.call_soon(self._next_turn)
             self._started += 1
-            ticket = self._ready.popleft()
-            ticket.start(ticket)
+            self._start(self._ready.popleft())
 
     def _next_turn(self) -> None:
         self._started = 0

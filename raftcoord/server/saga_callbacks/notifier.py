@@ -20,7 +20,6 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Protocol
@@ -81,7 +80,7 @@ class _Plan:
     Attributes:
         voting: the callback requests a vote. The decision gets a new plan.
         attempts: number of failed attempts.
-        unrecorded: successful attempts whose outcome could not be written. They lengthen the
+        unrecorded: successful attempts that could not be written to the log. They lengthen the
             backoff too, but are not the participant's failures.
         number: identifies the valid entry in the `_due` heap; 0 while an attempt is queued or in
             progress.
@@ -99,6 +98,9 @@ class _Plan:
     activated: bool = False
     retry: bool = False
     quiet_until: float = float("-inf")
+
+
+_Ticket = Ticket[tuple[Key, _Plan]]
 
 
 class DecisionNotifier:
@@ -145,9 +147,9 @@ class DecisionNotifier:
         self._plans: dict[Key, _Plan] = {}
         self._due: list[tuple[float, int, Key]] = []
         self._count = 0
-        self._slots = RequestSlots(*self._limits)
+        self._slots = RequestSlots(self._start, *self._limits)
         self._notes = NoteWriter(self._log, self._keeps_reports)
-        self._in_flight: dict[asyncio.Task[Health | None], Ticket] = {}
+        self._in_flight: dict[asyncio.Task[Health | None], _Ticket] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
 
     def _keeps_reports(self) -> bool:
@@ -276,34 +278,34 @@ class DecisionNotifier:
     def _enqueue(self, key: Key, plan: _Plan) -> None:
         plan.number = 0
         url = self._machine.transactions.callbacks.table[key].url
-        start = partial(self._start, key, plan)
-        ticket = self._slots.acquire(url, key[1], start, voting=plan.voting)
+        ticket = self._slots.acquire((key, plan), url, key[1], voting=plan.voting)
         if ticket.is_waiting and (undo := self._blocking_undo(key, plan)) is not None:
-            self._loop.call_later(undo.timeout, self._check_overdue, key, plan, ticket)
+            self._loop.call_later(undo.timeout, self._check_overdue, ticket)
 
     def _blocking_undo(self, key: Key, plan: _Plan) -> Attempt | None:
         """Return the planned attempt if it is an undo that still delays those of earlier steps."""
         attempt = None if plan.voting or plan.attempts else self._attempt(key, plan)
         return attempt if attempt is not None and _may_be_overtaken(attempt) else None
 
-    def _check_overdue(self, key: Key, plan: _Plan, ticket: Ticket) -> None:
+    def _check_overdue(self, ticket: _Ticket) -> None:
         """Count an undo as failed if it has spent its timeout behind requests that hang.
 
         The undos of earlier steps would otherwise wait for the participant's whole backlog.
         """
+        key, plan = ticket.request
         undo = self._blocking_undo(key, plan)
         if undo is None or plan.number:
             return
         if self._slots.is_healthy(ticket, undo.timeout):
-            self._loop.call_later(undo.timeout, self._check_overdue, key, plan, ticket)
+            self._loop.call_later(undo.timeout, self._check_overdue, ticket)
             return
         plan.attempts = 1
         problem = f"no answer within {undo.timeout:g} s, including the wait behind other requests"
         note = CallbackNote(*key, 1, 0, problem, reports=(AttemptReport(text=problem),))
         self._notes.add(note, urgent=True)
 
-    def _start(self, key: Key, plan: _Plan, ticket: Ticket) -> None:
-        task = self._loop.create_task(self._deliver(key, plan))
+    def _start(self, ticket: _Ticket) -> None:
+        task = self._loop.create_task(self._deliver(*ticket.request))
         self._in_flight[task] = ticket
         task.add_done_callback(self._on_task_done)
 
@@ -340,7 +342,7 @@ class DecisionNotifier:
         )
 
     async def _deliver(self, key: Key, plan: _Plan) -> Health | None:
-        """Make one attempt and schedule the next. Return what it showed about the participant."""
+        """Make one attempt and schedule the next. Return the participant's health."""
         if self._plans.get(key) is not plan:
             return None  # the decision has replaced it in the queue
         attempt, health = self._attempt(key, plan), None

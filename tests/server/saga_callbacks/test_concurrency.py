@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -84,11 +83,12 @@ async def test_a_backlog_does_not_swamp_a_service_with_few_workers() -> None:
 
 @in_skipped_time
 async def test_an_unused_limit_decays() -> None:
-    slots, started = RequestSlots(), list[Ticket]()
+    started: list[Ticket[None]] = []
+    slots = RequestSlots(started.append)
 
     async def acquire(count: int) -> None:
         for _ in range(count):
-            slots.acquire("http://r/a", "a", started.append, voting=True)
+            slots.acquire(None, "http://r/a", "a", voting=True)
         await asyncio.sleep(1)
 
     await acquire(200)
@@ -129,14 +129,11 @@ def test_the_open_file_limit_bounds_concurrency(
 
 @in_skipped_time
 async def test_every_queued_request_starts_within_the_limits() -> None:
-    slots, running = RequestSlots(total=100), dict[Ticket, str]()
-
-    def starter(host: str) -> Callable[[Ticket], None]:
-        return lambda ticket: running.update({ticket: host})
-
+    running: dict[Ticket[str], str] = {}
+    slots = RequestSlots[str](lambda ticket: running.update({ticket: ticket.request}), total=100)
     requests = [(host, name) for host in "xyz" for name in "abcdef" for _ in range(40)]
     for host, name in requests:
-        slots.acquire(f"http://{host}/{name}", name, starter(host), voting=True)
+        slots.acquire(host, f"http://{host}/{name}", name, voting=True)
     assert len(running) == limits.STARTS_PER_TURN
     await asyncio.sleep(1)
     assert Counter(running.values()) == {"x": 75, "y": 25}

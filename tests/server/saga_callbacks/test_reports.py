@@ -1,4 +1,4 @@
-"""What operators see of the attempts: the history of a transaction, and the node's log."""
+"""Attempts in the history of a transaction, and in the node's log."""
 
 import asyncio
 import logging
