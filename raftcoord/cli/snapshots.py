@@ -117,7 +117,7 @@ def show_(file: Path, as_json: bool) -> None:
         "locks": len(machine.locks.table),
         "sessions": len(machine.sessions.table),
         "rings": len(machine.rings.table),
-        "transactions": len(machine.transactions.table),
+        "transactions": sum(machine.transactions.count().values()),
         "elections": len(machine.elections.table),
         "slots": len(machine.once.table),
         "identities": len(machine.access.identities),

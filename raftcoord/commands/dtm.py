@@ -67,7 +67,7 @@ class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
     vote_attempts: int = 0
 
     def requested(self) -> Command:
-        return structs.replace(self, nonce=0)
+        return structs.replace(self, nonce=0, retention=None)  # the node chooses both
 
     def needs(self) -> Iterable[Need]:
         return (Need("write", "transactions"),)

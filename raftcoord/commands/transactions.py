@@ -265,6 +265,8 @@ class ReportFailure(Command, frozen=True, tag="transaction.failure"):
 class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
     """Command to stop waiting for acknowledgements. A commit stays on record.
 
+    From level 4 on, it shrinks a transaction that awaits none.
+
     Errors: unknown-transaction, forgotten, transaction-open, limit-reached.
     """
 

@@ -17,7 +17,7 @@ Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory P
 (IEEE/ACM Transactions on Networking 1998).
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, Self, get_args
 
 from msgspec import Struct
@@ -66,10 +66,16 @@ def set_default_budget(store: Store) -> None:
 
 
 class Budget(Resource):
-    """The limits, and the rule by which they reject commands. It applies from level 4 on."""
+    """The limits, and the rule by which they reject commands. It applies from level 4 on.
+
+    Attributes:
+        on_rejection: may free space after a command was rejected at a limit. What the command
+            itself had freed is rolled back.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self.on_rejection: Callable[[], None] = lambda: None
 
     # Reads.
 

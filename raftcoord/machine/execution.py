@@ -209,6 +209,8 @@ class Executor:
         """Return the reply to a rejected command, given the change count before the command."""
         if self._store.change_count() > changes:
             raise LateRefusalError(error.slug) from error
+        if type(error) is LimitReached:
+            self._budget.on_rejection()
         return self._access.redact(error, envelope.identity).with_traceback(None)
 
     def _run_guarded(

@@ -71,6 +71,7 @@ from raftcoord.machine.store.feed import Feed
 from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table
 from raftcoord.machine.transactions.dtm import DtmTransactions
 from raftcoord.machine.transactions.guards import Guards
+from raftcoord.machine.transactions.reports import Reports
 from raftcoord.machine.transactions.transactions import Transactions
 from raftcoord.steps import Steps
 
@@ -168,7 +169,8 @@ class Machine:
         self.once = self.add(Once(store, deadlines))
         self.rings = self.add(Rings(store, sessions))
         guards = Guards(locks, self.rings, sessions)
-        self.transactions = self.add(Transactions(store, deadlines, sessions, guards))
+        self.transactions = self.add(Transactions(store, deadlines, sessions, guards, self.budget))
+        self.add(Reports(store, self.transactions))
         self.dtm = self.add(DtmTransactions(store, self.transactions))
         self.simple = self.add(Simple(store, locks, self.transactions))
         self.access = Access(store, sessions)

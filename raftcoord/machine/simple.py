@@ -27,7 +27,9 @@ from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, Transactio
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Store, Table
+from raftcoord.machine.transactions.owners import ACCOUNT
 from raftcoord.machine.transactions.records import Named, Transaction
 from raftcoord.machine.transactions.transactions import Transactions
 
@@ -42,10 +44,15 @@ class Simple(Resource):
         self._locks = locks
         self._transactions = transactions
         self.latest: Table[str, int] = Table(
-            store, "simple", str, int, survives_restore="committed"
+            store, "simple", str, int, survives_restore="committed", cost=Cost(ACCOUNT, 120)
         )
         self.values: Table[tuple[str, str], int] = Table(
-            store, "values", tuple[str, str], int, survives_restore="committed"
+            store,
+            "values",
+            tuple[str, str],
+            int,
+            survives_restore="committed",
+            cost=Cost(ACCOUNT, 120),
         )
         transactions.on_forget = self.forget
 
@@ -102,7 +109,8 @@ class Simple(Resource):
                 self._store.time + command.expire,
                 bounds.SIMPLE_RETENTION,
                 Named(key, value),
-            )
+            ),
+            envelope.identity,
         )
         self._store.put(self.latest, key, number)
         self._store.put(self.values, (key, value), number)

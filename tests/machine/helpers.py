@@ -66,7 +66,7 @@ def check_indexes(machine: Machine) -> None:
         assert None not in table.rows.values()
         if table.order is not None:
             assert list(table.order.after(None)) == sorted(table.rows)
-    for listed, index in machine.transactions._all.lists.items():
+    for listed, index in machine.transactions.stored.lists.items():
         there = {
             n for n, row in machine.transactions.table.rows.items() if selection_of(row) == listed
         }
@@ -74,7 +74,8 @@ def check_indexes(machine: Machine) -> None:
         assert index.order is not None
         assert list(index.order.after(None)) == sorted(there)
     assert copy.transactions.progress.bytes == machine.transactions.progress.bytes
-    assert copy.transactions._all.keys == machine.transactions._all.keys
+    assert copy.transactions.bytes == machine.transactions.bytes
+    assert copy.transactions.stored.keys == machine.transactions.stored.keys
     for number, name in machine.transactions.callbacks.table.rows:
         participants = machine.transactions.table.rows[number].participants
         assert [item.acked for item in participants if item.name == name] == [False]

@@ -1,12 +1,13 @@
 """Two-phase commit, sagas, TCC and reliable messages.
 
-- `transactions`, `errors`: commands and reads.
+- `transactions`, `reads`, `errors`: commands and reads.
+- `reports`, `attempts`: failed attempts, and the history of all.
 - `listing`, `views`: transactions as shown to callers.
-- `steps`: the order of requests in sagas and TCC.
-- `progress`: their results, and the limit on memory.
-- `records`, `table`: stored records and their indexes.
-- `dtm`, `dtm_plan`: the commands and ordering rules for dtm's clients.
+- `steps`, `options`: the order of requests to participants, and their options.
+- `callbacks`: delivery state of those requests.
+- `records`, `table`, `progress`, `owners`: stored records and their indexes.
+- `finished`: the packed form of finished transactions, and shrinking.
+- `dtm`, `dtm_plan`: the commands and branches of dtm's clients.
 - `events`: their events for watchers.
 - `guards`: conditions for a commit.
-- `callbacks`: delivery state of requests to participants.
 """

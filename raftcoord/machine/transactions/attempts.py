@@ -3,7 +3,7 @@
 The history is for operators, so a report is cut to its limits and never rejected.
 """
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 from raftcoord.commands import AttemptReport, Vote, bounds
@@ -36,13 +36,13 @@ class History(Record, frozen=True):
     """Latest attempts of one participant, oldest first.
 
     Args:
-        failed_votes: failed attempts to vote that the participant itself has reported.
+        failed_votes: all failed attempts to vote, including those that are no longer kept.
     """
 
     attempts: tuple[Attempt, ...] = ()
     failed_votes: int = 0
 
-    def extended(self, attempts: Iterable[Attempt], failed_votes: int = 0) -> "History":
+    def extended(self, attempts: Sequence[Attempt]) -> "History":
         """Return a copy with more attempts.
 
         Failures are written in batches, so one can arrive after the success that followed it.
@@ -55,6 +55,7 @@ class History(Record, frozen=True):
         for vote in dropped:
             if vote.is_vote:  # it has the reason of a refusal, so failing undos must not evict it
                 kept[0] = vote
+        failed_votes = sum(one.decision is None and one.failed is True for one in attempts)
         return History(tuple(kept), self.failed_votes + failed_votes)
 
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from raftcoord.commands import STEP_DETAILS, CallbackNote, bounds
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.transactions.owners import Owners
 
 
 class Callback(Record, frozen=True):
@@ -31,10 +32,15 @@ class Callback(Record, frozen=True):
 class Callbacks:
     """The table of callbacks that are not acknowledged."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, owners: Owners) -> None:
         self._store = store
         self.table: Table[tuple[int, str], Callback] = Table(
-            store, "callbacks", tuple[int, str], Callback, survives_restore="committed"
+            store,
+            "callbacks",
+            tuple[int, str],
+            Callback,
+            survives_restore="committed",
+            cost=owners.participant_cost(220),
         )
 
     def pending(self, number: int, names: list[str]) -> dict[str, Callback]:

@@ -11,6 +11,7 @@ from raftcoord.commands import (
     BeginTransaction,
     CallbackOptions,
     CommitTransaction,
+    DtmOptions,
     DtmType,
     Envelope,
     RegisterDtmBranch,
@@ -55,8 +56,7 @@ class DtmTransaction(NamedTuple):
     shrunk: bool = False
 
     def answer(self) -> TransactionAnswer:
-        record = self.record
-        return TransactionAnswer(self.number, record.state, record.decision, record.reason)
+        return self.record.answer(self.number)
 
 
 class DtmTransactions(Resource):
@@ -77,18 +77,20 @@ class DtmTransactions(Resource):
         number = self._transactions.named(KEY_PREFIX + gid)
         if number is None:
             return None
-        plan = self._progress.plans.get(number)
+        details = self._transactions.details(number)
+        record, plan = details.record, details.plan
+        if record.mark and record.meta:  # see `Details.bare_meta`
+            plan = DtmPlan(gid, record.meta["trans_type"], (), DtmOptions(), 0, "")
         if plan is None or kind not in (None, plan.kind):
             raise refuse(Malformed, field="gid", id=number, reason="dtm-gid")
-        record = self._transactions.require(number)
-        refused = [item.name for item in record.participants if item.vote == "abort"]
+        refused = {item.name for item in record.participants if item.vote == "abort"}
         refusals = (
-            (name, one.text)
-            for name, history in self._progress.histories(number, refused).items()
-            for one in history.attempts
-            if one.is_vote
+            (name, attempt.text)
+            for name, history in details.history().items()
+            for attempt in history.attempts
+            if name in refused and attempt.is_vote
         )
-        return DtmTransaction(number, record, plan, next(refusals, None))
+        return DtmTransaction(number, record, plan, next(refusals, None), record.mark)
 
     def _require(self, gid: str, kind: DtmType) -> DtmTransaction:
         found = self.find(gid, kind)
@@ -147,7 +149,7 @@ class DtmTransactions(Resource):
         progress = self._progress.new(begin, record)
         self._progress.require_space(progress.size + plan_size(plan))
 
-        number = self._transactions.open(record)
+        number = self._transactions.open(record, envelope.identity)
         self._progress.put(number, progress)
         self._progress.put_plan(number, plan)
         if options is not None:
@@ -170,7 +172,7 @@ class DtmTransactions(Resource):
                 raise refuse(Malformed, field="branch_id", reason="dtm-branch")
             self._extend(number, replace(plan, branches=(*plan.branches, branch)))
             participants = (*record.participants, Participant(branch.id, "commit", False))
-            self._transactions.put(number, replace(record, participants=participants))
+            self._transactions.stored.put(number, replace(record, participants=participants))
         return found.answer()
 
     @handles(AbortDtm)

@@ -40,6 +40,10 @@ class DtmPlan(Record, frozen=True):
         """Return the branch with this id, or None."""
         return next((branch for branch in self.branches if branch.id == name), None)
 
+    def without_headers(self) -> "DtmPlan":
+        """Return a copy without the headers, which may contain credentials."""
+        return replace(self, options=replace(self.options, headers={}))
+
     def callback_options(self, others: CallbackOptions) -> CallbackOptions:
         """Return dtm's options as those of any transaction, added to `others`."""
         given = self.options

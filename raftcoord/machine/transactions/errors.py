@@ -34,10 +34,12 @@ def unknown(number: int) -> UnknownTransaction:
     return refuse(UnknownTransaction, id=number)
 
 
-def exists(key: str | None, number: int, record: Transaction) -> TransactionExists:
-    """Return the error for a key that belongs to another transaction."""
+def exists(
+    key: str | None, number: int, record: Transaction, same: dict[str, bool]
+) -> TransactionExists:
+    """Return the error for a key that is in use. `same` is from `FinishedTable.compare`."""
     return refuse(
-        TransactionExists, key=key, id=number, state=record.state, decision=record.decision
+        TransactionExists, key=key, id=number, state=record.state, decision=record.decision, **same
     )
 
 

@@ -1,5 +1,7 @@
 """Paginated listing of transactions."""
 
+from msgspec.msgpack import encode
+
 from raftcoord.machine.transactions.table import Selection, selection_of
 from raftcoord.machine.transactions.transactions import Transactions
 from raftcoord.machine.transactions.views import TransactionView
@@ -8,6 +10,8 @@ MAX_SCANNED = 2_000
 """Transactions scanned per page, which takes a few milliseconds."""
 MAX_LISTED = 2_000
 """Participants and guards per page. Each can take a kilobyte."""
+MAX_BYTES = 1 << 20
+"""MessagePack that a page decodes or shows, after which it ends."""
 
 
 def page(
@@ -20,7 +24,7 @@ def page(
     """Return a page of transactions sorted by id, and the next cursor (None at the end).
 
     A page can be short: it scans at most 2,000 transactions, and fewer if they have many
-    participants.
+    participants or much data.
 
     Args:
         state: only transactions in this state; None for all that are not lost.
@@ -29,14 +33,17 @@ def page(
         prefix: only transactions whose key starts with this text.
     """
     found: list[TransactionView] = []
-    shown = 0
+    shown = size = 0
     for seen, number in enumerate(transactions.after(state, after)):
-        if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED:
+        if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED or size >= MAX_BYTES:
             return found, after
         after = number
         view = _match(transactions, number, state, prefix)
-        if view is not None:
+        if view is None:
+            size += transactions.stored.finished.size(number)
+        else:
             found.append(view)
+            size += len(encode(view))
             shown += len(view.participants) + len(view.guards)
     return found, None
 

@@ -1,17 +1,21 @@
 """Additional state of tracked transactions: those with `ask` or callbacks, from feature level 3 on.
 
 An unreachable participant keeps such a transaction stored indefinitely, so their total size is
-limited. Space for the results is reserved at the start: the limit never rejects a vote.
+limited: from level 4 on by the memory budget, and at level 3 by `bounds.TRACKED_BYTES`. That level
+reserves the space for the results at the start, so that the limit never rejects a vote.
 """
 
+from operator import attrgetter
 from typing import Final
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from raftcoord.commands import (
+    BUDGETED,
     DROPPED_RESULT,
     STEP_DETAILS,
+    Ask,
     BeginTransaction,
     CallbackOptions,
     Vote,
@@ -23,6 +27,7 @@ from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.attempts import History
 from raftcoord.machine.transactions.dtm_plan import DtmPlan
 from raftcoord.machine.transactions.options import DEFAULTS
+from raftcoord.machine.transactions.owners import Owners
 from raftcoord.machine.transactions.records import Progress, Transaction
 from raftcoord.machine.transactions.steps import Order
 
@@ -38,39 +43,60 @@ class ProgressTable:
         interrupted: records of the tracked transactions that a restore lost, for the operator.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, owners: Owners) -> None:
         self._store = store
         self.table: Table[int, Progress] = Table(
-            store, "progress", int, Progress, survives_restore="committed"
+            store, "progress", int, Progress, survives_restore="committed", cost=owners.cost(200)
         )
         self.plans: Table[int, DtmPlan] = Table(
-            store, "dtm", int, DtmPlan, survives_restore="committed"
+            store, "dtm", int, DtmPlan, survives_restore="committed", cost=owners.cost(900)
         )
         self.interrupted: Table[int, Transaction] = Table(
-            store, "interrupted", int, Transaction, survives_restore="committed"
+            store,
+            "interrupted",
+            int,
+            Transaction,
+            survives_restore="committed",
+            cost=owners.cost(500, attrgetter("meta")),
         )
         self.options: Table[int, CallbackOptions] = Table(
-            store, "callback-options", int, CallbackOptions, survives_restore="committed"
+            store,
+            "callback-options",
+            int,
+            CallbackOptions,
+            survives_restore="committed",
+            cost=owners.cost(150, attrgetter("headers", "trace")),
         )
         self.attempts: Table[tuple[int, str], History] = Table(
-            store, "attempts", tuple[int, str], History, survives_restore="committed"
+            store,
+            "attempts",
+            tuple[int, str],
+            History,
+            survives_restore="committed",
+            cost=owners.participant_cost(300, attrgetter("attempts")),
         )
         self._total = {"bytes": 0}
 
     def new(self, command: BeginTransaction, record: Transaction) -> Progress:
         """Return the row for a new transaction, without storing it. Raises LimitReached."""
+        if self._store.level >= BUDGETED:
+            return Progress(command.ask, self._store.time, command.nonce, 0)
         size = _size(record) + sum(CALLBACK_OVERHEAD + len(u) for u in command.callbacks.values())
-        if command.ask is not None and self._store.level < STEP_DETAILS:
+        if command.ask is not None:
             size += min(len(record.participants) * bounds.RESULT_BYTES, bounds.RESULTS_BYTES)
         self.require_space(size)
         return Progress(command.ask, self._store.time, command.nonce, size)
+
+    def ask(self, number: int) -> Ask | None:
+        """Return how the leader requests the votes of an unfinished transaction, if it does."""
+        progress = self.table.get(number)
+        return None if progress is None else progress.ask
 
     def order(self, number: int, decision: Vote | None) -> Order:
         """Return the rules for a transaction's requests while it has this decision."""
         if (plan := self.plans.get(number)) is not None:
             return plan.order(decision)
-        progress, options = self.table.get(number), self.options.get(number) or DEFAULTS
-        return Order(None if progress is None else progress.ask, options.undo)
+        return Order(self.ask(number), (self.options.get(number) or DEFAULTS).undo)
 
     def delayed_until(self, number: int) -> int:
         """Return the cluster time before which a transaction's decision must not be sent."""
@@ -78,9 +104,9 @@ class ProgressTable:
         return 0 if plan is None else self.table[number].begun + plan.options.delay
 
     def require_space(self, size: int) -> None:
-        """Raise LimitReached unless `size` more bytes fit."""
+        """Raise LimitReached unless `size` more bytes fit at level 3."""
         limit = bounds.TRACKED_BYTES
-        if self.bytes + size > limit:
+        if self._store.level < BUDGETED and self.bytes + size > limit:
             raise refuse(LimitReached, field="transactions", limit=limit, reason="tracked-bytes")
 
     def add_results(self, number: int, results: dict[str, bytes]) -> None:
@@ -120,17 +146,14 @@ class ProgressTable:
         progress = self.table[number]
         growth = plan_size(plan) - plan_size(self.plans.get(number))
         self._store.put(self.plans, number, plan)
-        self.put(number, replace(progress, size=progress.size + growth))
-
-    def histories(self, number: int, names: list[str]) -> dict[str, History]:
-        """Return the attempts of those participants that have any."""
-        rows = self.attempts.rows
-        return {name: row for name in names if (row := rows.get((number, name))) is not None}
+        if self._store.level < BUDGETED:
+            self.put(number, replace(progress, size=progress.size + growth))
 
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the rows of a transaction with these participants."""
-        for name in self.histories(number, names):
-            self._store.delete(self.attempts, (number, name))
+        for name in names:
+            if self.attempts.get((number, name)) is not None:
+                self._store.delete(self.attempts, (number, name))
         if self.options.get(number) is not None:
             self._store.delete(self.options, number)
         old = self.table.get(number)
@@ -163,9 +186,7 @@ def _with_fitting(progress: Progress, results: dict[str, bytes]) -> Progress:
     for name, result in results.items():
         room = min(bounds.STEP_RESULT_BYTES, bounds.STEP_RESULTS_BYTES - _results_size(progress))
         kept = result if len(result) <= room else DROPPED_RESULT
-        progress = replace(
-            progress, results=(*progress.results, (name, kept)), size=progress.size + len(kept)
-        )
+        progress = replace(progress, results=(*progress.results, (name, kept)))
     return progress
 
 

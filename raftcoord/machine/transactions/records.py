@@ -11,6 +11,7 @@ from raftcoord.commands import (
     Decide,
     Guard,
     Meta,
+    TransactionAnswer,
     TransactionState,
     Vote,
     bounds,
@@ -58,7 +59,8 @@ class Transaction(Record, frozen=True):
     """A transaction. `deadline` and `forget_at` are in cluster time, `retention` in ms.
 
     Args:
-        mark: the record is the permanent marker of a commit that an operator has forgotten.
+        mark: the participants are no longer known. Without `forget_at`, this is the permanent
+            marker of a commit that an operator has forgotten; with it, a shrunk transaction.
         failed: the guard that failed at commit.
         key: caller-defined name.
     """
@@ -91,6 +93,15 @@ class Transaction(Record, frozen=True):
     def undoing(self) -> bool:
         """Whether this is an abort that is kept until participants acknowledge it."""
         return self.decision == "abort" and self.forget_at is None
+
+    @property
+    def shrunk(self) -> bool:
+        """Whether only its decision is kept until its retention ends."""
+        return self.mark and self.forget_at is not None
+
+    def answer(self, number: int) -> TransactionAnswer:
+        """Return the reply to a command that leaves the transaction in this state."""
+        return TransactionAnswer(number, self.state, self.decision, self.reason, self.failed)
 
     def with_votes(self, votes: dict[str, Vote]) -> "Transaction":
         """Return a copy with these votes."""
@@ -129,7 +140,7 @@ class Progress(Record, frozen=True):
     Args:
         begun: cluster time of its start.
         nonce: distinguishes it from transactions of other clusters that have the same id.
-        size: bytes that count against `bounds.TRACKED_BYTES`.
+        size: bytes that count against `bounds.TRACKED_BYTES`; 0 if it began at level 4.
         results: pairs of participant and JSON, or `DROPPED_RESULT`.
     """
 

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from raftcoord.commands import Ask, CallbackOptions, Decide, Guard, Meta, TransactionState, Vote
 from raftcoord.machine.transactions import steps
-from raftcoord.machine.transactions.attempts import History
 from raftcoord.machine.transactions.callbacks import Callback
-from raftcoord.machine.transactions.options import public
-from raftcoord.machine.transactions.records import NO_DEADLINE, Progress, Transaction
+from raftcoord.machine.transactions.finished import Details
+from raftcoord.machine.transactions.options import DEFAULTS, public
+from raftcoord.machine.transactions.records import NO_DEADLINE
 
 ShownState = Literal[TransactionState, "lost"]
 
@@ -92,16 +92,12 @@ class TransactionView(Struct, frozen=True, gc=False):
 
 
 def view_of(
-    number: int,
-    record: Transaction,
-    progress: Progress | None,
-    callbacks: Mapping[str, Callback],
-    active: list[str],
-    time: int,
-    options: CallbackOptions | None,
-    histories: Mapping[str, History],
+    number: int, details: Details, callbacks: Mapping[str, Callback], active: list[str], time: int
 ) -> TransactionView:
     """Return the view of a transaction at this cluster time."""
+    record, progress, options = details.record, details.progress, details.options
+    if details.plan is not None:
+        options = details.plan.callback_options(options or DEFAULTS)
     results = {} if progress is None else dict(progress.results)
     pending = {
         name: CallbackView(one.url, one.attempts, max(one.due - time, 0), one.error, name in active)
@@ -114,7 +110,7 @@ def view_of(
             )
             for one in history.attempts
         )
-        for name, history in histories.items()
+        for name, history in details.history().items()
     }
     expires = record.decision is None and record.deadline != NO_DEADLINE
     view = TransactionView(
@@ -140,6 +136,7 @@ def view_of(
         record.failed,
         record.key,
         options=public(options),
+        shrunk=record.shrunk,
     )
     if progress is None:
         return view
@@ -154,10 +151,7 @@ def view_of(
     )
 
 
-def lost_view_of(
-    number: int, key: str | None, record: Transaction | None, progress: Progress | None, time: int
-) -> TransactionView:
-    """Return the view of a transaction that was open at the backup, with its record if kept."""
-    record = record or Transaction((), "on_request", None, None, 0, 0, None, key=key)
-    view = view_of(number, record, progress, {}, [], time, None, {})
+def lost_view_of(number: int, details: Details, time: int) -> TransactionView:
+    """Return the view of a transaction that was open at the backup."""
+    view = view_of(number, details, {}, [], time)
     return replace(view, state="lost", reason="outcome-lost", expires_in=None, session=None)

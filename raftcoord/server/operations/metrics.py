@@ -255,8 +255,7 @@ def _transactions(context: MetricSources) -> Iterator[Metric]:
     for state in LISTED:
         ages.add_metric((state,), context.gateway.ages.longest(state))
     yield ages
-    size = transactions.progress.bytes
-    yield _gauge("transaction_bytes", "Size of the transactions with ask or callbacks", size)
+    yield _gauge("transaction_bytes", "Size of the stored transactions", transactions.bytes)
     yield _gauge("transaction_limit_bytes", "Size that rejects new ones", bounds.TRACKED_BYTES)
 
 

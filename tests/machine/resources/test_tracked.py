@@ -4,10 +4,11 @@ from random import Random
 from typing import Any, get_args
 
 import pytest
+from msgspec.structs import replace
 
 from raftcoord import commands as c
 from raftcoord.commands.cluster import RaiseLevel
-from raftcoord.machine import Applied, execution
+from raftcoord.machine import Applied, Machine, execution
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.transactions import listing
 from raftcoord.machine.transactions.table import Selection
@@ -22,14 +23,15 @@ KINDS: tuple[c.DtmType, ...] = ("saga", "tcc", "msg")
 class Replicas(Driver):
     """Machine that replays the whole log, and a second one that starts from its snapshots."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int = c.TRACKED) -> None:
         super().__init__()
         self.restored = copy_of(self.machine)
-        self.send(RaiseLevel(c.TRACKED))
+        self.send(RaiseLevel(level))
 
     def send(self, command: c.AnyCommand) -> Applied:
-        seq, version = self.machine.applied + 1, c.LEVELS.version(command, c.TRACKED)
-        return self.apply(c.encode(c.Envelope("n1", 1, seq, seq, "", command, version)))
+        seq, version = self.machine.applied + 1, c.LEVELS.version(command, self.machine.level)
+        identity = ("", "shop", "bank")[seq % 3]
+        return self.apply(c.encode(c.Envelope("n1", 1, seq, seq, identity, command, version)))
 
     def apply(self, payload: bytes) -> Applied:
         applied = super().apply(payload)
@@ -43,6 +45,7 @@ class Replicas(Driver):
         """Compare the replicas, run every listing, and install a new snapshot."""
         assert packed(self.restored) == packed(self.machine)
         check_indexes(self.machine)
+        assert shares(copy_of(self.machine)) == shares(self.machine)
         for state in get_args(Selection):
             page = listing.page(self.machine.transactions, state)
             assert listing.page(self.restored.transactions, state) == page
@@ -59,6 +62,10 @@ class Replicas(Driver):
         self.time += milliseconds
         while (deadline := self.machine.next_deadline()) is not None and deadline <= self.time:
             self.tick()
+
+
+def shares(machine: Machine) -> dict[str, int]:
+    return machine._store.account("transactions").by_owner
 
 
 def random_begin(random: Random, session: int | None) -> c.BeginTransaction:
@@ -100,9 +107,10 @@ def random_dtm(random: Random) -> c.AnyCommand:
 
 
 def random_command(random: Random, driver: Driver) -> c.AnyCommand:
-    rows = driver.machine.transactions.table.rows
-    number = random.choice(list(rows)[-5:] or [1])
-    name = random.choice((rows[number].names() if rows else None) or NAMES)
+    transactions = driver.machine.transactions
+    number = random.choice(list(transactions.after(None, None))[-5:] or [1])
+    record = transactions.stored.get(number)
+    name = random.choice((record and record.names()) or NAMES)
     session = max(driver.machine.sessions.table.rows, default=None)
     results = random.choice((None, None, {name: b"1"}))
     note = c.CallbackNote(number, name, 1, 1_000, "failed", random.random() < 0.5)
@@ -118,6 +126,16 @@ def random_command(random: Random, driver: Driver) -> c.AnyCommand:
         (c.ForgetTransaction(number), 1),
         (c.CloseSession(session) if session else c.OpenSession(5_000), 2),
     ]
+    if driver.machine.level >= c.STEP_DETAILS:
+        options = c.CallbackOptions(vote_attempts=2, headers={"Token": "secret"}, undo="in_order")
+        report = c.AttemptReport(503, "failed")
+        weighted += [
+            (replace(random_begin(random, session), options=options), 3),
+            (c.NoteCallbacks((replace(note, attempts=2, reports=(report,)),)), 3),
+            (c.ReportFailure(number, name, report, random.choice((None, "abort"))), 3),
+            (c.AcknowledgeTransaction(number, name, report=report), 2),
+            (c.ForgetTransaction(number), 2),
+        ]
     command: c.AnyCommand = random.choices(*zip(*weighted, strict=True))[0]
     return command
 
@@ -128,6 +146,10 @@ def drain(replicas: Replicas) -> None:
     replicas.advance(60_000)
     for number, record in list(transactions.table.rows.items()):
         replicas.send(c.RollbackTransaction(number))
+        if transactions.options(number).headers:  # its undos wait for steps without a callback
+            called = transactions.callbacks.pending(number, record.names())
+            for name in sorted(set(record.names()).difference(called)):
+                replicas.send(c.AcknowledgeTransaction(number, name))
         while active := transactions.active(number):
             reply = replicas.do(c.AcknowledgeTransaction(number, active[0]))
             assert isinstance(reply, c.TransactionAnswer)
@@ -137,10 +159,10 @@ def drain(replicas: Replicas) -> None:
                 replicas.send(c.AcknowledgeTransaction(number, name))
     for number in list(transactions.lost.rows):
         replicas.send(c.ForgetTransaction(number))
-    replicas.advance(c.bounds.RETENTION)
+    replicas.advance(2 * c.bounds.RETENTION)
 
 
-@pytest.mark.parametrize("seed", [0, 3, 5, 6])
+@pytest.mark.parametrize("seed", [0, 3, 5, 6, 9, 12, 13])
 def test_random_transactions_drain(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed & 1:  # commands then meet records that have expired but are not collected
         monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 1)
@@ -150,6 +172,8 @@ def test_random_transactions_drain(seed: int, monkeypatch: pytest.MonkeyPatch) -
     for step in range(300):
         replicas.time += random.choices((10, 1_500, 40_000, c.bounds.RETENTION), (90, 6, 2, 2))[0]
         replicas.send(random_command(random, replicas))
+        if step == 40 and seed & 8:
+            replicas.send(RaiseLevel(c.STEP_DETAILS))
         if step % 30 == 0:
             replicas.check()
         if step == 200 and seed & 4:
@@ -157,13 +181,10 @@ def test_random_transactions_drain(seed: int, monkeypatch: pytest.MonkeyPatch) -
     drain(replicas)
     replicas.check()
     transactions = replicas.machine.transactions
-    progress = transactions.progress
-    assert not any(
-        map(
-            len,
-            (transactions.callbacks.table, progress.table, progress.plans, progress.interrupted),
-        )
-    )
+    tables = replicas.machine._tables()
+    left = {table.name for table in tables if table.account.name == "transactions" and len(table)}
+    assert left <= {"transactions", "transaction-owners", "lost"}
+    assert transactions.stored.owners.table.rows.keys() <= transactions.table.rows.keys()
     assert all(record.mark for record in transactions.table.rows.values()), "markers are permanent"
     assert (transactions.count_of("lost"), transactions.progress.bytes) == (0, 0)
 

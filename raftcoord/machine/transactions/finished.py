@@ -1,0 +1,211 @@
+"""Finished transactions: those that need no more requests. They are packed from level 4 on.
+
+Each is one row of MessagePack until its retention ends. Shrinking it replaces the details by what
+prevents a second run: the decision, and digests of the request.
+"""
+
+from collections.abc import Callable, Iterator
+from hashlib import blake2b
+from itertools import islice
+from typing import Any, Final
+
+from msgspec import Raw, msgpack
+from msgspec.structs import replace
+
+from raftcoord.commands import Ask, BeginTransaction, CallbackOptions, Meta, Vote
+from raftcoord.machine.store.accounts import Cost
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.expiries import Expiries
+from raftcoord.machine.store.tables import PackedTable, Record, Store
+from raftcoord.machine.transactions.attempts import History
+from raftcoord.machine.transactions.dtm_plan import DtmPlan
+from raftcoord.machine.transactions.options import public
+from raftcoord.machine.transactions.owners import ACCOUNT
+from raftcoord.machine.transactions.records import Named, Progress, Transaction
+
+ROW_BYTES: Final = 240
+"""Bytes charged for a row's objects and index entries, including those of a key."""
+
+
+class Details(Record, frozen=True):
+    """Everything about a transaction except its pending callbacks.
+
+    Args:
+        histories: one for each participant, or none at all.
+    """
+
+    record: Transaction
+    progress: Progress | None = None
+    plan: DtmPlan | None = None
+    options: CallbackOptions | None = None
+    histories: tuple[History | None, ...] = ()
+
+    def history(self) -> dict[str, History]:
+        """Return the attempts of those participants that have any."""
+        pairs = zip(self.record.participants, self.histories, strict=False)
+        return {item.name: history for item, history in pairs if history is not None}
+
+    def without_secrets(self) -> "Details":
+        """Return a copy without headers and trace context."""
+        plan = self.plan and self.plan.without_headers()
+        return Details(self.record, self.progress, plan, public(self.options), self.histories)
+
+    def bare_meta(self) -> Meta | None:
+        """Return the `meta` that outlasts the other details: the type of a dtm transaction."""
+        return None if self.plan is None else self.record.meta
+
+
+class Request(Record, frozen=True):
+    """The parts of a request that its repetition must match. URLs and options may differ."""
+
+    ask: Ask | None
+    participants: bytes
+    meta: bytes
+
+    @classmethod
+    def of(cls, ask: Ask | None, names: list[str], meta: Meta | None) -> "Request":
+        return cls(ask, _digest(names if ask == "in_order" else sorted(names)), _digest(meta or {}))
+
+
+class Remains(Record, frozen=True):
+    """What a shrunk transaction keeps."""
+
+    decision: Vote | None
+    reason: str | None
+    named: Named | None
+    meta: Meta | None
+    request: Request
+
+
+class Row(Record, frozen=True):
+    """Row of either table. `body` is `Details` or `Remains`, which indexes need not decode."""
+
+    owner: str
+    key: str | None
+    forget_at: int | None
+    body: Raw
+
+
+_encode: Callable[[Any], bytes] = msgpack.Encoder().encode
+_details = msgpack.Decoder(Details).decode
+_remains = msgpack.Decoder(Remains).decode
+
+
+class FinishedTable:
+    """The finished transactions, whole and shrunk.
+
+    Args:
+        collect: called with an id after its retention.
+    """
+
+    def __init__(self, store: Store, deadlines: Deadlines, collect: Callable[[int], None]) -> None:
+        self._store = store
+        cost = Cost(ACCOUNT, ROW_BYTES, lambda _, row: row.owner)
+        self.whole: PackedTable[int, Row] = PackedTable(
+            store, "finished", int, Row, survives_restore="committed", ordered=True, cost=cost
+        )
+        self.shrunk: PackedTable[int, Row] = PackedTable(
+            store, "shrunk", int, Row, survives_restore="committed", ordered=True, cost=cost
+        )
+        self._expiries: Expiries[int] = Expiries(
+            store,
+            deadlines,
+            "transaction-ends",
+            int,
+            collect,
+            account=ACCOUNT,
+            survives_restore="committed",
+        )
+
+    def __len__(self) -> int:
+        return len(self.whole) + len(self.shrunk)
+
+    def size(self, number: int) -> int:
+        """Return the length of a transaction's row, or 0 if it has none."""
+        packed: Any = self.whole.rows.get(number) or self.shrunk.rows.get(number)
+        return len(packed or b"")
+
+    def get(self, number: int) -> Details | None:
+        """Return a transaction, or None. A shrunk one has only a record, which is a `mark`."""
+        if (row := self.whole.get(number)) is not None:
+            details = _details(row.body)
+            record = replace(details.record, key=row.key, forget_at=row.forget_at)
+            return replace(details, record=record)
+        if (row := self.shrunk.get(number)) is None:
+            return None
+        left = _remains(row.body)
+        bare = Transaction((), "on_request", None, left.meta, 0, 0, left.named, left.decision)
+        return Details(
+            replace(bare, reason=left.reason, forget_at=row.forget_at, mark=True, key=row.key)
+        )
+
+    def compare(self, number: int, command: BeginTransaction) -> dict[str, bool]:
+        """Return which parts of a command match a shrunk transaction; nothing for any other."""
+        row = self.shrunk.get(number)
+        if row is None:
+            return {}
+        first = _remains(row.body).request
+        again = Request.of(first.ask, list(command.participants), command.meta)
+        return {
+            "shrunk": True,
+            "same_ask": command.ask == first.ask,
+            "same_participants": again.participants == first.participants,
+            "same_meta": again.meta == first.meta,
+        }
+
+    def named(self) -> Iterator[Iterator[tuple[str | None, int]]]:
+        """Yield the caller-defined key and the id of each transaction, in batches."""
+        for table in (self.whole, self.shrunk):
+            for numbers, rows in table.scan():
+                yield zip([row.key for row in rows], numbers, strict=True)
+
+    def add(self, number: int, owner: str, details: Details) -> None:
+        """Store a transaction that has just finished."""
+        assert details.record.forget_at is not None
+        self._put(number, owner, details.without_secrets())
+        self._expiries.add(number, details.record.forget_at)
+
+    def update(self, number: int, **changes: Any) -> None:
+        """Replace fields in the `Details` of a whole transaction."""
+        details = self.get(number)
+        assert details is not None
+        self._put(number, self.whole[number].owner, replace(details, **changes))
+
+    def _put(self, number: int, owner: str, details: Details) -> None:
+        record = details.record
+        rest = replace(record, key=None, forget_at=None, deadline=0, retention=0)
+        body = Raw(_encode(replace(details, record=rest)))
+        self._store.put(self.whole, number, Row(owner, record.key, record.forget_at, body))
+
+    def shrink(self, number: int) -> None:
+        """Delete the details of a transaction, if it is whole."""
+        row = self.whole.get(number)
+        if row is None:
+            return
+        details = _details(row.body)
+        record, ask = details.record, None if details.progress is None else details.progress.ask
+        request = Request.of(ask, record.names(), record.meta)
+        left = Remains(record.decision, record.reason, record.named, details.bare_meta(), request)
+        self._store.delete(self.whole, number, row)
+        self._store.put(self.shrunk, number, replace(row, body=Raw(_encode(left))))
+
+    def shrink_oldest(self, count: int) -> None:
+        """Shrink the whole transactions with the lowest ids."""
+        assert self.whole.order is not None
+        # The order still has those that the current entry has deleted.
+        left = filter(self.whole.rows.get, self.whole.order.after(None))
+        for number in list(islice(left, count)):
+            self.shrink(number)
+
+    def delete(self, number: int) -> None:
+        """Delete a transaction, whole or shrunk."""
+        self._store.delete(self.whole if self.whole.rows.get(number) else self.shrunk, number)
+
+
+def _digest(value: Any) -> bytes:
+    """Return 64 bits that identify a JSON value, whatever the order of its keys."""
+    try:
+        data = msgpack.encode(value, order="sorted")
+    except TypeError:  # MessagePack allows keys that are not strings, and cannot sort them
+        data = _encode(value)
+    return blake2b(data, digest_size=8).digest()

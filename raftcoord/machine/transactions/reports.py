@@ -1,0 +1,91 @@
+"""Commands that report failed attempts, or that ask for the next attempt."""
+
+from raftcoord.commands import (
+    AttemptReport,
+    CallbackNote,
+    CallbacksNoted,
+    Envelope,
+    NoteCallbacks,
+    ReportFailure,
+    RetryCallbacks,
+    TransactionAnswer,
+    Vote,
+    bounds,
+)
+from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.tables import Store
+from raftcoord.machine.transactions import errors
+from raftcoord.machine.transactions.attempts import History, attempt_of
+from raftcoord.machine.transactions.transactions import Transactions
+
+
+class Reports(Resource):
+    """Handlers that record failures, and abort a transaction whose vote has no attempt left."""
+
+    def __init__(self, store: Store, transactions: Transactions) -> None:
+        self._store = store
+        self._transactions = transactions
+        self._callbacks = transactions.callbacks
+
+    @handles(RetryCallbacks)
+    def retry(self, command: RetryCallbacks, envelope: Envelope) -> TransactionAnswer:
+        """Retry the pending callbacks now."""
+        number, progress = command.id, self._transactions.progress
+        record = self._transactions.require(number)
+        if record.decision is None and progress.ask(number) is None:
+            raise errors.undecided(number, "retry")
+        if record.decision is None or progress.delayed_until(number) <= self._store.time:
+            self._callbacks.retry(number, record.names())
+        return record.answer(number)
+
+    @handles(NoteCallbacks)
+    def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
+        """Record failed attempts of callbacks."""
+        return CallbacksNoted(sum(map(self._note, command.notes[: bounds.CALLBACK_NOTES])))
+
+    def _note(self, note: CallbackNote) -> bool:
+        """Record a note, and return whether it is current. An obsolete one is only history."""
+        number, name = note.id, note.participant
+        record = self._transactions.stored.get(number)
+        if record is None or name not in record.names():
+            return False
+        if note.reports and (note.voting or record.decision):
+            self._add(number, name, None if note.voting else record.decision, *note.reports)
+        if not self._callbacks.pending(number, [name]):
+            return False
+        if note.voting and (record.decision or name not in record.missing()):
+            return False
+        if self._callbacks.record_failure(note) and record.undoing:
+            self._transactions.emit_progress(number, record)
+        if note.voting:
+            self._limit_attempts(number, note.attempts)
+        return True
+
+    @handles(ReportFailure)
+    def report(self, command: ReportFailure, envelope: Envelope) -> TransactionAnswer:
+        """Record a failed attempt of a participant without a callback."""
+        number, name, decision = command.id, command.participant, command.decision
+        record = self._transactions.require(number)
+        if record.mark:
+            return record.answer(number)
+        participant = next((item for item in record.participants if item.name == name), None)
+        if participant is None:
+            raise errors.unknown_participant(number, name)
+        done = participant.vote is not None if decision is None else participant.acked
+        if done or decision != record.decision or self._callbacks.pending(number, [name]):
+            return record.answer(number)
+        history = self._add(number, name, decision, command.report)
+        if decision is None:
+            self._limit_attempts(number, history.failed_votes)
+        return self._transactions.require(number).answer(number)
+
+    def _add(
+        self, number: int, name: str, decision: Vote | None, *reports: AttemptReport
+    ) -> History:
+        now, latest = self._store.time, reports[-bounds.KEPT_ATTEMPTS :]
+        attempts = [attempt_of(report, decision, now, failed=True) for report in latest]
+        return self._transactions.stored.add_attempts(number, name, attempts)
+
+    def _limit_attempts(self, number: int, failed: int) -> None:
+        if 0 < self._transactions.options(number).vote_attempts <= failed:
+            self._transactions.abort(number, "attempts")
