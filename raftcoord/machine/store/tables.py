@@ -321,7 +321,7 @@ class Store:
         old = rows.get(key, MISSING)
         row: Any = record
         if table.packed:
-            row = _encode(record)
+            row = bytes(Raw(_encode(record)))  # msgspec over-allocates by up to half
             change = _encode((table.name, key, Raw(row)))
         else:
             change = _encode((table.name, key, record))
