@@ -44,7 +44,7 @@ class Simple(Resource):
         self._locks = locks
         self._transactions = transactions
         self.latest: Table[str, int] = Table(
-            store, "simple", str, int, survives_restore="committed", cost=Cost(ACCOUNT, 120)
+            store, "simple", str, int, survives_restore="committed", cost=Cost(ACCOUNT, 60)
         )
         self.values: Table[tuple[str, str], int] = Table(
             store,
@@ -52,7 +52,7 @@ class Simple(Resource):
             tuple[str, str],
             int,
             survives_restore="committed",
-            cost=Cost(ACCOUNT, 120),
+            cost=Cost(ACCOUNT, 60),
         )
         transactions.on_forget = self.forget
 

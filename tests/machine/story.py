@@ -229,7 +229,9 @@ class Story:
                 continue
             for key, record in table.items():
                 name = " ".join(map(str, key)) if isinstance(key, tuple) else key
-                yield f"{table.name} {name}: {render(record)}"
+                packed = table.name in ("finished", "shrunk")
+                shown = machine.transactions.stored.get(key) if packed else record
+                yield f"{table.name} {name}: {render(shown)}"
         for deadline, _, (kind, which) in machine._deadlines.armed.values():
             if kind != "gateway":
                 yield f"due {deadline} {kind} {which}"

@@ -118,7 +118,7 @@ MUTATIONS = (
                 '("wait", "grant", "member")',
             ),
             Edit(
-                "machine.transactions.transactions:Transactions._over",
+                "machine.transactions.reads:TransactionReads._over",
                 "record.session is not None and self._sessions.live(record.session) is None",
                 "False",
             ),

@@ -239,7 +239,7 @@ MUTATIONS = (
         "A transaction stays open after its timeout.",
         (
             Edit(
-                "machine.transactions.transactions:Transactions._over",
+                "machine.transactions.reads:TransactionReads._over",
                 'return "timeout" if record.deadline <= self._store.clock else None',
                 "return None",
             ),
@@ -258,7 +258,7 @@ MUTATIONS = (
         "A transaction times out 300 ms early.",
         (
             Edit(
-                "machine.transactions.transactions:Transactions._over",
+                "machine.transactions.reads:TransactionReads._over",
                 "record.deadline <= self._store.clock",
                 "record.deadline - 300 <= self._store.clock",
             ),

@@ -196,7 +196,7 @@ MUTATIONS = (
         "A commit is forgotten before all participants have acknowledged it.",
         (
             Edit(
-                "machine.transactions.transactions:Transactions._decided",
+                "machine.transactions.reads:TransactionReads._decided",
                 "self._awaits_acks(number, record)",
                 'decision == "abort" and self._awaits_acks(number, record)',
             ),

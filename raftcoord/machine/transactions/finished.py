@@ -23,7 +23,7 @@ from raftcoord.machine.transactions.options import public
 from raftcoord.machine.transactions.owners import ACCOUNT
 from raftcoord.machine.transactions.records import Named, Progress, Transaction
 
-ROW_BYTES: Final = 240
+ROW_BYTES: Final = 190
 """Bytes charged for a row's objects and index entries, including those of a key."""
 
 

@@ -8,6 +8,7 @@ from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Store, Table
 
 ACCOUNT: Final = "transactions"
+_Part = Callable[[Any], Any]
 
 
 class Owners:
@@ -28,13 +29,13 @@ class Owners:
         """Return the owner of a transaction."""
         return self.table.rows.get(number) or ""
 
-    def cost(self, row: int, payload: Callable[[Any], Any] | None = None) -> Cost:
+    def cost(self, row: int, payload: _Part | None = None, extra: _Part | None = None) -> Cost:
         """Return the cost of a table whose keys are transaction ids."""
-        return Cost(ACCOUNT, row, lambda number, _: self.of(number), payload)
+        return Cost(ACCOUNT, row, lambda number, _: self.of(number), payload, extra)
 
-    def participant_cost(self, row: int, payload: Callable[[Any], Any] | None = None) -> Cost:
+    def participant_cost(self, row: int, extra: _Part | None = None) -> Cost:
         """Return the cost of a table whose keys are pairs of transaction id and participant."""
-        return Cost(ACCOUNT, row, lambda key, _: self.of(key[0]), payload)
+        return Cost(ACCOUNT, row, lambda key, _: self.of(key[0]), extra=extra)
 
     def add(self, number: int, identity: str) -> None:
         """Record the owner of a new transaction."""

@@ -46,10 +46,22 @@ class ProgressTable:
     def __init__(self, store: Store, owners: Owners) -> None:
         self._store = store
         self.table: Table[int, Progress] = Table(
-            store, "progress", int, Progress, survives_restore="committed", cost=owners.cost(200)
+            store,
+            "progress",
+            int,
+            Progress,
+            survives_restore="committed",
+            cost=owners.cost(160, extra=lambda progress: 130 * len(progress.results)),
         )
         self.plans: Table[int, DtmPlan] = Table(
-            store, "dtm", int, DtmPlan, survives_restore="committed", cost=owners.cost(900)
+            store,
+            "dtm",
+            int,
+            DtmPlan,
+            survives_restore="committed",
+            cost=owners.cost(
+                150, attrgetter("options.headers"), lambda plan: 190 * (1 + len(plan.branches))
+            ),
         )
         self.interrupted: Table[int, Transaction] = Table(
             store,
@@ -57,7 +69,7 @@ class ProgressTable:
             int,
             Transaction,
             survives_restore="committed",
-            cost=owners.cost(500, attrgetter("meta")),
+            cost=owners.cost(200, attrgetter("meta"), Transaction.object_bytes),
         )
         self.options: Table[int, CallbackOptions] = Table(
             store,
@@ -73,7 +85,7 @@ class ProgressTable:
             tuple[int, str],
             History,
             survives_restore="committed",
-            cost=owners.participant_cost(300, attrgetter("attempts")),
+            cost=owners.participant_cost(220, lambda history: 100 * len(history.attempts)),
         )
         self._total = {"bytes": 0}
 

@@ -103,6 +103,11 @@ class Transaction(Record, frozen=True):
         """Return the reply to a command that leaves the transaction in this state."""
         return TransactionAnswer(number, self.state, self.decision, self.reason, self.failed)
 
+    def object_bytes(self) -> int:
+        """Return the memory of the objects whose number varies, for the budget."""
+        names = 100 * (self.key is not None) + 150 * (self.named is not None)
+        return names + 100 * len(self.participants) + 150 * len(self.guards)
+
     def with_votes(self, votes: dict[str, Vote]) -> "Transaction":
         """Return a copy with these votes."""
         participants = [

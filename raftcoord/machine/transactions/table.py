@@ -48,7 +48,7 @@ class TransactionTable:
     def __init__(self, store: Store, deadlines: Deadlines, collect: Callable[[int], None]) -> None:
         self._store = store
         self.owners = owners = Owners(store)
-        cost = owners.cost(900, attrgetter("meta"))
+        cost = owners.cost(450, attrgetter("meta"), Transaction.object_bytes)
         self.table: Table[int, Transaction] = Table(
             store,
             "transactions",

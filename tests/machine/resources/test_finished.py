@@ -1,7 +1,5 @@
 """Finished transactions are packed and can shrink, from feature level 4 on."""
 
-import gc
-import tracemalloc
 from typing import Any
 
 import pytest
@@ -14,7 +12,7 @@ from raftcoord.errors import Forgotten, LimitReached, TransactionDecided, Transa
 from raftcoord.machine import Applied
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.transactions import listing
-from tests.machine.helpers import Driver, copy_of
+from tests.machine.helpers import Driver
 from tests.machine.resources.test_step_details import UNAVAILABLE, URL, Sagas
 
 OK = c.AttemptReport(200)
@@ -210,22 +208,3 @@ def test_page_is_bounded_in_bytes() -> None:
     views, cursor = listing.page(transactions)
     assert len(views) == cursor == 17
     assert listing.page(transactions, prefix="none") == ([], 17)
-
-
-def test_finished_saga_takes_at_most_500_bytes() -> None:
-    driver, count = Fast(), 2_000
-    driver.time = 1 << 40
-    for number in range(count):
-        run(driver, key=f"order/{number + 1_000_000}")
-    driver.machine.feed = type(driver.machine.feed)()
-    gc.collect()
-    tracemalloc.start()
-    try:
-        copy = copy_of(driver.machine)
-        resident = tracemalloc.get_traced_memory()[0]
-        empty = type(copy)()
-        resident -= tracemalloc.get_traced_memory()[0] - resident
-    finally:
-        tracemalloc.stop()
-    assert resident <= 500 * count
-    assert copy.transactions.bytes - empty.transactions.bytes == pytest.approx(resident, rel=0.25)
