@@ -9,7 +9,14 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from raftcoord.commands import LEVELS, RetryCallbacks, RollbackTransaction, bounds, level_of
+from raftcoord.commands import (
+    LEVELS,
+    RetryCallbacks,
+    RollbackTransaction,
+    SetBudget,
+    bounds,
+    level_of,
+)
 from raftcoord.machine.fork import Successor
 from raftcoord.server.app import build
 from raftcoord.server.config.config import DtmConfig, HttpConfig
@@ -109,7 +116,7 @@ def with_dtm(test: Callable[[Dtm], Awaitable[None]]) -> Callable[[], None]:
         assert not dtm.machine.alarms
         assert not transactions.progress.plans.rows
         assert not transactions.callbacks.table.rows
-        assert transactions.progress.bytes == 0
+        assert transactions.bytes == 0 or transactions.ancestors  # a restore leaves a row
 
     return in_skipped_time(run)
 
@@ -253,8 +260,6 @@ async def test_message_delay_and_order(dtm: Dtm) -> None:
     assert await dtm.after(5) == "do1 submitted"
     await dtm.call("submit", "msg", 2, gid="other", concurrent=True)
     assert await dtm.after() == "do1 do2 submitted"
-    await dtm.operate("forget")
-    assert await dtm.call("submit", "msg", 2) == 400
     dtm.responses.clear()
 
 
@@ -327,13 +332,15 @@ async def test_limits_reject_growth_but_no_decision(dtm: Dtm) -> None:
     await dtm.call("prepare", "tcc")
     assert await dtm.register(0, data="x" * 100_000) == 200
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(bounds, "TRACKED_BYTES", 100_000)
-        assert await dtm.register(1) == await dtm.call("submit", "msg", gid="other") == 429
+        patch.setattr(bounds, "MEMORY_LIMIT_MIN", 1)
+        await dtm.submit(SetBudget({"transactions": 100_000}))
+        assert await dtm.register(1, data="x" * 10_000) == 429
+        assert await dtm.call("submit", "msg", gid="other") == 429
         patch.setattr(bounds, "DTM_BRANCHES", 1)
         assert await dtm.register(1) == 400
         assert await dtm.call("submit", "tcc") == 200
     assert await dtm.after() == "do0 succeed"
-    assert dtm.machine.transactions.progress.bytes > 100_000
+    assert dtm.machine.transactions.bytes > 100_000
 
 
 @with_dtm

@@ -108,7 +108,7 @@ async def _execute_and_wait(
     # local state suffices, even during an election.
     with suppress(RaftcoordError):
         await context.gateway.reads.wait_for_revision(response.revision, deadline - now())
-        while (found := context.machine.dtm.find(body.gid)) and found.record.forget_at is None:
+        while (found := context.machine.dtm.find(body.gid)) and not _has_ended(found):
             if not accepted or now() >= deadline or not context.gateway.is_open:
                 break
             await context.gateway.decisions.wait(found.number, deadline - now())
@@ -120,6 +120,11 @@ async def _execute_and_wait(
     if found is not None and found.plan.status(found.record) == goal:
         return _result("SUCCESS")
     return _result("ONGOING", message="the transaction has not ended yet; query its status")
+
+
+def _has_ended(found: DtmTransaction) -> bool:
+    # The permanent marker of a forgotten commit has no `forget_at`.
+    return found.shrunk or found.record.forget_at is not None
 
 
 def _result(result: str, revision: int = 0, **fields: str) -> Response:
