@@ -19,7 +19,8 @@ from raftcoord.machine.locks.options import LockOptions
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import STEP, Record, Store, Table
+from raftcoord.machine.store.rows import STEP
+from raftcoord.machine.store.tables import Record, Store, Table
 
 RESERVED_NAMES_END = "\x1f"
 """Callers' lock names sort after this. Lower names belong to other resources and are not listed."""

@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
-from raftcoord.machine.store.tables import STEP, Store, Survival, clear_in_steps
+from raftcoord.machine.store.rows import STEP, clear_in_steps
+from raftcoord.machine.store.tables import Store, Survival
 from raftcoord.steps import Steps
 
 Key = tuple[str, int | str]

@@ -71,7 +71,8 @@ class Expiries(Generic[K]):
         if last is None:
             self._deadlines.arm((self._name, due), due)
         elif len(keys := self.chunks[due, last]) < CHUNK:
-            store.put(self.chunks, (due, last), [*keys, key])
+            keys.append(key)
+            store.put(self.chunks, (due, last), keys)
             return
         last = 0 if last is None else last + 1
         store.put(self._last_chunks, due, last)

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from raftcoord.commands import BUDGETED, TransactionState
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Rows, Store, Table
+from raftcoord.machine.store.rows import Rows
+from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.attempts import Attempt, History
 from raftcoord.machine.transactions.callbacks import Callbacks
 from raftcoord.machine.transactions.finished import Details, FinishedTable

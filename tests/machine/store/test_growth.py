@@ -21,7 +21,7 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.machine import Machine
-from raftcoord.machine.store.tables import STEP
+from raftcoord.machine.store.rows import STEP
 
 HOUR = 3_600_000
 BYTES = 500
