@@ -24,6 +24,7 @@ ENTRIES_OF_THEIR_OWN = frozenset(
 VOLATILE = frozenset(
     (
         "age",
+        "ago",
         "expires_in",
         "next_in",
         "retry_after",

@@ -32,7 +32,8 @@ class Profile(Struct, frozen=True):
         workloads: workload names; empty means all.
         sizes: fixed fields of `Sizes`; the seed draws the others.
         extra_faults: fault → weight, added to the drawn mix.
-        old: start all members with the old build.
+        old: feature levels of old builds. If any, all members start with the one that the seed
+            picks.
         auth: enable access control. Clients use HTTP or the stream, and send the operator's
             credential by default.
     """
@@ -51,7 +52,7 @@ class Profile(Struct, frozen=True):
     workloads: tuple[str, ...] = ()
     sizes: dict[str, int] = {}
     extra_faults: dict[str, int] = {}
-    old: bool = False
+    old: tuple[int, ...] = ()
     auth: bool = False
 
 
@@ -62,10 +63,15 @@ PROFILES = {
         "upgrade",
         spares=1,
         workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades", SAGAS),
-        extra_faults={"upgrade": 20, "downgrade": 6, "move": 6, "move_all": 2},
-        old=True,
+        extra_faults={"upgrade": 40, "downgrade": 6, "move": 6, "move_all": 2},
+        old=(1, 3),
     ),
-    "sagas": Profile("sagas", workloads=(SAGAS,), sizes={"tracked": 100_000, "results": 60}),
+    "sagas": Profile("sagas", workloads=(SAGAS,), sizes={"tracked": 200_000, "results": 60}),
+    "budget": Profile(
+        "budget",
+        workloads=("locks", "sessions", "sharing", "elections", "rings", "simple", "keyed", SAGAS),
+        extra_faults={"low_budget": 40},
+    ),
     "access": Profile(
         "access",
         workloads=("locks", "sessions", "transactions", "chaos.workloads.rights:Rights"),

@@ -31,6 +31,7 @@ JUDGES = (
     "answers",
     "access",
     "bounds",
+    "budget",
     "feature levels",
     "liveness",
     "crash",

@@ -9,6 +9,8 @@ NAMES = ("led/1", "led/2")
 TTLS = (0.5, 2.0)
 WAITS = (None, 0.5, 2.0)
 ONCE = "report"
+BRIEF = "brief"
+"""Name of the slots that expire during a run."""
 
 
 class Elections(Workload):
@@ -44,6 +46,11 @@ class Elections(Workload):
 
     async def _claim(self) -> None:
         agent = self.agent
+        if agent.chance(0.3):
+            slot, retention = str(agent.random.randrange(3)), agent.random.choice((0.3, 3.0))
+            await agent.ask(
+                "once.claim", name=BRIEF, slot=slot, owner=agent.name, retention=retention
+            )
         if agent.chance(0.7):
             self._slot += 1
         result = await agent.ask("once.claim", name=ONCE, slot=str(self._slot), owner=agent.name)

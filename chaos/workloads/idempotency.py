@@ -7,6 +7,7 @@ from typing import Any
 from chaos.history import Operation
 from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
+from raftcoord.commands import bounds
 
 NAMES = ("keyed/1", "keyed/2")
 TTL = 20.0
@@ -20,7 +21,8 @@ LINGER = 5.5
 class IdempotencyKeys(Workload):
     """Requests retried with one key on any node until they get a response, sometimes once more.
 
-    Some attempts disconnect early.
+    Some attempts disconnect early. Half of the agents number their keys in a lane. Now and then, an
+    agent sends a late duplicate of an earlier request.
     """
 
     name = "keyed"
@@ -28,13 +30,17 @@ class IdempotencyKeys(Workload):
     def __init__(self, agent: Caller) -> None:
         super().__init__(agent)
         self._keys = 0
+        self._prefix = agent.random.choice((f"{agent.name}-", f"{bounds.LANE_PREFIX}{agent.name}:"))
+        self._earlier: Operation | None = None
 
     async def step(self) -> None:
         draw = self.agent.random.random()
         if draw < 0.25:
-            await self._retry("keyed.open", ttl=2.0)
+            self._earlier = await self._retry("keyed.open", ttl=2.0)
         elif draw < 0.4:
-            await self._retry("keyed.begin", participants=["a"], timeout=2.0)
+            self._earlier = await self._retry("keyed.begin", participants=["a"], timeout=2.0)
+        elif draw < 0.5 and self._earlier is not None:
+            await self.agent.ask(self._earlier.kind, **self._earlier.arguments)
         else:
             await self._hold(self.agent.random.choice(NAMES))
 
@@ -54,7 +60,7 @@ class IdempotencyKeys(Workload):
         """Retry until there is a definite response; return None after `ATTEMPTS` attempts."""
         agent = self.agent
         self._keys += 1
-        arguments["idempotency_key"] = f"{agent.name}-{self._keys}"
+        arguments["idempotency_key"] = f"{self._prefix}{self._keys}"
         for _ in range(ATTEMPTS):
             give_up_after = agent.random.choice(TIMEOUTS)
             result = await agent.ask(kind, give_up_after=give_up_after, **arguments)

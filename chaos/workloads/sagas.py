@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.transactions import CALLBACK_URL
 from chaos.workloads.workload import Workload
 
@@ -9,12 +12,18 @@ SERVICE_URL = f"{CALLBACK_URL}services/"
 SERVICES = ("stock", "payment", "shipping", "mail")
 TWO_DAYS = 172_800.0
 """A timeout that cannot hide a stalled transaction by aborting it."""
+DECLINED = 402
+"""Status with which services sometimes refuse a step. It is a vote only if `abort_on` lists it."""
 
 
 class Sagas(Workload):
     """Transactions that the leader drives, while the client and an operator interfere."""
 
     name = "sagas"
+
+    def __init__(self, agent: Caller) -> None:
+        super().__init__(agent)
+        self._begun: list[tuple[int, dict[str, Any]]] = []
 
     async def step(self) -> None:
         agent, random = self.agent, self.agent.random
@@ -23,18 +32,22 @@ class Sagas(Workload):
         local = [name for name in names if ask and agent.chance(0.1)]
         voted = [name for name in names if agent.chance(0.05 if ask else 0.9)]
         may_stall = local or not ask
-        begun = await agent.ask(
-            "saga.begin",
-            participants=names,
-            ask=ask,
-            decide=None if ask else "auto",
-            timeout=random.choice((0.3, 2.0, 5.0) if may_stall else (0.3, 2.0, TWO_DAYS, TWO_DAYS)),
-            retention=random.choice((0.5, 0.5, 3.0, None)),
-            votes=dict.fromkeys(voted, "commit"),
-            callbacks={name: SERVICE_URL + name for name in names if name not in local},
-            key=random.choice((None, agent.unique("order"))),
-            meta=random.choice((None, {"note": "x" * random.randrange(200)})),
-        )
+        request: dict[str, Any] = {
+            "participants": names,
+            "ask": ask,
+            "decide": None if ask else "auto",
+            "timeout": random.choice(
+                (0.3, 2.0, 5.0) if may_stall else (0.3, 2.0, TWO_DAYS, TWO_DAYS)
+            ),
+            "retention": random.choice((0.5, 0.5, 3.0, None)),
+            "votes": dict.fromkeys(voted, "commit"),
+            "callbacks": {name: SERVICE_URL + name for name in names if name not in local},
+            "key": random.choice((None, agent.unique("order"))),
+            "meta": random.choice((None, {"note": "x" * random.randrange(200)})),
+        }
+        if len(local) < len(names) and agent.chance(0.6):
+            request |= self._options(ask, has_local=bool(local))
+        begun = await agent.ask("saga.begin", **request)
         if not begun.ok:
             return
         number = int(begun.answer["id"])
@@ -50,6 +63,28 @@ class Sagas(Workload):
                 await agent.ask("transaction.ack", id=number, participant=name)
         if agent.chance(0.2):
             await agent.ask("transactions.list", state="undoing", limit=1_000)
+        self._begun.append((number, request))
+        if agent.chance(0.4):
+            await self._revisit(*random.choice(self._begun[-5:]))
+
+    def _options(self, ask: str | None, *, has_local: bool) -> dict[str, Any]:
+        """Draw options. A local participant may never undo its step, so none waits for it."""
+        choose = self.agent.random.choice
+        return {
+            "retry_interval": choose((None, 0.25)),
+            "request_timeout": choose((None, 2.0)),
+            "vote_attempts": ask and choose((None, 1, 2)),
+            "abort_on": ask and choose((None, [DECLINED])),
+            "undo": "in_order" if ask == "in_order" and not has_local else None,
+        }
+
+    async def _revisit(self, number: int, request: dict[str, Any]) -> None:
+        """Shrink an earlier transaction, repeat its begin, and read it."""
+        if self.agent.chance(0.5):
+            await self.agent.ask("transaction.forget", id=number)
+        if request["key"] is not None:
+            await self.agent.ask("saga.begin", **request)
+        await self.agent.ask("transaction.read", id=number)
 
     async def _vote(self, number: int, name: str) -> None:
         """Vote regardless of the turn, and sometimes again with another result."""

@@ -206,8 +206,8 @@ def _seen(operation: Operation, shown: dict[str, Any]) -> TransactionView | None
         return None
     participants = shown.get("participants")
     votes, acked = None, frozenset[str]()
-    # The marker of a forgotten commit has no participants.
-    if isinstance(participants, dict) and shown.get("reason") != "forgotten":
+    is_bare = shown.get("shrunk") or shown.get("reason") == "forgotten"
+    if isinstance(participants, dict) and not is_bare:
         votes = {str(name): entry.get("vote") for name, entry in participants.items()}
         acked = frozenset(str(name) for name, entry in participants.items() if entry.get("acked"))
     return TransactionView(

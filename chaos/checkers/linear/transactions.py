@@ -197,6 +197,10 @@ def _command(item: Operation) -> Command | None:
 
 def _fits(shown: Mapping[str, Any], setup: Setup, state: Transaction) -> bool:
     """Return whether the fields present in a response match the state."""
+    if shown.get("shrunk"):
+        is_retained = state.state in ("aborted", "finished")
+        same_reason = _same_reason(shown.get("reason"), setup, state)
+        return is_retained and same_reason and shown["decision"] == state.decision
     if "state" in shown and shown["state"] != state.state:
         return False
     if "decision" in shown and shown["decision"] != state.decision:

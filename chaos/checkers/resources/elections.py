@@ -5,7 +5,7 @@ to the lock checkers. These detect two leaders, lost terms, unfair queues and no
 histories.
 
 Values are checked here. Each is proclaimed only once, so a read identifies the proclamation that it
-saw. For a slot, all responses must name the same claimant.
+saw. For a slot with the default retention, all responses must name the same claimant.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ def _slots(history: History) -> Iterator[Violation]:
     for item in history.of("once.claim", "once.read"):
         which = (str(item.arguments["name"]), str(item.arguments["slot"]))
         owner = _claimant(item)
-        if owner is not None:
+        if owner is not None and "retention" not in item.arguments:
             claimants[which].setdefault(owner, item)
             if which not in given or item.end < given[which].end:
                 given[which] = item

@@ -1,6 +1,6 @@
 """Mutations of idempotency keys."""
 
-from chaos.mutation.focus import CUTS, SNAPSHOTS
+from chaos.mutation.focus import CALM, CUTS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
 
@@ -78,5 +78,12 @@ MUTATIONS = (
         ),
         within=20,
         focus={**CUTS, **KEYED, "seconds": 40.0},
+    ),
+    Mutation(
+        "lane-executes-late-duplicate",
+        "keys",
+        "A lane deletes its previous key, but does not reject a duplicate of it.",
+        (Edit("machine.requests.lanes:Lanes.locate", "lane.number > number", "False"),),
+        focus={**CALM, **KEYED},
     ),
 )

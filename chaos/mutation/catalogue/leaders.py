@@ -53,8 +53,8 @@ MUTATIONS = (
         (
             Edit(
                 "machine.locks.once:Once.claim",
-                'self._deadlines.arm(("slot", key), store.time + command.retention)',
-                'self._deadlines.arm(("slot", key), store.time + 2_000)',
+                "store.time, command.retention)",
+                "store.time, min(command.retention, 2_000))",
             ),
         ),
         within=10,

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from chaos.mutation.focus import KILLS, SNAPSHOTS
+from chaos.mutation.focus import CALM, KILLS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
 
@@ -11,6 +11,11 @@ _TRANSACTIONS = "machine.transactions.transactions:Transactions"
 _PROGRESS = "machine.transactions.progress:ProgressTable"
 _NOTIFIER = "server.saga_callbacks.notifier:DecisionNotifier"
 _DIALECT = "server.saga_callbacks.messages:NativeDialect"
+_REPORTS = "machine.transactions.reports:Reports"
+_FINISHED = "machine.transactions.finished:FinishedTable"
+_BUSY: dict[str, Any] = {**CALM, "load": 120.0, "sizes": {"in_flight": 100}}
+_LEVEL_3: dict[str, Any] = {"old": (3,)}
+"""The last level with a limit of its own for tracked transactions."""
 
 
 def _saga(name: str, breaks: str, edit: Edit, focus: dict[str, Any] = KILLS) -> Mutation:
@@ -89,26 +94,90 @@ MUTATIONS = (
         ),
     ),
     _saga(
+        "in-order-undo-overtakes",
+        'With undo="in_order", an undo overtakes a failing one.',
+        Edit(f"{_STEPS}:_blocking", ' and order.undo == "overtake"', ""),
+        _BUSY,
+    ),
+    _saga(
+        "undo-given-up",
+        "The limit on attempts to vote also ends the attempts of an undo.",
+        Edit("server.saga_callbacks.notifier:_is_exhausted", "plan.voting and ", ""),
+        CALM,
+    ),
+    _saga(
+        "vote-attempts-off-by-one",
+        "A transaction stays open after the last allowed attempt to vote.",
+        Edit(f"{_REPORTS}._limit_attempts", "<= failed", "< failed"),
+    ),
+    _saga(
+        "created-counts-as-failure",
+        "A response of 201 is retried.",
+        Edit(f"{_DIALECT}.verdict", "_VOTES.get(status)", "_VOTES.get(status != 201 and status)"),
+    ),
+    _saga(
+        "accepted-counts-as-failure",
+        "A response of 202 uses up an attempt.",
+        Edit(f"{_DIALECT}.verdict", "raise InProgress", "raise NotDelivered"),
+    ),
+    _saga(
+        "abort-on-ignored",
+        "A status in abort_on is retried.",
+        Edit(f"{_DIALECT}.verdict", "status in attempt.options.abort_on", "False"),
+        _BUSY,
+    ),
+    _saga(
+        "retry-after-ignored",
+        "The leader retries before the time that the participant has named.",
+        Edit(f"{_NOTIFIER}._settle", "max(pause, outcome.retry_after)", "pause"),
+        CALM,
+    ),
+    _saga(
+        "dropped-result-hidden",
+        "A request does not say that a result was dropped.",
+        Edit(f"{_DIALECT}._message", "if step not in results", "if False"),
+    ),
+    _saga(
+        "shrunk-transaction-runs-again",
+        "A shrunk transaction loses its key.",
+        Edit(
+            "machine.transactions.reads:TransactionReads.named",
+            "number is None or",
+            "number is None or self.stored.finished.shrunk.get(number) or",
+        ),
+    ),
+    _saga(
+        "shrunk-abort-becomes-commit",
+        "A shrunk transaction does not keep its decision.",
+        Edit(f"{_FINISHED}.shrink", "Remains(record.decision", 'Remains("commit"'),
+    ),
+    _saga(
+        "shared-deadline-too-early",
+        "A shared deadline is rounded down, which ends a retention early.",
+        Edit("machine.store.expiries:Expiries.add", "+ -ends % rounding", "- ends % rounding"),
+    ),
+    _saga(
         "tracked-bytes-leak",
         "A deleted transaction still counts against the limit on bytes.",
         Edit(f"{_PROGRESS}.drop", "self.bytes - old.size", "self.bytes"),
+        {**KILLS, **_LEVEL_3},
     ),
     _saga(
         "tracked-bytes-unlimited",
         "Transactions begin beyond the limit on bytes.",
         Edit(f"{_PROGRESS}.require_space", "self.bytes + size > limit", "False"),
-        {**KILLS, "sizes": {"tracked": 20_000}},
+        {**KILLS, **_LEVEL_3, "sizes": {"tracked": 20_000}},
     ),
     _saga(
         "tracked-bytes-lost-by-snapshots",
         "Restoring a snapshot resets the count of bytes.",
         Edit(f"{_TRANSACTIONS}.rebuild", "self.progress.rebuild()", "pass"),
-        SNAPSHOTS,
+        {**SNAPSHOTS, **_LEVEL_3},
     ),
     _saga(
         "saga-before-the-upgrade",
         "A saga begins while some members do not support it.",
         Edit("commands.versions:_uses", "change.fields", 'change.fields if "ask" not in names'),
-        {**KILLS, "old": True, "faults": {"upgrade": 1}},
+        {**KILLS, "old": (1,), "faults": {"upgrade": 1}},
     ),
 )

@@ -1,6 +1,6 @@
-"""An old and a new build of the server, for rolling upgrades.
+"""Old builds and a new build of the server, for rolling upgrades.
 
-Both run the same code and differ only in the highest feature level they support. The new build
+All run the same code and differ only in the highest feature level they support. The new build
 treats a session's `meta` as a field introduced by its last level, so the log must not contain that
 field until every member is upgraded.
 """
@@ -15,7 +15,8 @@ from raftcoord.errors import UpgradeUnfinished
 if TYPE_CHECKING:
     from raftcoord.server.gateway.gateway import Gateway, Sent
 
-OLD = Levels(LEVELS.steps[0])
+OLD_BUILDS = {level: Levels(*LEVELS.steps[:level]) for level in range(1, LEVELS.highest)}
+"""Highest feature level → build."""
 NEW = Levels(*LEVELS.steps[:-1], {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
 
 ORDINARY = OpenSession(5_000)
@@ -23,16 +24,16 @@ ADVANCED = OpenSession(5_000, {"host": "a"})
 """A command that only the new build supports."""
 
 
-def reject_new_commands(gateway: Gateway) -> None:
-    """Make a gateway reject commands that the old build does not support.
+def reject_new_commands(gateway: Gateway, level: int) -> None:
+    """Make a gateway reject commands that an old build does not support.
 
     A real old build would respond with `malformed`, which the checkers treat as a workload bug.
     """
     send = gateway.send
 
     def send_known(command: AnyCommand, *arguments: Any, **named: Any) -> Sent | None:
-        if NEW.since(command, NEW.version(command, OLD.highest)) > OLD.highest:
-            raise UpgradeUnfinished("this build does not know the field", level=OLD.highest)
+        if NEW.since(command, NEW.version(command, level)) > level:
+            raise UpgradeUnfinished("this build does not know the field", level=level)
         return send(command, *arguments, **named)
 
     gateway.send = send_known  # type: ignore[method-assign]

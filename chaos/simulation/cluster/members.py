@@ -8,7 +8,7 @@ from random import Random
 from typing import TYPE_CHECKING, Literal, cast
 
 from chaos.simulation.clients.direct import DirectServer
-from chaos.simulation.cluster.builds import OLD, reject_new_commands
+from chaos.simulation.cluster.builds import NEW, reject_new_commands
 from chaos.simulation.cluster.participants import SECRET, URL, SimSender
 from chaos.simulation.cluster.sizes import Sizes
 from chaos.simulation.runtime.disk import SimDisk
@@ -147,8 +147,8 @@ class Member:
         )
         self.runs = self.levels
         process = Process(config, self.start_as, env, sender, self.levels)
-        if self.levels is OLD:
-            reject_new_commands(process.gateway)
+        if self.levels.highest < NEW.highest:
+            reject_new_commands(process.gateway, self.levels.highest)
         settings = process.node.settings
         core = dataclasses.replace(settings.core, promote_within=PROMOTE_WITHIN)
         process.node.settings = dataclasses.replace(settings, core=core)

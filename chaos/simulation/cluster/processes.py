@@ -8,7 +8,7 @@ from random import Random
 from typing import Any
 
 from chaos.history import SECOND, Fault, Line
-from chaos.simulation.cluster.builds import NEW, OLD
+from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.cluster.members import Member
 from chaos.simulation.cluster.membership import MembershipTracker
 from chaos.simulation.cluster.participants import Participants, SimSender
@@ -248,7 +248,7 @@ class Processes:
 
     def _upgrade(self, member: Member, reason: str) -> bool:
         """Upgrade and restart an old build that exited as too old. Return whether it did."""
-        if "upgrade this node" not in reason or member.runs is not OLD:
+        if "upgrade this node" not in reason or member.runs.highest == NEW.highest:
             return False
         member.levels = NEW
         self.loop.later(self.loop.time() + RESTART_DELAY, self.start_again, member.name)

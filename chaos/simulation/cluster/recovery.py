@@ -17,6 +17,9 @@ from typing import TYPE_CHECKING
 from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 from chaos.workloads.driver.final_reads import read_everything
 from chaos.workloads.sagas import SERVICE_URL
+from raftcoord.commands import SetBudget
+from raftcoord.errors import LimitReached
+from raftcoord.machine.budget import NAMES
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
@@ -113,7 +116,7 @@ def _must_write(world: World, what: str) -> None:
 
 
 async def _write(world: World) -> None:
-    """Acquire and release a lock, retrying until both succeed."""
+    """Acquire and release a lock, retrying until both succeed. Remove limits that prevent it."""
     name = f"{FINAL}.{len(world.lines)}"
     agent = world.clients.agent(name, nodes=tuple(m.name for m in _running(world)))
     while not agent.stopping:
@@ -124,6 +127,8 @@ async def _write(world: World) -> None:
             freed = await agent.ask("lock.release", name=name, owner=name, token=token)
             if freed.ok or freed.slug == "not-holder":
                 break
+        if taken.slug == LimitReached.slug:
+            world.submit(SetBudget(dict.fromkeys(NAMES)))
         await agent.pause(0.05)
     agent.close()
 

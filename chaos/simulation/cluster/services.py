@@ -1,8 +1,8 @@
 """Simulated participants of sagas, TCC and reliable messages.
 
-A service refuses, fails, hangs, or responds 202 and votes through the API. Its requests are
-duplicated and delayed, so a step can arrive after its undo. Like a real participant, it relies on a
-barrier: the first request that it executes determines whether the step happens.
+A service refuses, fails, hangs, throttles, or responds 202 and votes through the API. Its requests
+are duplicated and delayed, so a step can arrive after its undo. Like a real participant, it relies
+on a barrier: the first request that it executes determines whether the step happens.
 """
 
 from __future__ import annotations
@@ -16,9 +16,12 @@ from typing import Any
 import msgspec
 
 from chaos.simulation.observer import World
+from chaos.workloads.sagas import DECLINED
 from raftcoord.server.saga_callbacks.sender import HttpResponse, NotDelivered
 
 HOST = "services"
+THROTTLED, RETRY_AFTER = 429, 2
+"""The status that comes with a Retry-After, and its seconds."""
 Message = dict[str, Any]
 
 
@@ -46,9 +49,11 @@ class Services:
         if self._happens("hang", 0.02):
             await asyncio.sleep(timeout)
             raise NotDelivered("the request timed out")
-        if self._happens("error", 0.15):
+        if self._happens("error", 0.12):
             # 409 is a refusal only in response to a step; a decision cannot be refused.
             return HttpResponse(self._random.choice((500, 409 if message["decision"] else 404)))
+        if self._happens("throttled", 0.04):
+            return HttpResponse(THROTTLED, headers={"Retry-After": str(RETRY_AFTER)})
         if message["decision"] is None and self._happens("accepted", 0.1):
             self._later(self._vote, message)
             return HttpResponse(202)
@@ -56,7 +61,9 @@ class Services:
         if self._happens("lost response", 0.08):
             raise NotDelivered("the connection was reset")
         body = self._body()
-        return HttpResponse((200 if body else 204) if succeeded else 409, body)
+        if not succeeded:
+            return HttpResponse(DECLINED if self._happens("declined", 0.5) else 409, body)
+        return HttpResponse(self._random.choice((200, 201)) if body else 204, body)
 
     def _happens(self, case: str, share: float) -> bool:
         happens = not self._world.participants.calm and self._random.random() < share
@@ -78,7 +85,7 @@ class Services:
     def _body(self) -> bytes:
         """Return a body. Results differ between attempts, which reveals an overwritten one."""
         if self._happens("large result", 0.05):
-            return msgspec.json.encode("x" * 2_000)
+            return msgspec.json.encode("x" * self._random.choice((2_000, 20_000)))
         result = msgspec.json.encode({"receipt": self._random.getrandbits(32)})
         return self._random.choice((result, result, result, b"", b"OK"))
 

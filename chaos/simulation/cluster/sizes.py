@@ -16,6 +16,7 @@ from msgspec import Struct
 from raftcoord.commands import bounds
 from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.rules import digests
+from raftcoord.machine.store import snapshot as snapshot_format
 from raftcoord.server.gateway import pending_commands
 
 
@@ -26,14 +27,14 @@ class Sizes(Struct, frozen=True):
         segment: bytes per journal segment.
         snapshot: journal bytes that trigger a snapshot.
         keep: log entries kept after a snapshot.
-        chunk: bytes per snapshot chunk.
+        chunk: bytes per snapshot chunk, and per frame of rows.
         checkpoint: entries between digest comparisons.
         in_flight: pending commands per gateway.
         waiting: waiting acquires per gateway, and separately waiting reads.
         queue: queued proposals per member and priority.
         window: request numbers that a gateway may use above its lowest open one.
         retention: milliseconds for which a decided transaction is kept.
-        tracked: bytes for all transactions with `ask` or callbacks.
+        tracked: bytes for all transactions; below level 4, for those with `ask` or callbacks.
         results: bytes for the results of one transaction.
     """
 
@@ -47,8 +48,8 @@ class Sizes(Struct, frozen=True):
     queue: int = 20_000
     window: int = pending_commands.WINDOW
     retention: int = bounds.RETENTION
-    tracked: int = bounds.TRACKED_BYTES
-    results: int = bounds.RESULTS_BYTES
+    tracked: int = bounds.MEMORY_LIMITS["transactions"]
+    results: int = bounds.STEP_RESULTS_BYTES
 
     @property
     def crowded(self) -> bool:
@@ -70,14 +71,20 @@ class Sizes(Struct, frozen=True):
             _patched(bounds, "STORED_ANSWERS", stored),
             _patched(pending_commands, "WINDOW", self.window),
             _patched(bounds, "RETENTION", self.retention),
-            _patched(bounds, "TRACKED_BYTES", self.tracked),
-            _patched(bounds, "RESULTS_BYTES", self.results),
+            _patched(bounds, "TRACKED_BYTES", min(self.tracked, bounds.TRACKED_BYTES)),
+            _patched(bounds, "RESULTS_BYTES", min(self.results, bounds.RESULTS_BYTES)),
+            _patched(bounds, "STEP_RESULTS_BYTES", self.results),
+            _patched(
+                bounds, "MEMORY_LIMITS", bounds.MEMORY_LIMITS | {"transactions": self.tracked}
+            ),
+            _patched(bounds, "MEMORY_LIMIT_MIN", 1),
+            _patched(snapshot_format, "FRAME_BYTES", self.chunk),
         ):
             yield
 
 
 @contextmanager
-def _patched(module: Any, name: str, value: int) -> Iterator[None]:
+def _patched(module: Any, name: str, value: object) -> Iterator[None]:
     real = getattr(module, name)
     setattr(module, name, value)
     try:

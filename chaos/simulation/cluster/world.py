@@ -8,14 +8,16 @@ observers check invariants. `recovery` ends the run.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from random import Random
 
 from chaos.checkers.common.clocks import CLOCKS_HONEST
 from chaos.checkers.common.responses import FORGETFUL
 from chaos.checkers.counters import FRESH
 from chaos.history import FORMAT, Header, History, Invoke, Result, paired
 from chaos.simulation.clients.agents import Clients
-from chaos.simulation.cluster.builds import OLD
+from chaos.simulation.cluster.builds import OLD_BUILDS
 from chaos.simulation.cluster.members import CLUSTER_SECRET, DIRECT_PORT, HTTP_PORT, Member
 from chaos.simulation.cluster.processes import Processes
 from chaos.simulation.cluster.services import Services
@@ -25,10 +27,12 @@ from chaos.simulation.profiles import ClientMode, Profile
 from chaos.simulation.violation import Violation
 from chaos.workloads.rights import ADMIN
 from chaos.workloads.sagas import SERVICE_URL
+from raftcoord.commands import AnyCommand
+from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Configuration
-from raftcoord.errors import AccessBegun
+from raftcoord.errors import AccessBegun, RaftcoordError
 from raftcoord.server.handling.auth import operator_credential
 
 POLL = 0.01
@@ -69,9 +73,10 @@ class World(Processes):
         self.profile = profile
         self._way = way
         self.sizes = sizes_of(seed, profile.sizes)
+        self.old_build = OLD_BUILDS[Random(f"{seed}/build").choice(profile.old or (1,))]
         for host in self.hosts.values():
             host.sizes = self.sizes
-            host.levels = OLD if profile.old else host.levels
+            host.levels = self.old_build if profile.old else host.levels
         self._leaving: set[str] = set()
         base = DIRECT_PORT if way == "direct" else HTTP_PORT
         self.clients = Clients(
@@ -154,7 +159,7 @@ class World(Processes):
             if name not in self.members and not member.voter:
                 self._on_leader(partial(Node.remove, name=name, done=lambda _: None))
 
-    def _on_leader(self, action: Callable[[Node], None]) -> bool:
+    def _on_leader(self, action: Callable[[Node], object]) -> bool:
         leader = self.leader()
         node = None if leader is None else self.members[leader].node
         if leader is None or node is None or self.members[leader].paused:
@@ -170,6 +175,19 @@ class World(Processes):
     def _is_out(self, name: str) -> bool:
         known = self.configuration()
         return known is not None and name not in known.members
+
+    def submit(self, command: AnyCommand) -> bool:
+        """Send an operator's command once, through the leader. Return False if there is none."""
+        leader = self.leader()
+        gateway = None if leader is None else self.members[leader].gateway
+        if gateway is None or not gateway.is_open:
+            return False
+
+        async def send() -> None:
+            with suppress(RaftcoordError):
+                await gateway.submit(command, caller=Caller(OPERATOR))
+
+        return self._on_leader(lambda _: self.loop.create_task(send()))
 
     # Running.
 

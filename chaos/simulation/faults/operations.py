@@ -1,14 +1,15 @@
-"""Operator actions: snapshots, leadership transfers, membership changes, upgrades and moves."""
+"""Operator actions: snapshots, leadership transfers, membership, limits, upgrades and moves."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from chaos.simulation.cluster.builds import NEW, OLD
+from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_leave
 from chaos.simulation.faults.processes import restart_after
-from raftcoord.commands import Levels
+from raftcoord.commands import Levels, SetBudget
+from raftcoord.machine.budget import MEMORY, NAMES
 
 FAULTS = FaultRegistry()
 
@@ -91,6 +92,22 @@ def _remove(ctx: FaultContext, name: str) -> bool:
     return ctx.world.remove(name, partial(may_leave, ctx.world, name))
 
 
+@FAULTS.register(0)
+def low_budget(ctx: FaultContext) -> bool:
+    """Set the budget or a feature's limit close to its use, and remove the other limits."""
+    world, rng, leader = ctx.world, ctx.rng, ctx.world.leader()
+    machine = None if leader is None else world.hosts[leader].machine
+    if machine is None:
+        return False
+    name = rng.choice((MEMORY, rng.choice(NAMES)))
+    used = {usage.name: usage.used for usage in machine.budget.usage()}.get(
+        name, machine.budget.used
+    )
+    limit = round(used * rng.uniform(1.0, 1.5)) + 1
+    ctx.note(f"{name} to {limit} bytes, of which {used} are used")
+    return world.submit(SetBudget(dict.fromkeys(NAMES) | {name: limit}, rng.random() < 0.5))
+
+
 _GRACEFUL_SHARE = 0.7
 """Share of upgrades that use SIGTERM instead of SIGKILL."""
 
@@ -98,7 +115,8 @@ _GRACEFUL_SHARE = 0.7
 @FAULTS.register(0)
 def upgrade(ctx: FaultContext) -> bool:
     """Restart one old node with the new build."""
-    old = [name for name, member in ctx.world.members.items() if member.levels is OLD]
+    world = ctx.world
+    old = [name for name, member in world.members.items() if member.levels is world.old_build]
     return bool(old) and _switch_build(ctx, ctx.rng.choice(sorted(old)), NEW)
 
 
@@ -110,7 +128,7 @@ def downgrade(ctx: FaultContext) -> bool:
     """
     world = ctx.world
     new = [name for name, member in world.members.items() if member.levels is NEW]
-    return bool(new) and _switch_build(ctx, ctx.rng.choice(sorted(new)), OLD)
+    return bool(new) and _switch_build(ctx, ctx.rng.choice(sorted(new)), world.old_build)
 
 
 def _switch_build(ctx: FaultContext, name: str, levels: Levels) -> bool:

@@ -47,7 +47,7 @@ SAFETY = "state machine safety"
 
 _PRIORITY_LAG = 1_000
 """Milliseconds by which one of the commands below may overtake an expiry."""
-_PRIORITY_COMMANDS: frozenset[type] = frozenset(
+PRIORITY_COMMANDS: frozenset[type] = frozenset(
     (
         KeepAlive,
         CloseSession,
@@ -331,7 +331,7 @@ def _lag(envelope: Envelope | None, term: int, now: int) -> int:
     command = envelope.command
     if type(command) is AdvanceClock:
         return 0 if command.term == term else now
-    return _PRIORITY_LAG if type(command) in _PRIORITY_COMMANDS else 0
+    return _PRIORITY_LAG if type(command) in PRIORITY_COMMANDS else 0
 
 
-__all__ = ["AppliedLog", "Entry", "Reader"]
+__all__ = ["PRIORITY_COMMANDS", "AppliedLog", "Entry", "Reader"]

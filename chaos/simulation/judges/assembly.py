@@ -5,12 +5,14 @@ from __future__ import annotations
 from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.models.access import AccessModel
+from chaos.simulation.judges.models.budget import BudgetModel
 from chaos.simulation.judges.models.deadlines import DeadlineModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.retention import RetentionModel
 from chaos.simulation.judges.models.rings import RingModel
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
+from chaos.simulation.judges.models.slots import SlotModel
 from chaos.simulation.judges.models.transactions import TransactionModel
 from chaos.simulation.judges.safety.check_quorum import CheckQuorum
 from chaos.simulation.judges.safety.cluster_time import ClusterTime
@@ -41,7 +43,7 @@ def all_judges() -> tuple[Observer, ...]:
     locks, rings = LockModel(deadlines, sessions), RingModel(sessions)
     transactions = TransactionModel(deadlines, sessions, locks, rings)
     callbacks = Callbacks(transactions)
-    access, sagas = AccessModel(), SagaModel()
+    access, sagas, budget = AccessModel(), SagaModel(), BudgetModel()
     readers = (access, sessions, locks, rings, transactions, sagas, callbacks, deadlines)
     applied_log = AppliedLog(dedup, readers)
     logs = Logs(applied_log)
@@ -50,7 +52,9 @@ def all_judges() -> tuple[Observer, ...]:
     liveness = Liveness(applied_log, deadlines)
     applied_log.add(liveness)
     applied_log.add(RetentionModel(sagas))
-    requests = SagaRequests(sagas, liveness)
+    applied_log.add(SlotModel())
+    applied_log.add(budget)
+    requests = SagaRequests(sagas, budget, liveness)
     applied_log.add(requests)
     return (
         ElectionSafety(),
@@ -74,6 +78,7 @@ def all_judges() -> tuple[Observer, ...]:
         callbacks,
         sagas,
         requests,
+        budget,
         FullDisks(),
         FeatureLevels(),
         access,

@@ -1,7 +1,7 @@
 """A command with an idempotency key is executed once.
 
 For each identity and key, the model tracks the command, its first reply and its uncancelled
-attempts.
+attempts. A key in a lane may be rejected as stale once a later one has been executed.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from raftcoord.commands import (
     Refreshed,
     Replayed,
     Reply,
+    bounds,
     decode_reply,
 )
 from raftcoord.errors import Overloaded, RaftcoordError, Stale
@@ -46,6 +47,7 @@ class IdempotencyModel:
     def __init__(self) -> None:
         self.repeats = 0
         self._done: dict[tuple[str, str], _Executed] = {}
+        self._lanes: dict[tuple[str, str], int] = {}
         self._key_of: dict[RequestId, tuple[str, str]] = {}
 
     def execute(
@@ -75,6 +77,8 @@ class IdempotencyModel:
         where = f"entry {index} under key {key[1]}"
         done = self._done.get(key)
         request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
+        lane, _, number = key[1].rpartition(":")
+        latest = self._lanes.get((key[0], lane), 0)
         if isinstance(reply, Replayed):
             if done is None:
                 raise Violation(ONCE, f"{where} is replayed but was never executed")
@@ -83,6 +87,10 @@ class IdempotencyModel:
                 done.reply
             ):
                 raise Violation(ONCE, f"{where} is answered {first}, the first was {done.reply}")
+        elif isinstance(reply, Stale) and reply.fields.get("reason") == "lane":
+            if latest <= int(number):
+                raise Violation(ONCE, f"{where} is rejected as stale, but has no successor")
+            return
         elif isinstance(reply, Stale | Overloaded):
             return  # these errors do not depend on the key
         elif isinstance(reply, RaftcoordError):
@@ -94,6 +102,8 @@ class IdempotencyModel:
             raise Violation(ONCE, f"{where} is executed again: {reply}, after {done.reply}")
         else:
             done = self._done[key] = _Executed(envelope.key.command, reply, set())
+            if lane.startswith(bounds.LANE_PREFIX):
+                self._lanes[key[0], lane] = max(latest, int(number))
         if isinstance(done.reply, Granted | AllGranted | Queued):
             done.attempts.add(request)
             self._key_of[request] = key

@@ -23,7 +23,7 @@ FIVE_EVERY = 4
 UPGRADE_EVERY = 20
 """In the `mixed` profile, every Nth seed runs a rolling upgrade."""
 SAGAS_EVERY = 10
-"""In the `mixed` profile, every Nth seed runs sagas."""
+"""In the `mixed` profile, every Nth seed runs sagas, and as many run with a low budget."""
 PROGRESS = 0.5
 CHOICES = ("mixed", *PROFILES, "both")
 
@@ -71,6 +71,8 @@ def profile_of(seed: int, choice: str) -> tuple[str, ...]:
         return ("upgrade",)
     if choice == "mixed" and seed % SAGAS_EVERY == SAGAS_EVERY // 2:
         return ("sagas",)
+    if choice == "mixed" and seed % SAGAS_EVERY == 3:
+        return ("budget",)
     if choice == "mixed":
         return ("five",) if seed % FIVE_EVERY == 0 else ("three",)
     return (choice,)

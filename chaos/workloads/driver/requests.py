@@ -14,7 +14,7 @@ Arguments are named as in the API; durations are seconds.
 | election.campaign | name, owner, session?, ttl?, wait?, value? |
 | election.resign, .proclaim | name, owner, token, session?; proclaim: value |
 | election.read; elections.list | name; limit |
-| once.claim, once.read | name, slot; claim: owner |
+| once.claim, once.read | name, slot; claim: owner, retention? |
 | session.open; .keepalive, .close, .read | ttl; id |
 | sessions.list | limit, after? |
 | ring.put, ring.delete | ring; put: virtual_nodes?, handoff? |
@@ -23,7 +23,7 @@ Arguments are named as in the API; durations are seconds.
 | ring.read; ring.lookup; rings.list | ring; ring, key, n; limit |
 | lock.peek; ring.peek | name; ring: as read, with consistency=stale; min_revision? |
 | transaction.begin | participants, timeout, decide, session?, votes?, guards?, callbacks? |
-| saga.begin | as transaction.begin; ask?, key?, meta?, retention? |
+| saga.begin | as transaction.begin; ask?, key?, meta?, retention?, and the options |
 | transaction.vote | id, participant, vote, result? |
 | transaction.commit, .rollback, .retry, .forget; .ack | id; id, participant |
 | transaction.read; transactions.list | id, wait?; limit, after?, state? |

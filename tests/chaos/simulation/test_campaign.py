@@ -248,7 +248,7 @@ def test_results_must_be_a_regular_file() -> None:
 
 def test_mixed_seeds_are_spread_over_the_profiles() -> None:
     names = [name for seed in parse_seeds("1..200") for name in profile_of(seed, "mixed")]
-    assert Counter(names) == {"three": 120, "sagas": 20, "five": 50, "upgrade": 10}
+    assert Counter(names) == {"three": 100, "sagas": 20, "budget": 20, "five": 50, "upgrade": 10}
     assert profile_of(3, "both") == ("three", "five")
     assert profile_of(3, "five") == ("five",)
 

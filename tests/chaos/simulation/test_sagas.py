@@ -33,8 +33,9 @@ def test_every_misbehaviour_and_outcome_occurs() -> None:
 
 
 @pytest.mark.slow
-def test_sagas_are_rejected_until_the_upgrade_is_finished() -> None:
-    run, profile = Recorder(), replace(SAGAS, old=True, faults={"upgrade": 1}, pause=1.5)
+@pytest.mark.parametrize("level", [1, 3])
+def test_new_requests_are_rejected_until_the_upgrade_is_finished(level: int) -> None:
+    run, profile = Recorder(), replace(SAGAS, old=(level,), faults={"upgrade": 1}, pause=1.5)
     assert simulate(1, profile, observers=[run]).broken is None
     assert "upgrade-unfinished" in run.slugs
     assert "done" in run.services.effects.values()

@@ -1,7 +1,8 @@
 """Decided transactions are kept for their retention period.
 
 The period starts at the decision for an abort, and at the last acknowledgement for a commit. For a
-tracked transaction, it starts when `SagaModel` awaits no more acknowledgements.
+tracked transaction, it starts when `SagaModel` awaits no more acknowledgements. Until it ends, no
+other transaction gets the same key, even if the first has shrunk.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from raftcoord.commands import (
     TransactionAnswer,
     bounds,
 )
+from raftcoord.errors import Forgotten
 
 DECISIONS = "decisions"
 
@@ -37,6 +39,7 @@ class RetentionModel:
         self._sagas = sagas
         self.forgotten = 0
         self._all: dict[int, _Retained] = {}
+        self._keys: dict[str, int] = {}
 
     def read(self, entry: Entry) -> None:
         command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
@@ -62,6 +65,18 @@ class RetentionModel:
                 if known.committed and not known.waits_for:
                     known.since = entry.clock
         self._follow_tracked(entry)
+        if command is not None and isinstance(entry.reply, Forgotten):
+            self._forget(entry, entry.reply.fields["id"])
+        elif isinstance(command, BeginTransaction) and isinstance(entry.reply, TransactionAnswer):
+            self._take_key(entry, command.key, entry.reply.id)
+
+    def _take_key(self, entry: Entry, key: str | None, number: int) -> None:
+        if key is None:
+            return
+        if (former := self._keys.get(key)) in self._all:
+            text = f"entry {entry.number} runs the key {key} of transaction {former} again"
+            raise Violation(DECISIONS, text)
+        self._keys[key] = number
 
     def _follow_tracked(self, entry: Entry) -> None:
         for number, saga in self._sagas.changed.items():

@@ -15,8 +15,11 @@ from chaos.simulation.judges.applied_log import Entry
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
+    BUDGETED,
+    STEP_DETAILS,
     AcknowledgeTransaction,
     BeginTransaction,
+    CallbackOptions,
     ForgetTransaction,
     NoteCallbacks,
     TransactionAnswer,
@@ -34,18 +37,30 @@ class Saga:
     """State of a tracked transaction at one revision.
 
     Args:
+        level: feature level at its begin.
         results: participant → JSON; empty bytes if the result was dropped.
         attempts: participant → recorded failures of its current request.
         given_up: an operator has stopped waiting for acknowledgements.
+        shrunk: an operator has deleted its details.
     """
 
     begin: BeginTransaction
+    level: int
     votes: dict[str, str]
     results: dict[str, bytes] = field(default_factory=dict)
     attempts: dict[str, int] = field(default_factory=dict)
     decision: str | None = None
     acked: frozenset[str] = frozenset()
     given_up: bool = False
+    shrunk: bool = False
+
+    @property
+    def options(self) -> CallbackOptions:
+        return self.begin.options or CallbackOptions()
+
+    @property
+    def finished(self) -> bool:
+        return self.decision is not None and not self.awaited
 
     @property
     def remaining(self) -> list[str]:
@@ -73,18 +88,24 @@ class Saga:
         names = list(filter(self._has_url, self.awaited))
         if ask != "in_order":
             return names
+        if self.decision == "abort" and self.options.undo == "in_order":
+            return list(filter(self._has_url, self.awaited[-1:]))
         return [name for at, name in enumerate(names, 1) if all(map(self.attempts.get, names[at:]))]
 
     def _has_url(self, name: str) -> bool:
         return name in self.begin.callbacks
 
-    def after_vote(self, command: VoteTransaction) -> Saga:
+    def after_vote(self, command: VoteTransaction, level: int) -> Saga:
         new = {name: vote for name, vote in command.votes.items() if name not in self.votes}
-        results = {name: data for name, data in (command.results or {}).items() if name in new}
+        results = dict(self.results)
+        for name, data in (command.results or {}).items():
+            room = bounds.STEP_RESULTS_BYTES - sum(map(len, results.values()))
+            if name in new:
+                results[name] = data if len(data) <= room or level < STEP_DETAILS else b""
         return replace(
             self,
             votes={**self.votes, **new},
-            results=self.results | results,
+            results=results,
             attempts=self.attempts | dict.fromkeys(new, 0),
         )
 
@@ -123,7 +144,7 @@ class SagaModel(Observer):
         if isinstance(command, BeginTransaction) and number:
             self._begin(entry, number, command)
         elif isinstance(command, VoteTransaction) and number in self.stored:
-            self._put(entry, number, self.latest[number].after_vote(command))
+            self._put(entry, number, self.latest[number].after_vote(command, entry.machine.level))
         for event in entry.events:
             if event.kind == "transaction.decided" and (decided := int(event.key)) in self.stored:
                 self._put(entry, decided, self.latest[decided].after_decision(event.data.decision))
@@ -132,8 +153,13 @@ class SagaModel(Observer):
         saga = self.latest.get(number)
         if isinstance(command, AcknowledgeTransaction) and saga:
             self._put(entry, number, replace(saga, acked=saga.acked | {command.participant}))
-        elif isinstance(command, ForgetTransaction) and saga and saga.awaited:
-            self._put(entry, number, replace(saga, given_up=True))
+        elif isinstance(command, ForgetTransaction) and saga:
+            shrunk = saga.finished and entry.machine.level >= BUDGETED
+            self._put(
+                entry,
+                number,
+                replace(saga, given_up=bool(saga.given_up or saga.awaited), shrunk=shrunk),
+            )
         elif isinstance(command, NoteCallbacks) and not isinstance(entry.reply, Exception):
             self._note(entry, command)
         if entry.last:
@@ -151,31 +177,44 @@ class SagaModel(Observer):
             text = f"entry {entry.number} begins tracked transaction {number} at level"
             raise Violation("feature levels", f"{text} {entry.machine.level}")
         self.stored.add(number)
-        self._put(entry, number, Saga(command, dict(command.votes)))
+        self._put(entry, number, Saga(command, entry.machine.level, dict(command.votes)))
 
     def _note(self, entry: Entry, command: NoteCallbacks) -> None:
         for note in command.notes:
             saga, name = self.latest.get(note.id), note.participant
             if saga and name in saga.active and note.voting == (saga.decision is None):
+                if note.voting and 0 < saga.options.vote_attempts <= note.attempts:
+                    text = f"transaction {note.id} stays open after {note.attempts} attempts"
+                    raise Violation(SAGAS, f"{text} of {name}")
                 attempts = saga.attempts | {name: note.attempts}
                 self._put(entry, note.id, replace(saga, attempts=attempts))
 
     # Byte accounting.
 
     def _check_rows(self, entry: Entry) -> None:
-        """Check that exactly the stored transactions are charged, at least for their data."""
-        rows = entry.machine.transactions.progress.table.rows
-        if rows.keys() != self.stored:
-            text = f"after entry {entry.number} the progress rows are wrong for transactions"
-            raise Violation("bounds", f"{text} {sorted(rows.keys() ^ self.stored)}")
+        """Check which transactions have a row, and below level 4 that it is charged for its data.
+
+        From level 4 on, a transaction is packed as it finishes, and `BudgetModel` checks the bytes.
+        """
+        rows, packs = (
+            entry.machine.transactions.progress.table.rows,
+            entry.machine.level >= BUDGETED,
+        )
+        wrong = rows.keys() - self.stored if packs else rows.keys() ^ self.stored
         for number, saga in self.changed.items():
+            if saga.level >= BUDGETED and (number in rows) == saga.finished:
+                wrong.add(number)
             results = sum(map(len, saga.results.values()))
-            if results > bounds.RESULTS_BYTES:
+            if results > (bounds.STEP_RESULTS_BYTES if packs else bounds.RESULTS_BYTES):
                 raise Violation("bounds", f"transaction {number} has {results} bytes of results")
-            data = results + len(msgspec.json.encode([saga.begin.meta, saga.begin.callbacks]))
-            if saga.awaited and number in rows and rows[number].size < data:
-                text = f"transaction {number} holds {data} bytes but is charged {rows[number].size}"
-                raise Violation("bounds", text)
+            if saga.awaited and number in rows and not packs:
+                data = results + len(msgspec.json.encode([saga.begin.meta, saga.begin.callbacks]))
+                if rows[number].size < data:
+                    text = f"transaction {number} holds {data} bytes but is charged"
+                    raise Violation("bounds", f"{text} {rows[number].size}")
+        if wrong:
+            text = f"after entry {entry.number} the progress rows are wrong for transactions"
+            raise Violation("bounds", f"{text} {sorted(wrong)}")
         _check_total(entry.member, entry.machine)
 
     def restored(self, time: float, member: str, machine: Machine) -> None:

@@ -17,6 +17,7 @@ from raftcoord.commands import (
     BeginTransaction,
     CommitTransaction,
     Guard,
+    NoteCallbacks,
     RollbackTransaction,
     SimpleAnswer,
     SimpleCommit,
@@ -25,7 +26,7 @@ from raftcoord.commands import (
     TransactionAnswer,
     VoteTransaction,
 )
-from raftcoord.errors import TransactionDecided
+from raftcoord.errors import TransactionDecided, TransactionExists
 from raftcoord.machine.events import TransactionEvent
 
 DECISIONS = "decisions"
@@ -33,6 +34,7 @@ DECISIONS = "decisions"
 
 class _Transaction:
     __slots__ = (
+        "attempts",
         "auto",
         "deadline",
         "decision",
@@ -52,7 +54,9 @@ class _Transaction:
         session: int | None = None,
         named: tuple[str, str] | None = None,
         guards: tuple[Guard, ...] = (),
+        attempts: int = 0,
     ) -> None:
+        self.attempts = attempts
         self.guards = guards
         self.votes = votes
         self.deadline = deadline
@@ -91,7 +95,12 @@ class TransactionModel:
             auto = command.decide == "auto"
             deadline = entry.now + command.timeout
             begun = _Transaction(
-                votes, deadline, auto=auto, session=command.session, guards=command.guards
+                votes,
+                deadline,
+                auto=auto,
+                session=command.session,
+                guards=command.guards,
+                attempts=0 if command.options is None else command.options.vote_attempts,
             )
             self._begin(entry, reply.id, begun)
         elif type(command) is SimplePrepare and isinstance(reply, SimpleAnswer):
@@ -231,6 +240,14 @@ class TransactionModel:
             return None if failed is not None else "all guards held"
         if reason == "vote":
             return None if "abort" in known.votes.values() else "no participant voted abort"
+        if reason == "attempts":
+            notes = command.notes if isinstance(command, NoteCallbacks) else ()
+            exhausted = any(
+                0 < known.attempts <= note.attempts and known.votes[note.participant] is None
+                for note in notes
+                if note.id == number and note.voting
+            )
+            return None if exhausted else "every missing vote has an attempt left"
         if reason == "rollback":
             if isinstance(command, RollbackTransaction) and command.id == number:
                 return None
@@ -247,7 +264,7 @@ class TransactionModel:
         elif isinstance(reply, SimpleAnswer):
             words = {"committed": "commit", "aborted": "abort", "prepared": None}
             self._check_decision(entry, reply.transaction, words[reply.state])
-        elif isinstance(reply, TransactionDecided):
+        elif isinstance(reply, TransactionDecided | TransactionExists):
             number = reply.fields.get("id", reply.fields.get("transaction"))
             if isinstance(number, int):
                 self._check_decision(entry, number, reply.fields.get("decision"))

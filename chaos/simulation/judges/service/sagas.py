@@ -3,8 +3,10 @@
 - A request goes to a participant whose turn it is, and carries all results so far. It is compared
   with the model at the sender's revision, because a deposed leader may be behind.
 - Each vote and result in the log comes from a response or from the API.
-- A healthy cluster sends every pending request, after a backoff.
-- A read shows the model's state at its revision.
+- A healthy cluster sends every pending request, after a backoff or a Retry-After.
+- A vote and a 202 do not count as failures.
+- A read shows the model's state at its revision. Only a finished transaction is shrunk, and only
+  at the operator's request.
 - In the end, the services have done all steps of a commit and undone all steps of an abort.
 """
 
@@ -16,21 +18,22 @@ from typing import Any
 from msgspec import DecodeError, json
 
 from chaos.history import Invoke, Result
-from chaos.simulation.cluster.services import HOST
+from chaos.simulation.cluster.services import HOST, RETRY_AFTER, THROTTLED
 from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.judges.models.budget import BudgetModel
 from chaos.simulation.judges.models.sagas import SAGAS, Saga, SagaModel
 from chaos.simulation.judges.service.liveness import LIVENESS, MARGIN, SETTLED, Liveness
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from chaos.workloads.sagas import SERVICE_URL
-from raftcoord.commands import DROPPED_RESULT, RetryCallbacks, bounds
+from raftcoord.commands import DROPPED_RESULT, STEP_DETAILS, RetryCallbacks, bounds
 
 REQUEST_TIMEOUT = 10.0
 MAX_BACKOFF = 300.0
 JITTER = 0.25
-SLOWEST_CLOCK = 0.475
-"""Lowest rate of `wild_clock`. A timer keeps the rate at which it was set, also after the fault."""
-VOTES = {200: "commit", 204: "commit", 409: "abort"}
+SLOWEST_CLOCK, FASTEST_CLOCK = 0.475, 2.1
+"""Rates of `wild_clock`. A timer keeps the rate at which it was set, also after the fault."""
+VOTES = {200: "commit", 201: "commit", 204: "commit", 409: "abort"}
 
 Key = tuple[int, str]
 Request = tuple[int, str, str | None]
@@ -40,11 +43,15 @@ Request = tuple[int, str, str | None]
 class SagaRequests(Observer):
     """Record of the requests to participants, and of the votes that they gave."""
 
-    def __init__(self, model: SagaModel, liveness: Liveness) -> None:
+    def __init__(self, model: SagaModel, budget: BudgetModel, liveness: Liveness) -> None:
+        self._budget = budget
         self._model = model
         self._liveness = liveness
         self._world: Any = None
         self._sent = Counter[Request]()
+        self._not_failed = Counter[Request]()
+        self._throttled: dict[Request, str] = {}
+        self._aborted_at: dict[int, float] = {}
         self._last_sent: dict[Request, tuple[float, int]] = {}
         self._waiting_since: dict[Request, float] = {}
         self._retried: set[int] = set()
@@ -67,9 +74,9 @@ class SagaRequests(Observer):
         body: bytes = b"",
     ) -> None:
         number, name, decision = message["transaction"], message["participant"], message["decision"]
+        request = (number, name, decision)
         if status is not None:
-            if decision is None and status in VOTES:
-                self._given[number, name].add((VOTES[status], _result(body)))
+            self._responded(member, request, status, body)
             return
         host = self._world.hosts[member]
         saga = self._model.at(number, host.machine.revision)
@@ -83,15 +90,30 @@ class SagaRequests(Observer):
             "decision": saga.decision,
             "vote": saga.votes.get(name),
             "results": _results(saga),
+            "dropped_results": [step for step, data in saga.results.items() if not data] or None,
             **self._constants(number, saga, message),
         }
         _compare(text, {"results": {}, **message}, expected)
-        request, term = (number, name, decision), host.node.core.term
+        term = host.node.core.term
         before, same_term = self._last_sent.get(request, (0.0, 0))
-        if term == same_term and time - before < 1 - JITTER and number not in self._retried:
+        throttled = self._throttled.pop(request, None) == member
+        pause = (1 - JITTER) * (RETRY_AFTER if throttled else _first_interval(saga))
+        pause /= 1.0 if self._world.clocks_honest else FASTEST_CLOCK
+        if term == same_term and time - before < pause and number not in self._retried:
             raise Violation(SAGAS, f"{text} again after {time - before:.3f} s")
         self._sent[request] += 1
         self._last_sent[request], self._waiting_since[request] = (time, term), time
+
+    def _responded(self, member: str, request: Request, status: int, body: bytes) -> None:
+        number, name, decision = request
+        if status == THROTTLED:
+            self._throttled[request] = member
+        elif decision is None:
+            refusals = self._model.latest[number].options.abort_on
+            vote = "abort" if status in refusals else VOTES.get(status)
+            self._not_failed[request] += vote is not None or status == 202
+            if vote is not None:
+                self._given[number, name].add((vote, _result(body)))
 
     def _constants(self, number: int, saga: Saga, shown: dict[str, Any]) -> dict[str, Any]:
         """Return the fields that are the same in all requests and reads of a transaction."""
@@ -107,16 +129,19 @@ class SagaRequests(Observer):
             for name in saga.active:
                 request = (number, name, saga.decision)
                 since = max(self._waiting_since.setdefault(request, time), healthy + SETTLED)
-                if time > since + self._allowed_delay(request):
+                if time > since + self._allowed_delay(request, saga):
                     text = f"{name} has waited for {saga.decision or 'the step'} of transaction"
                     raise Violation(LIVENESS, f"{text} {number} for {time - since:.1f} s")
 
-    def _allowed_delay(self, request: Request) -> float:
+    def _allowed_delay(self, request: Request, saga: Saga) -> float:
         """Return the seconds that a request may wait. An earlier one to its receiver may hang."""
         number, name, _ = request
-        sent = self._sent[request]
-        backoff = min((1 + JITTER) * 2.0 ** (sent - 1), MAX_BACKOFF) if sent else 0.0
-        hang = REQUEST_TIMEOUT if sent or self._sent[number, name, None] else 0.0
+        sent = max(self._sent[request], saga.attempts.get(name, 0))
+        longest = (1 + JITTER) * _first_interval(saga) * 2.0 ** (sent - 1)
+        backoff = min(longest, MAX_BACKOFF) if sent else 0.0
+        if request in self._throttled:
+            backoff = max(backoff, RETRY_AFTER)
+        hang = _timeout(saga) if sent or self._sent[number, name, None] else 0.0
         rate = 1.0 if self._world.clocks_honest else SLOWEST_CLOCK
         return (hang + backoff) / rate + MARGIN
 
@@ -127,9 +152,14 @@ class SagaRequests(Observer):
             self._retried.add(entry.envelope.command.id)
         for number, saga in self._model.changed.items():
             text = f"after entry {entry.number} transaction {number} has"
+            # An undo also fails if it spends its timeout behind other requests.
+            waited = saga.undoing and entry.time - self._aborted_at.setdefault(number, entry.time)
+            overdue = waited > _timeout(saga) / FASTEST_CLOCK
             for name, attempts in saga.attempts.items():
-                if attempts > (sent := self._sent[number, name, saga.decision]):
-                    raise Violation(SAGAS, f"{text} {attempts} failures of {name} in {sent} tries")
+                request = (number, name, saga.decision)
+                failed = self._sent[request] - self._not_failed[request]
+                if attempts > failed + overdue:
+                    raise Violation(SAGAS, f"{text} {attempts} failures of {name}, not {failed}")
             for name, vote in saga.votes.items():
                 if saga.begin.ask and not self._was_given(number, saga, name):
                     text += f" the vote {vote} with result {saga.results.get(name)!r}"
@@ -137,7 +167,10 @@ class SagaRequests(Observer):
 
     def _was_given(self, number: int, saga: Saga, name: str) -> bool:
         """Return whether a vote and its result have a source. Only a limit may drop a result."""
-        room = min(bounds.RESULT_BYTES, bounds.RESULTS_BYTES - sum(map(len, saga.results.values())))
+        one, together = bounds.STEP_RESULT_BYTES, bounds.STEP_RESULTS_BYTES
+        if saga.level < STEP_DETAILS:
+            one, together = bounds.RESULT_BYTES, bounds.RESULTS_BYTES
+        room = min(one, together - sum(map(len, saga.results.values())))
         kept = saga.results.get(name)
         return name in saga.begin.votes or any(
             len(result or b"") > room if kept == DROPPED_RESULT else result == kept
@@ -176,6 +209,11 @@ class SagaRequests(Observer):
 
     def _check_view(self, text: str, view: dict[str, Any], saga: Saga) -> None:
         expected: dict[str, Any] = {"decision": saga.decision, "undoing": saga.undoing or None}
+        if saga.shrunk or view.get("shrunk"):
+            then = self._model.at(view["id"], self._budget.shrinking_until)
+            may_shrink = saga.shrunk or (saga.finished and then is not None and then.finished)
+            _compare(text, view, expected | {"key": saga.begin.key, "shrunk": may_shrink or None})
+            return
         if saga.begin.ask == "in_order" and saga.decision is None:
             expected["step"] = next(iter(saga.remaining), None)
         _compare(text, view, expected | self._constants(view["id"], saga, view))
@@ -190,7 +228,8 @@ class SagaRequests(Observer):
                 "active": name in saga.active if pending else None,
                 "attempts": saga.attempts.get(name, 0) if pending else None,
             }
-            _compare(f"{text} and {name}", shown | shown.get("callback", {}), expected)
+            callback = shown.get("callback", {"attempts": None})
+            _compare(f"{text} and {name}", shown | callback, expected)
 
     # The services' data.
 
@@ -210,6 +249,14 @@ class SagaRequests(Observer):
             return effect == "confirmed"
         # A client that votes in place of a service takes responsibility for the step.
         return effect == "done" or name in saga.begin.votes or (number, name) in self._client_votes
+
+
+def _first_interval(saga: Saga) -> float:
+    return saga.options.retry_interval / 1000 or 1.0
+
+
+def _timeout(saga: Saga) -> float:
+    return saga.options.request_timeout / 1000 or REQUEST_TIMEOUT
 
 
 def _result(body: bytes) -> bytes | None:

@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
+from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD_BUILDS, ORDINARY
 from chaos.simulation.judges.service.levels import REPORT_LIFETIME, FeatureLevels
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Envelope, RaiseLevel, encode
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER, REGULAR
 
+OLD = OLD_BUILDS[1]
 LOW, HIGH = OLD.highest, NEW.highest
 STAMP = bytes(8)
 

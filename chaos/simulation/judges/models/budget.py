@@ -1,0 +1,130 @@
+"""The memory budget.
+
+- A command that frees space or finishes begun work is never rejected for space.
+- New work is accepted only within the budget, the reserve, its feature's limit and its owner's
+  share. It is rejected only close to one of them.
+- The running counts equal those of a node that restores a snapshot, and so counts from scratch.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.simulation.judges.applied_log import PRIORITY_COMMANDS, Entry
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.commands import (
+    BUDGETED,
+    BudgetSet,
+    ClaimSlot,
+    ClusterFounded,
+    DeleteRing,
+    ForgetTransaction,
+    LeaveRing,
+    NoteCallbacks,
+    RetryCallbacks,
+    SetBudget,
+    bounds,
+)
+from raftcoord.errors import LimitReached
+from raftcoord.machine.budget import Usage
+from raftcoord.machine.machine import Machine
+
+BUDGET = "budget"
+ESSENTIAL = PRIORITY_COMMANDS | {
+    DeleteRing,
+    ForgetTransaction,
+    LeaveRing,
+    NoteCallbacks,
+    RetryCallbacks,
+    SetBudget,
+}
+CREATIONS = {
+    "session.opened": "sessions",
+    "transaction.begun": "transactions",
+    "once.claimed": "slots",
+}
+"""Event → the feature that has grown."""
+RESERVED_FOR = ("locks", "sessions")
+UNRESERVED = 0.9
+SHARE = 8
+STORED_REPLY = 1_000
+"""Upper bound in bytes on a command's stored reply, which is added after the check."""
+LARGEST_COMMAND = 6_000
+"""Upper bound on the bytes that one command of the workloads adds."""
+
+
+class BudgetModel(Observer):
+    """Model of the limits.
+
+    Attributes:
+        shrinking_until: the last revision at which transactions could shrink under pressure.
+    """
+
+    def __init__(self) -> None:
+        self.shrinking_until = 0
+        self._limits: dict[str, int] = {}
+        self._shrinks = False
+        self._used: dict[int, int] = {}
+        self._previous = 0
+
+    def read(self, entry: Entry) -> None:
+        is_alone, self._previous = entry.last and entry.number != self._previous, entry.number
+        self._used[entry.number] = entry.machine.budget.used
+        if self._shrinks:
+            self.shrinking_until = entry.revision
+        if entry.envelope is None or not entry.fresh:
+            return
+        command, reply = entry.envelope.command, entry.reply
+        if isinstance(reply, ClusterFounded):
+            self._limits["memory"] = bounds.MEMORY_LIMITS["memory"]
+        elif isinstance(command, SetBudget) and isinstance(reply, BudgetSet):
+            for name, limit in command.limits.items():
+                self._limits[name] = bounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
+            self._shrinks = self._shrinks if command.shrink is None else command.shrink
+        elif isinstance(reply, LimitReached) and reply.fields.get("reason") in ("memory", "share"):
+            if type(command) in ESSENTIAL:
+                raise Violation(BUDGET, f"entry {entry.number} rejects {command} for space")
+            # With shrinking, a rejection frees space, so the state no longer shows its cause.
+            feature = reply.fields["field"]
+            if is_alone and not self._shrinks and self._room(entry, feature) > LARGEST_COMMAND:
+                raise Violation(
+                    BUDGET, f"entry {entry.number} rejects {feature} despite free space"
+                )
+        elif is_alone and entry.machine.level >= BUDGETED:
+            for event in entry.events:
+                feature = CREATIONS.get(event.kind)
+                if feature and (room := self._room(entry, feature)) < -STORED_REPLY:
+                    text = f"entry {entry.number} accepts {feature} {-room:.0f} bytes over a limit"
+                    raise Violation(BUDGET, text)
+
+    def _room(self, entry: Entry, feature: str) -> float:
+        """Return the bytes that the sender of the entry's command may still add to a feature."""
+        assert entry.envelope is not None
+        command, usage = entry.envelope.command, _usage(entry.machine)[feature]
+        defaults = bounds.MEMORY_LIMITS if "memory" in self._limits else {}
+        budget = self._limits.get("memory") or float("inf")
+        own = self._limits.get(feature, defaults.get(feature)) or float("inf")
+        usable = budget if feature in RESERVED_FOR else budget * UNRESERVED
+        held = usage.used  # an upper bound for the owners that the model does not know
+        if feature in CREATIONS.values():
+            owner = command.name if isinstance(command, ClaimSlot) else entry.envelope.identity
+            held = usage.owners.get(owner, 0)
+        return min(usable - entry.machine.budget.used, own - usage.used) - held / SHARE
+
+    def restored(self, time: float, member: str, machine: Machine) -> None:
+        used, counted = machine.budget.used, self._used.get(machine.applied, 0)
+        if used != counted:
+            text = f"{member} restores entry {machine.applied} with {used} bytes, not {counted}"
+            raise Violation(BUDGET, text)
+
+    def ended(self, time: float, world: Any) -> None:
+        machine, copy = world.members[world.leader()].machine, Machine()
+        copy.restore(machine.pack())
+        for counted, recounted in zip(machine.budget.usage(), copy.budget.usage(), strict=True):
+            if counted != recounted:
+                raise Violation(BUDGET, f"the leader counts {counted}, but has {recounted}")
+
+
+def _usage(machine: Machine) -> dict[str, Usage]:
+    return {usage.name: usage for usage in machine.budget.usage()}
