@@ -140,6 +140,11 @@ def test_a_saga_is_retried_rolled_back_and_forgotten(cli: Cli) -> None:
     cli.run("tx", "forget", key, "--yes")
     assert "is aborted and has no request" in cli.run("tx", "retry", key, code=1)
     assert "cannot run twice" in " ".join(cli.run("tx", "forget", key, code=64).split())
+    assert f"Shrank transaction {OPEN}" in cli.run("tx", "forget", key, "--yes")
+    shown = lines(cli.run("tx", "show", key))
+    assert shown[-2] == "outcome abort (rollback)"
+    assert shown[-1].startswith("details deleted")
+    assert "has no details left" in cli.run("tx", "forget", key, code=1)
 
 
 @pytest.mark.usefixtures("terminal")

@@ -215,7 +215,7 @@ async def transactions(run: Run) -> None:
     body = {
         "participants": participants,
         "timeout": DAY,
-        "meta": TRANSACTION_META,
+        "meta": META,
         "headers": {f"H{number:02}": text(size=125) for number in range(MAX_HEADERS)},
         "votes": {},
         "guards": [guard] * bounds.GUARDS,
@@ -225,11 +225,12 @@ async def transactions(run: Run) -> None:
     }
     begin = Call("POST /v1/transactions", body=body)
     one_more = {"participants": [*participants, "p"]}, {"guards": [guard] * (bounds.GUARDS + 1)}
-    long_meta = {"meta": {"a": [*TRANSACTION_META["a"], []]}}
-    number = [(await limits(run, begin, long_meta, *one_more))["id"]]
+    number = [(await limits(run, begin, *one_more))["id"]]
     callbacks = {NAME: run.callback_url}
     saga = {"participants": [NAME], "timeout": DAY, "ask": "in_order", "callbacks": callbacks}
-    asking = [(await run.send(begin._replace(body=saga)))["id"]]
+    # In a body of its own: with the guards, this `meta` would leave no room for a flood.
+    large = begin._replace(body={**saga, "meta": TRANSACTION_META})
+    asking = [(await limits(run, large, {"meta": {"a": [*TRANSACTION_META["a"], []]}}))["id"]]
     failure = Call(f"POST {path}/failures", asking, {"participant": NAME, "error": NAME})
     await limits(run, failure, {"participant": LONG_NAME})
     result: dict[str, Any] = {"a": [[]] * (bounds.STEP_RESULT_BYTES // 3 - 3)}

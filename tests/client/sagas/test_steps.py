@@ -168,6 +168,12 @@ def test_a_forgotten_undo_is_not_retried(client: Client) -> None:
     assert (order.run(client).finished, order.calls) == (False, "xX")
 
 
+def test_a_shrunk_run_is_not_repeated_after_a_deployment(client: Client) -> None:
+    run, new = Order().run(client, key="k"), Order("nxc")
+    client._core.request("POST", f"/v1/transactions/{run.id}/forget")
+    assert (new.run(client, key="k").id, new.calls) == (run.id, "")
+
+
 def test_the_response_of_a_barrier_is_a_vote(client: Client) -> None:
     run = Order(
         x=[SimpleNamespace(status=200, body=b"7")], b=[SimpleNamespace(status=409, body=b'"no"')]

@@ -179,6 +179,30 @@ def test_large_results_never_block_a_vote(driver: Driver, caplog: pytest.LogCapt
     driver.run(scenario)
 
 
+def test_a_shrunk_saga_is_returned_for_the_same_request_only(
+    driver: Driver, service: Service
+) -> None:
+    async def scenario(d: Driver) -> None:
+        urls, meta = service.urls(z=200, a=409), {"n": 1, "m": 2}
+        saga = await d.call(d.client.saga(urls, meta=meta, key="k"))
+        await d.call(saga.wait(30, until="finished"))
+        d.request_as_operator("POST", f"/v1/transactions/{saga.id}/forget")
+        again = await d.call(d.client.saga(urls, meta={"m": 2, "n": 1}, key="k", vote_attempts=3))
+        assert (again.id, again.decision, again.finished) == (saga.id, "abort", True)
+        assert (saga.shrunk, again.shrunk, again.results) == (False, True, {})
+        for text, begin, other_urls, other_meta in (
+            ("different meta", d.client.saga, urls, {}),
+            ("other participants", d.client.saga, service.urls(z=200), meta),
+            ("another kind", d.client.tcc, urls, meta),
+        ):
+            with pytest.raises(TransactionExists, match=text):
+                await d.call(begin(other_urls, meta=other_meta, key="k"))
+        assert len(service.messages) == 4
+
+    driver.cluster.enable_callbacks(SECRET)
+    driver.run(scenario)
+
+
 def test_any_port_keeps_scheme_host_and_path() -> None:
     allowed = AllowList(["http://a.example:*/raft", "http://[::1]:*"])
     assert all(map(allowed.allows, ["http://a.example/raft", "http://[::1]:5/x"]))

@@ -225,6 +225,31 @@ def test_a_saga_never_runs_twice(
     assert [one["id"] for one in listed if one["id"] != 1] == []
 
 
+@pytest.mark.parametrize(("kind", "pause"), [("message", 0), ("saga", 0), ("saga", 3_000)])
+def test_a_shrunk_transaction_is_not_begun_again(
+    server: Server,
+    db: Connection,
+    raftcoord_client: Client,
+    receiver: Receiver,
+    kind: str,
+    pause: int,
+) -> None:
+    client = raftcoord_client
+    if kind == "message":
+        receiver.add(db, 1)
+    else:
+        receiver.add_saga(db, 1, order="a")
+    (part,) = postgres.recover(client, db, wait=0)
+    client.attach(part.transaction).wait(30, until="finished")
+    client._core.request("POST", f"/v1/transactions/{part.transaction}/forget")
+    crashed = "transaction = null, began = began - %s * interval '1 second'"
+    server.do(f"update raftcoord.queue set {crashed}", pause)
+    receiver.add(db, 2)
+    assert outcomes(client, db) == ["sent", "sent"]
+    wait_for(lambda: 2 in receiver.seen, "the next message")
+    assert receiver.seen == [1, 2]
+
+
 def test_options_and_large_meta_reach_the_cluster(
     server: Server, db: Connection, raftcoord_client: Client, receiver: Receiver
 ) -> None:
