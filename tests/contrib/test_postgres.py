@@ -173,6 +173,23 @@ def test_recovery_finishes_parts_after_an_unknown_outcome(
     hasty.close()
 
 
+@pytest.mark.parametrize(("vote", "outcome"), [("commit", "committed"), ("abort", "rolled back")])
+def test_recovery_applies_the_decision_of_a_shrunk_transaction(
+    bank: Bank, vote: str, outcome: str
+) -> None:
+    name, connection = next(iter(bank.databases.items()))
+    begun = bank.client.tcc({name: None})
+    make_ready(connection)
+    part = Branch(connection, gid_of(prefix_of(bank.client), begun.id, name))
+    part.begin()
+    part.prepare()
+    begun.vote(name, vote=vote)
+    begun.acknowledge(name)
+    bank.client._core.request("POST", f"/v1/transactions/{begun.id}/forget")
+    assert bank.client.transaction_state(begun.id)["shrunk"]
+    assert (bank.recover(), bank.prepared()) == ([outcome], [])
+
+
 def test_recovery_finishes_only_its_own_decided_parts(
     bank: Bank, raftcoord_cluster: MemoryCluster
 ) -> None:
