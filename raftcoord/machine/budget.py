@@ -40,6 +40,7 @@ RETRY_AFTER: Final = 60
 """Seconds. Space returns only as records expire or are released."""
 
 _COUNTERS: Final[dict[str, str]] = {name: f"limit:{name}" for name in NAMES}
+_BUDGET: Final = _COUNTERS[MEMORY]
 _SHRINK: Final = "shrink"
 
 
@@ -62,7 +63,7 @@ class Usage(Struct, frozen=True, gc=False):
 
 def set_default_budget(store: Store) -> None:
     """Give a new cluster its budget."""
-    store.set(store.counters, _COUNTERS[MEMORY], bounds.MEMORY_LIMITS[MEMORY])
+    store.set(store.counters, _BUDGET, bounds.MEMORY_LIMITS[MEMORY])
 
 
 class Budget(Resource):
@@ -87,7 +88,7 @@ class Budget(Resource):
     @property
     def is_chosen(self) -> bool:
         """Whether the cluster has a budget, or an operator has decided against one."""
-        return _COUNTERS[MEMORY] in self._store.counters
+        return _BUDGET in self._store.counters
 
     @property
     def shrinks(self) -> bool:
@@ -96,8 +97,9 @@ class Budget(Resource):
 
     def limit(self, name: str) -> int | None:
         """Return the budget or a feature's limit in bytes, or None if there is none."""
-        chosen = self._store.counters.get(_COUNTERS.get(name, ""))
-        if chosen is None and self.is_chosen:
+        counters = self._store.counters
+        chosen = counters.get(_COUNTERS.get(name, ""))
+        if chosen is None and _BUDGET in counters:
             return bounds.MEMORY_LIMITS.get(name)
         return chosen or None
 
@@ -147,7 +149,7 @@ class Budget(Resource):
 
     def _tightest(self, account: Account, reserved: bool) -> tuple[int, str] | None:
         """Return the free bytes under the tighter of the two limits, and that limit's name."""
-        budget, own = self.limit(MEMORY), self.limit(account.name)
+        budget, own = self._store.counters.get(_BUDGET) or None, self.limit(account.name)
         if budget is not None:
             usable = budget if reserved else budget * (100 - RESERVE_PERCENT) // 100
             free = usable - self._store.bytes
@@ -174,4 +176,4 @@ class Budget(Resource):
 
     def fork(self, ancestor: str, leap: int, certain: Self) -> None:
         """Remove the budget, which was chosen for the nodes of the original cluster."""
-        self._store.counters.pop(_COUNTERS[MEMORY], None)
+        self._store.counters.pop(_BUDGET, None)

@@ -72,8 +72,9 @@ _decode_packed = msgpack.Decoder(_PackedGrant).decode
 
 
 def _index_bytes(grant: Grant) -> int:
-    """Return the bytes of a grant's deadline and of the indexes that only some grants need."""
-    return (0 if grant.expires is None else 100) + (0 if grant.terms.permits == WHOLE else 400)
+    """Return the bytes of a grant's deadline, and of its lock's row or its index entries."""
+    indexes = 190 + len(grant.name) if grant.terms.permits == WHOLE else 400
+    return indexes if grant.expires is None else indexes + 100
 
 
 _COST = Cost("locks", 270, lambda _, grant: grant.holder.identity, extra=_index_bytes)

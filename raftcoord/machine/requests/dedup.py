@@ -31,6 +31,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Overloaded, RaftcoordError, Stale
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.resource import Resource
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -55,11 +56,13 @@ class RequestDedup(Resource):
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
+        # Not charged: at level 1, builds may have stored error messages of different lengths.
+        free = Cost(row=0)
         self.gateways: Table[str, Gateway] = Table(
-            store, "gateways", str, Gateway, survives_restore=False
+            store, "gateways", str, Gateway, survives_restore=False, cost=free
         )
         self.replies: Table[tuple[str, int], bytes] = Table(
-            store, "answers", tuple[str, int], bytes, survives_restore=False
+            store, "answers", tuple[str, int], bytes, survives_restore=False, cost=free
         )
         self._sizes: dict[str, int] = {}
         self.on_settle: Callable[[tuple[RequestId, ...], Reply | RaftcoordError], None] = _ignore

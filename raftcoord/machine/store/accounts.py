@@ -6,7 +6,9 @@ They decide which commands the budget rejects: a change to a size needs a new fe
 """
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from raftcoord.commands.bounds import layers
 
@@ -16,12 +18,13 @@ DICT_ITEM_BYTES: Final = 65
 LIST_ITEM_BYTES: Final = 40
 
 
-class Cost(NamedTuple):
+class Cost(Struct, frozen=True):
     """Declaration of how the rows of a table are charged, in addition to their MessagePack.
 
     Args:
         account: the feature that the table belongs to.
-        row: bytes per row for its Python objects, its index entries and its deadline.
+        row: bytes per row for its Python objects, its index entries and its deadline. 0 if the
+            table is not charged: it has a small fixed limit, or another table pays for it.
         owner: returns the owner of a key and record, such as the identity that created it.
         payload: returns the part of a record that a caller has defined, such as `meta`. It is
             charged per object. A packed table needs none.

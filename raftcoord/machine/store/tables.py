@@ -259,18 +259,20 @@ class Store:
         self.digest = crc32(change, self.digest)
         self._undo_log.append((rows, key, old))
         rows[key] = row
-        cost = table.cost
+        is_new, cost = old is MISSING or old is None, table.cost
+        if is_new and table.order is not None:
+            self._reordered[table].append(key)
+        if not cost.row:
+            return
         size = cost.row + len(change)
-        if old is MISSING or old is None:
-            if table.order is not None:
-                self._reordered[table].append(key)
+        if is_new:
             owner = self._charge(table, key, record, size, 1)
         else:
             former, freed = table.unpack(old), table.size(key, old)
             # Counting the objects of a payload can take 400 µs, and most changes keep it.
             differs = cost.payload is not None and cost.payload(former) is not cost.payload(record)
-            self._charge(table, key, former, freed, -1, with_payload=differs)
-            owner = self._charge(table, key, record, size, 1, with_payload=differs)
+            self._charge(table, key, former, freed, -1, differs)
+            owner = self._charge(table, key, record, size, 1, differs)
             if size - freed <= MINOR_GROWTH:
                 return
         if owner is not None or cost.account not in self.grown:
@@ -288,8 +290,9 @@ class Store:
         self.digest = crc32(change, self.digest)
         if table.order is not None:
             self._reordered[table].append(key)
-        size = table.cost.row + len(change) + len(old if table.packed else _encode(old))
-        self._charge(table, key, record or table.unpack(old), size, -1)
+        if overhead := table.cost.row:
+            size = overhead + len(change) + len(old if table.packed else _encode(old))
+            self._charge(table, key, record or table.unpack(old), size, -1)
 
     def _charge(
         self,
@@ -298,7 +301,6 @@ class Store:
         record: R,
         size: int,
         sign: int,
-        *,
         with_payload: bool = True,
     ) -> str | None:
         """Charge a row to its account, or refund it if `sign` is -1. Return its owner.
@@ -306,16 +308,15 @@ class Store:
         Args:
             size: the result of `Table.size`.
         """
-        _, _, owner_of, payload_of, extra_of = table.cost
-        if payload_of is not None and with_payload and (payload := payload_of(record)):
+        cost, account = table.cost, table.account
+        if cost.payload is not None and with_payload and (payload := cost.payload(record)):
             size += payload_bytes(payload)
-        size = sign * (size if extra_of is None else size + extra_of(record))
-        account = table.account
+        size = sign * (size if cost.extra is None else size + cost.extra(record))
         account.bytes += size
         self.bytes += size
-        if owner_of is None:
+        if cost.owner is None:
             return None
-        owner, shares = owner_of(key, record), account.by_owner
+        owner, shares = cost.owner(key, record), account.by_owner
         if held := shares.get(owner, 0) + size:
             shares[owner] = held
         else:
@@ -325,7 +326,7 @@ class Store:
     def charge_loaded(self, table: Table[K, R]) -> Iterator[None]:
         """Charge the rows of a table that was loaded from a snapshot, in steps."""
         rows = iter(table.rows.values())
-        for keys, records in table.scan():
+        for keys, records in table.scan() if table.cost.row else ():
             for key, record, row in zip(keys, records, rows, strict=False):
                 self._charge(table, key, record, table.size(key, row), 1)
             yield
@@ -387,7 +388,7 @@ class Store:
         """Restore the exact state at the savepoint."""
         undo_log = self._undo_log
         changes, events, self.digest, self.clock = savepoint
-        tables = {id(table.rows): table for table in self.tables.values()}
+        tables = {id(table.rows): table for table in self.tables.values() if table.cost.row}
         while len(undo_log) > changes:
             rows, key, old = undo_log.pop()
             if (table := tables.get(id(rows))) is not None:

@@ -98,7 +98,7 @@ def test_reserve_is_left_for_sessions_and_locks() -> None:
 def test_rejected_command_changes_nothing() -> None:
     cluster = Cluster()
     cluster.exhaust()
-    before = [(it.name, it.used) for it in cluster.machine.budget.usage() if it.name != "other"]
+    before = [(it.name, it.used) for it in cluster.machine.budget.usage()]
     for command in (
         c.AcquireLock("a", "me", ttl=HOUR),
         c.AcquireLock(c.ELECTION_PREFIX + "a", "me", ttl=HOUR),
@@ -112,7 +112,7 @@ def test_rejected_command_changes_nothing() -> None:
         applied = cluster.apply(c.encode(c.Envelope("n1", 1, seq, seq, "", command, 1, key)))
         assert isinstance(applied.reply, LimitReached), command
         assert not applied.events
-    after = [(it.name, it.used) for it in cluster.machine.budget.usage() if it.name != "other"]
+    after = [(it.name, it.used) for it in cluster.machine.budget.usage()]
     assert after == before
     assert not cluster.machine.alarms
     check_indexes(cluster.machine)
