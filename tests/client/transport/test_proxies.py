@@ -107,7 +107,8 @@ def state(wanted: str) -> Callable[[InMemoryServer], bool]:
 
     def check(server: InMemoryServer) -> bool:
         transactions = server.machine.transactions
-        return [transactions.get(number).state for number in transactions.table.rows] == [wanted]
+        numbers = transactions.after(None, None)
+        return [transactions.get(number).state for number in numbers] == [wanted]
 
     return check
 

@@ -112,7 +112,7 @@ async def test_an_abort_is_kept_while_it_must_be_undone(fields: Any, status: int
         await server.post(f"{FIRST}/acks", {"participant": "a"})
         pass_a_day(server)
         assert (await server.get(FIRST)).status == 410
-        assert server.machine.transactions.progress.bytes == 0
+        assert server.machine.transactions.bytes == 0
 
 
 @in_loop

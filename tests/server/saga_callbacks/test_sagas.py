@@ -171,7 +171,7 @@ async def test_a_restored_cluster_lists_open_sagas_and_requests_no_vote() -> Non
     (lost,), _ = listing.page(transactions, "lost")
     assert (lost.state, lost.step, lost.participants["a"].result) == ("lost", "b", b"4")
     await new.submit(ForgetTransaction(1))
-    assert (transactions.count_of("lost"), transactions.progress.bytes) == (0, 0)
+    assert (transactions.count_of("lost"), len(transactions.progress.table)) == (0, 0)
 
 
 @pytest.mark.parametrize(("level", "size", "count"), [(3, 1_024, 16), (4, 16_384, 4)])
