@@ -10,10 +10,10 @@ import pytest
 from psycopg import Connection
 
 from raftcoord.client import Client, Malformed, Message, OutcomeUnknown, Unavailable
-from raftcoord.commands import bounds
 from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import queue, relay
 from raftcoord.errors import LimitReached, UpgradeUnfinished
+from raftcoord.machine.budget import Budget
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.participants import serving
@@ -289,7 +289,7 @@ def test_rows_stay_while_the_cluster_is_full(
     receiver.add_saga(db, 1, order="a")
     receiver.add(db, 2)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(bounds, "TRACKED_BYTES", 0)
+        patch.setattr(Budget, "limit", lambda _, name: 1 if name == "transactions" else None)
         with pytest.raises(LimitReached):
             postgres.recover(raftcoord_client, db)
     # With `began` set, a long outage would make the saga look as if it might have run.

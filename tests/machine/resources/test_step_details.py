@@ -7,7 +7,7 @@ import pytest
 from raftcoord import commands as c
 from raftcoord.commands import bounds
 from raftcoord.commands.cluster import RaiseLevel
-from raftcoord.errors import Malformed
+from raftcoord.errors import LimitReached, Malformed
 from raftcoord.machine import Applied
 from raftcoord.machine.transactions.views import AttemptView, TransactionView
 from tests.machine.helpers import Driver, check_indexes
@@ -176,3 +176,14 @@ def test_ask_again_is_no_failure_and_does_not_delay_the_undo() -> None:
 
 def test_repr_of_options_hides_header_values() -> None:
     assert "secret" not in repr(c.CallbackOptions(headers={"Authorization": "secret"}))
+
+
+def test_fixed_byte_limit_ends_with_level_3(monkeypatch: pytest.MonkeyPatch) -> None:
+    sagas, saga = Sagas(c.TRACKED), c.BeginTransaction(NAMES, 60_000, ask="in_order")
+    sagas.do(saga)
+    monkeypatch.setattr(bounds, "TRACKED_BYTES", sagas.machine.transactions.bytes)
+    assert isinstance(sagas.do(saga), LimitReached)
+    assert sagas.do(c.BeginTransaction(NAMES, 60_000)).state == "open"
+    assert sagas.vote("a", results={"a": b"1" * bounds.RESULT_BYTES}).state == "open"
+    sagas.do(RaiseLevel(c.BUDGETED))
+    assert sagas.do(saga).state == "open"

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from raftcoord.commands import CallbackNote, NoteCallbacks, RollbackTransaction, bounds
+from raftcoord.commands import CallbackNote, NoteCallbacks, RollbackTransaction, SetBudget, bounds
 from raftcoord.server.saga_callbacks.sender import MAX_BODY, AddressPolicy, HttpRequest, HttpSender
 from tests.machine.helpers import check_indexes
 from tests.server.harness import Harness, Reply, in_loop, raise_level, served, until
@@ -126,15 +126,13 @@ async def test_a_late_failure_of_a_step_does_not_count_for_its_undo() -> None:
 
 
 @in_loop
-async def test_the_byte_limit_rejects_new_sagas_but_no_vote(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_the_byte_limit_rejects_new_sagas_but_no_vote() -> None:
     async with upgraded() as server:
-        await begin(server)
-        monkeypatch.setattr(bounds, "TRACKED_BYTES", server.machine.transactions.progress.bytes)
+        for _ in range(20):
+            await begin(server, meta={"cart": "x" * 60_000})
+        await server.gateway.submit(SetBudget({"transactions": bounds.MEMORY_LIMIT_MIN}))
         rejected = await begin(server)
         assert (rejected.status, rejected.json()["type"]) == (429, "limit-reached")
-        assert (await begin(server, ask=None)).status == 200
         assert (await vote(server, "a", result="x" * 1_022)).status == 200
 
 
