@@ -114,7 +114,12 @@ class DtmTransactions(Resource):
         # dtm's clients send some options, such as the delay, only with the submit.
         given = {name: value for name, value in asdict(command.options).items() if value}
         self._extend(number, replace(plan, options=replace(plan.options, **given)))
-        return self._transactions.vote(VoteTransaction(number, {INITIATOR: "commit"}), envelope)
+        # The budget may reject larger options, but no vote.
+        grown = dict(self._store.grown)
+        answer = self._transactions.vote(VoteTransaction(number, {INITIATOR: "commit"}), envelope)
+        self._store.grown.clear()
+        self._store.grown.update(grown)
+        return answer
 
     def _open(self, command: BeginDtm, envelope: Envelope) -> TransactionAnswer:
         kind, branches, now = command.kind, command.branches, self._store.time

@@ -68,7 +68,7 @@ class DtmPlan(Record, frozen=True):
         return steps.Order("at_once", "in_order", commit, predecessors, urls)
 
     def reached(self, record: Transaction) -> list[str]:
-        """Return the participants whose predecessors voted commit."""
+        """Return the participants that may have been requested."""
         return steps.reached(record, self.order(record.decision))
 
     def status(self, record: Transaction) -> str:

@@ -68,7 +68,7 @@ class Request(Record, frozen=True):
 
 
 class Remains(Record, frozen=True):
-    """What a shrunk transaction keeps."""
+    """Decision and request of a shrunk transaction."""
 
     decision: Vote | None
     reason: str | None

@@ -30,11 +30,11 @@ class Owners:
         return self.table.rows.get(number) or ""
 
     def cost(self, row: int, payload: _Part | None = None, extra: _Part | None = None) -> Cost:
-        """Return the cost of a table whose keys are transaction ids."""
+        """Return the cost of a table keyed by transaction id."""
         return Cost(ACCOUNT, row, lambda number, _: self.of(number), payload, extra)
 
     def participant_cost(self, row: int, extra: _Part | None = None) -> Cost:
-        """Return the cost of a table whose keys are pairs of transaction id and participant."""
+        """Return the cost of a table keyed by transaction id and participant."""
         return Cost(ACCOUNT, row, lambda key, _: self.of(key[0]), extra=extra)
 
     def add(self, number: int, identity: str) -> None:

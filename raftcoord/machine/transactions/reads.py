@@ -54,7 +54,7 @@ class TransactionReads:
         return view_of(number, details, callbacks, self.active(number), self._store.time)
 
     def details(self, number: int) -> Details:
-        """Return what is stored about a transaction. Raises the same errors as `get`."""
+        """Return the details of a transaction. Raises the same errors as `get`."""
         return self.stored.details(number, self.require(number))
 
     def options(self, number: int) -> CallbackOptions:
@@ -64,7 +64,7 @@ class TransactionReads:
         return options if plan is None else plan.callback_options(options)
 
     def get_lost(self, number: int) -> TransactionView:
-        """Return what the backup knew about a transaction that was open at the time."""
+        """Return a transaction that was open at the backup, as of that time."""
         bare = Transaction((), "on_request", None, None, 0, 0, None, key=self.lost[number].key)
         details = self.stored.details(number, self.progress.interrupted.get(number) or bare)
         return lost_view_of(number, details, self._store.time)

@@ -104,7 +104,7 @@ class Transaction(Record, frozen=True):
         return TransactionAnswer(number, self.state, self.decision, self.reason, self.failed)
 
     def object_bytes(self) -> int:
-        """Return the memory of the objects whose number varies, for the budget."""
+        """Return the bytes that the budget charges for names, participants and guards."""
         names = 100 * (self.key is not None) + 150 * (self.named is not None)
         return names + 100 * len(self.participants) + 150 * len(self.guards)
 

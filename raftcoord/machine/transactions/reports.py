@@ -20,7 +20,7 @@ from raftcoord.machine.transactions.transactions import Transactions
 
 
 class Reports(Resource):
-    """Handlers that record failures, and abort a transaction whose vote has no attempt left."""
+    """Handlers that record failures, and abort a transaction after its last vote attempt."""
 
     def __init__(self, store: Store, transactions: Transactions) -> None:
         self._store = store

@@ -44,7 +44,7 @@ def current_step(record: Transaction) -> str | None:
 
 
 def reached(record: Transaction, order: Order) -> list[str]:
-    """Return the participants whose predecessors voted commit. No other can have been requested."""
+    """Return the participants that may have been requested: all predecessors voted commit."""
     names = record.names()
     if order.predecessors is not None:
         done = {item.name for item in record.participants if item.vote == "commit"}

@@ -208,3 +208,14 @@ def test_page_is_bounded_in_bytes() -> None:
     views, cursor = listing.page(transactions)
     assert len(views) == cursor == 17
     assert listing.page(transactions, prefix="none") == ([], 17)
+
+
+def test_full_budget_accepts_the_submit_of_a_prepared_transaction() -> None:
+    driver, tcc = Fast(), c.BeginDtm("g", "tcc", False)
+    driver.do(tcc)
+    driver.do(c.RegisterDtmBranch("g", DTM.branches[0]))
+    for _ in range(20):
+        run(driver, key=None, meta={"cart": "x" * 65_000})
+    driver.do(c.SetBudget({"transactions": bounds.MEMORY_LIMIT_MIN}))
+    assert isinstance(driver.do(replace(tcc, gid="other")), LimitReached)
+    assert driver.do(replace(tcc, submit=True)).decision == "commit"

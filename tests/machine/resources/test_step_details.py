@@ -18,7 +18,7 @@ UNAVAILABLE = c.AttemptReport(503, "try later")
 
 
 class Sagas(Driver):
-    """Machine at the newest feature level, whose indexes are checked after each command."""
+    """Machine at the newest feature level that checks its indexes after each command."""
 
     def __init__(self, level: int = c.LEVELS.highest) -> None:
         super().__init__()
