@@ -47,6 +47,7 @@ nav:
       - configuration.md
       - operate.md
       - monitoring.md
+      - capacity.md
       - security.md
       - proxies.md
       - failures.md
