@@ -331,6 +331,7 @@ async def test_unsupported_and_invalid_requests_name_the_cause(dtm: Dtm) -> None
 async def test_limits_reject_growth_but_no_decision(dtm: Dtm) -> None:
     await dtm.call("prepare", "tcc")
     assert await dtm.register(0, data="x" * 100_000) == 200
+    await dtm.call("prepare", "msg", 1, gid="message", **CHECK)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(bounds, "MEMORY_LIMIT_MIN", 1)
         await dtm.submit(SetBudget({"transactions": 100_000}))
@@ -338,8 +339,9 @@ async def test_limits_reject_growth_but_no_decision(dtm: Dtm) -> None:
         assert await dtm.call("submit", "msg", gid="other") == 429
         patch.setattr(bounds, "DTM_BRANCHES", 1)
         assert await dtm.register(1) == 400
-        assert await dtm.call("submit", "tcc") == 200
-    assert await dtm.after() == "do0 succeed"
+        assert await dtm.call("submit", "tcc", wait_result=True) == 200
+        assert await dtm.call("submit", "msg", 1, gid="message") == 200
+    assert await dtm.after() == "do0 do1 succeed"
     assert dtm.machine.transactions.bytes > 100_000
 
 

@@ -1,4 +1,4 @@
-"""What a gid does after its transaction has ended: within its retention, shrunk, and afterwards."""
+"""Requests for the gid of a finished transaction: within its retention, shrunk, and afterwards."""
 
 import asyncio
 
