@@ -132,12 +132,28 @@ groups:
           what_to_do: "`raftcoord tx ls --state open` (or committed, undoing) shows the errors. Open sagas abort at their timeout."
 
       - alert: RaftcoordTransactionsNearLimit
-        expr: max by (job) (raftcoord_transaction_bytes / raftcoord_transaction_limit_bytes) > 0.8
+        expr: max by (job) (raftcoord_transaction_bytes / raftcoord_transaction_limit_bytes) > 0.8 or max by (job) (raftcoord_memory_low{feature="transactions"}) == 1
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "Transactions use over 80 % of their size limit, at which new sagas and messages get status 429."
-          what_to_do: "raftcoord_transactions shows the state that grows. For `over`, shorten the clients' `retention`; otherwise repair the participants."
+          summary: "Transactions are running out of space. New ones will get status 429."
+          what_to_do: "raftcoord_transactions shows the state that grows. For `over`, shorten the clients' `retention`; otherwise repair the participants. `raftcoord budget` shows the time left and the limits."
+
+      - alert: RaftcoordMemoryLow
+        expr: max by (job, feature) (raftcoord_memory_low{feature!="transactions"}) == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "The feature {{ $labels.feature }} of {{ $labels.job }} is running out of space. New records will get status 429."
+          what_to_do: "`raftcoord budget` shows the time left and the largest owner. Stop that owner, or raise the limit with `raftcoord budget set`."
+
+      - alert: RaftcoordHasNoMemoryBudget
+        expr: min by (job) (raftcoord_memory_budget_bytes and raftcoord_level >= 4) == +Inf
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "Nothing keeps the state of {{ $labels.job }} from outgrowing the memory of its nodes."
+          what_to_do: "Run `raftcoord budget set --memory SIZE`."
 
       - alert: RaftcoordTransactionsLost
         expr: max by (job) (raftcoord_transactions{state="lost"}) > 0

@@ -15,6 +15,7 @@ from raftcoord import __version__
 
 COMMANDS = {
     "access": ("access", "Manage identities, roles and credentials."),
+    "budget": ("budget", "Show the use of the memory budget, or change its limits."),
     "certs": ("certs", "Create certificates for development."),
     "cluster": ("members", "Show and remove members, or transfer leadership."),
     "election": ("views", "Inspect elections, or depose a leader."),
@@ -82,7 +83,8 @@ class Commands(click.Group):
             else:
                 names.append(word)
                 command = command.get_command(context, word)
-        if command is None or isinstance(command, click.Group):
+        needs_command = isinstance(command, click.Group) and not command.invoke_without_command
+        if command is None or needs_command:
             options = []  # click then shows help, or reports the unknown command
         return super().parse_args(context, [*names, *options, *rest])
 

@@ -65,7 +65,7 @@ def show_cluster(client: Client, as_json: bool) -> None:
 def _print_health(found: dict[str, Any]) -> None:
     if found.get("tolerated_failures", -1) >= 0:  # older nodes omit it
         echo(f"Voters that can fail without stopping writes: {found['tolerated_failures']}")
-    for problem in found["problems"]:
+    for problem in (*found["problems"], *found.get("warnings", ())):
         echo(f"! {problem}")
     for name, reason in found["unanswered"].items():
         warn(f"the problems that only {name} knows are missing: {reason}")

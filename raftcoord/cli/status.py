@@ -77,7 +77,9 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
     }
     show(found, as_json, columns)
     if not as_json:
-        for problem in distinct_problems(text for one in found for text in one.get("problems", ())):
+        kinds = ("problems", "warnings")
+        texts = (text for kind in kinds for one in found for text in one.get(kind, ()))
+        for problem in distinct_problems(texts):
             echo(f"! {problem}")
     if not any(map(_can_serve, found)):
         if refusals := [error for error in errors if isinstance(error, CallerError)]:
@@ -93,7 +95,11 @@ def _health(read: Callable[[str, str], Any], url: str) -> dict[str, Any]:
         raise
     except RaftcoordError as error:  # the caller may lack the permission
         return {"problem": f"its problems are unknown: {error.detail}"}
-    return {"problems": view["problems"], "tolerated_failures": view.get("tolerated_failures")}
+    return {
+        "problems": view["problems"],
+        "warnings": view.get("warnings", []),  # older nodes omit these two
+        "tolerated_failures": view.get("tolerated_failures"),
+    }
 
 
 def _can_serve(record: dict[str, Any]) -> bool:

@@ -8,6 +8,7 @@ from raftcoord.server.context import AppContext
 from raftcoord.server.handling.router import Router
 from raftcoord.server.routes import (
     access,
+    budget,
     cluster,
     console,
     elections,
@@ -28,6 +29,7 @@ from raftcoord.server.routes.dtm import handlers as dtm
 _WITHOUT_SIMPLE = (
     *status.ROUTES,
     *cluster.ROUTES,
+    *budget.ROUTES,
     *access.ROUTES,
     *sessions.ROUTES,
     *multi_locks.ROUTES,

@@ -35,6 +35,7 @@ from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import Response
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Surveyor
+from raftcoord.server.operations.capacity import Capacity
 from raftcoord.server.operations.expiry import Expiry
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
@@ -84,6 +85,7 @@ class AppContext:
         health: ages at which problems are reported.
         dtm: defaults for dtm transactions.
         surveyor: finds the owed handoffs and the failing callbacks.
+        capacity: estimates how long the memory budget lasts.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
     """
 
@@ -107,6 +109,7 @@ class AppContext:
     health: HealthConfig = field(default_factory=HealthConfig)
     dtm: DtmConfig = field(default_factory=DtmConfig)
     surveyor: Surveyor = field(default_factory=Surveyor)
+    capacity: Capacity = field(default_factory=Capacity)
 
     @property
     def machine(self) -> Machine:

@@ -28,6 +28,7 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
+from raftcoord.server.operations.capacity import Capacity
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
 from raftcoord.server.operations.collector import limit_passes, loading
 from raftcoord.server.operations.leader_duties import (
@@ -264,6 +265,7 @@ class Process:
         )
         self.members = Members(self.node, self.gateway)
         self.restarts = Restarts(self.node, self.gateway, environment)
+        self.capacity = Capacity()
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
@@ -287,6 +289,7 @@ class Process:
                 extra_problems=certificate_health.problems,
                 expiries=certificate_health.expiries,
                 health=config.health,
+                capacity=self.capacity,
                 dtm=config.dtm,
                 random_bytes=environment.random_bytes,
             ),
@@ -328,6 +331,7 @@ class Process:
             self.audit.gateway, self.audit.boot = name, boot
             self.audit.client_request_id = self.gateway.client_request_id
         self.gateway.open(self.node, name, boot)
+        self.capacity.open(self.machine, lambda: self.node.status().ready)
         limits, callbacks = self.config.limits, self.config.callbacks
         available = _connection_limit()
         concurrency = callback_concurrency(callbacks, available)
@@ -358,6 +362,7 @@ class Process:
             async with asyncio.timeout(TRANSFER_TIMEOUT):
                 await self.members.transfer(self.restarts.successor)
         self.server.close()
+        self.capacity.close()
         if self.certificates is not None:
             self.certificates.close()
         await self.notifier.close()

@@ -18,6 +18,7 @@ from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.console import FILES
 from raftcoord.server.operations.health import problems
 from raftcoord.testing.node import LocalNode
+from tests.server.operations.test_capacity import every_memory_problem
 from tests.server.operations.test_expiry import every_certificate_problem
 from tests.server.operations.test_health import every_state_problem
 
@@ -76,6 +77,7 @@ def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     }
     found = set()
     others = asyncio.run(every_state_problem()) + every_certificate_problem(tmp_path)
+    others += asyncio.run(every_memory_problem())
     for problem in every_problem() + others:
         matching = [key for key, pattern in patterns.items() if re.fullmatch(pattern, problem)]
         assert matching, problem

@@ -99,9 +99,10 @@ async def node(run: Run) -> None:
     for path in ("/", "/docs", "/openapi.json", "/livez", "/readyz", "/metrics"):
         await limits(run, Call(f"GET {path}"))
     await limits(run, Call("GET /console/{file}", ["console.css"]))
-    for path in ("status", "cluster", "snapshot"):
+    for path in ("status", "cluster", "snapshot", "budget"):
         await limits(run, Call(f"GET /v1/{path}"))
     await limits(run, Call("POST /v1/snapshot/saved"))
+    await limits(run, Call("POST /v1/budget", body={"rings": "1TiB"}), {"rings": "2TiB"})
     await limits(run, Call("GET /v1/watch", query={"since": 0}), {"prefix": LONG_NAME})
 
 

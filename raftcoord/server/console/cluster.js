@@ -21,7 +21,7 @@ export class Cluster {
   show() {
     const { status, cluster } = state;
     if (!status) return h("p", { class: "empty" }, t("loading"));
-    const problems = cluster ? wrong(cluster.problems) : [];
+    const problems = cluster ? wrong([...cluster.problems, ...cluster.warnings]) : [];
     return [
       h(
         "section",

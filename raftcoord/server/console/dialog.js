@@ -21,23 +21,26 @@ export function announce(text) {
  * @param what.title dialog title
  * @param what.text explanation
  * @param what.verb button label
- * @param what.run performs the action. Its result is announced; an error is shown in the dialog.
+ * @param what.field label of a text field, if the action needs a value
+ * @param what.run performs the action with that value. Its result is announced; an error is shown
+ *   in the dialog.
  */
 export function confirm(what) {
-  asked = { ...what, busy: false, error: null };
+  asked = { ...what, value: "", busy: false, error: null };
   show();
   dialog.showModal();
-  dialog.querySelector("[value=no]").focus();
+  dialog.querySelector(what.field ? "input" : "[value=no]").focus();
 }
 
 function show() {
-  const { title, text, verb, busy, error } = asked;
+  const { title, text, field, verb, busy, error } = asked;
   dialog.setAttribute("aria-labelledby", "dialog-title");
   dialog.setAttribute("aria-describedby", "dialog-text");
   draw(
     dialog,
     h("h2", { id: "dialog-title" }, title),
     h("p", { id: "dialog-text" }, text),
+    field && input(asked),
     error && h("p", { class: "refusal", role: "alert" }, error),
     h(
       "div",
@@ -52,12 +55,28 @@ function show() {
   );
 }
 
+function input(mine) {
+  const props = {
+    value: mine.value,
+    spellcheck: "false",
+    autocomplete: "off",
+    oninput: (event) => {
+      mine.value = event.target.value;
+      show();
+    },
+    onkeydown: (event) => {
+      if (event.key === "Enter" && !event.isComposing && !mine.busy) go();
+    },
+  };
+  return h("label", { class: "filter" }, h("span", null, mine.field), h("input", props));
+}
+
 async function go() {
   const mine = asked;
   mine.busy = true;
   show();
   try {
-    const notice = await mine.run();
+    const notice = await mine.run(mine.value);
     if (asked === mine) dialog.close();
     announce(notice);
     mine.done?.();

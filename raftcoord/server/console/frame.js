@@ -6,7 +6,7 @@ import { state } from "./state.js";
 import { changeLanguage, number, say, t } from "./texts.js";
 
 const MAKE = "raftcoord access credential NAME";
-const SECTIONS = ["", "locks", "elections", "rings", "transactions", "sessions", "api"];
+const SECTIONS = ["", "locks", "elections", "rings", "transactions", "sessions", "capacity", "api"];
 
 /** Render the header above the section `shown`. `changed` redraws the page. */
 export function top(shown, changed) {

@@ -69,6 +69,26 @@ const SENTENCES = [
     "nearly-full",
     /^transactions use (\d+) % of their size limit, at which new ones are rejected: repair failing participants, or shorten the retention$/,
   ],
+  [
+    "memory-low",
+    /^(.+) use (\d+) % of their space; new ones can be rejected from (\d+) % on: `raftcoord budget` shows the largest owner, and `(.+)` raises the limit$/,
+  ],
+  [
+    "memory-filling",
+    /^(.+) use (\d+) % of their space; at the recent growth, the rest lasts for (.+): `raftcoord budget` shows the largest owner, and `(.+)` raises the limit$/,
+  ],
+  [
+    "memory-full",
+    /^(.+) use (\d+) % of their space; new ones can be rejected now: `raftcoord budget` shows the largest owner, and `(.+)` raises the limit$/,
+  ],
+  [
+    "no-budget",
+    /^the cluster has no memory budget, so its state can outgrow the nodes' memory: set one with `(.+)`$/,
+  ],
+  [
+    "above-default-budget",
+    /^the state has outgrown the default memory budget, and the cluster has none: set one with `(.+)`$/,
+  ],
   ["no-backup", /^no backup is recorded: run `(.+)`, and check its schedule$/],
   ["old-backup", /^no backup has been saved for (.+): run `(.+)`, and check its schedule$/],
 ];
@@ -80,7 +100,8 @@ export function wrong(problems) {
       const found = pattern.exec(printable(problem)); // `.` matches no line separator
       if (found && has(`wrong.${key}`)) {
         const [, a, b, c, d, e] = found;
-        return t(`wrong.${key}`, { a, b, c, d, e });
+        const subject = key.startsWith("memory-") ? t(`feature.${a.split(" ")[0]}`) : a;
+        return t(`wrong.${key}`, { a: subject, b, c, d, e });
       }
     }
     return problem;

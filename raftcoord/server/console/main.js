@@ -1,5 +1,6 @@
 // Entry point of the console. Polls the node every two seconds, and immediately after an event.
 
+import { Capacity } from "./capacity.js";
 import { Cluster } from "./cluster.js";
 import { announce } from "./dialog.js";
 import { draw, h } from "./dom.js";
@@ -28,6 +29,7 @@ const views = Object.fromEntries(
     rings: Rings,
     transactions: Transactions,
     sessions: Sessions,
+    capacity: Capacity,
   }).map(([name, View]) => [name, new View((read = true) => (read ? refresh() : render()))]),
 );
 let from = null;

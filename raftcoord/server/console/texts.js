@@ -65,6 +65,13 @@ export function duration(seconds) {
   return t("days", { d: Math.floor(hours / 24), n: hours % 24 });
 }
 
+/** Format a number of bytes. */
+export function size(bytes) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = units.findLastIndex((_, place) => place === 0 || bytes >= 1024 ** place);
+  return `${number(bytes / 1024 ** power, 1)} ${units[power]}`;
+}
+
 /** Format a latency. */
 export function latency(seconds) {
   return seconds < 1

@@ -182,7 +182,7 @@ def _required_permission(route: Route, request: Request) -> Need | None:
     Returns None if any identity may send the request, or if its command determines the permission.
     """
     kind = _kind(route.path)
-    if kind in ("cluster", "metrics"):
+    if kind in ("cluster", "budget", "metrics"):
         return Need("read" if route.method == "GET" else "admin", "cluster")
     if kind in ("stream", "lock", "transaction") or route.path == "/v1/access":
         return None

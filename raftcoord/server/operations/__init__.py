@@ -3,6 +3,7 @@
 - `metrics`, `request_metrics`: Prometheus metrics.
 - `health`: the problems reported by /v1/cluster.
 - `backlog`: owed handoffs, failing callbacks and the backup's age, for problems and metrics.
+- `capacity`: how long the memory budget lasts, and when to warn.
 - `request_log`, `traces`: slow and failed requests, and OpenTelemetry spans.
 - `audit`, `audit_file`: the audit log.
 - `certificates`, `expiry`: loading and reloading of TLS certificates, and their expiry dates.

@@ -25,6 +25,7 @@ from raftcoord.commands import (
     RaiseLevel,
     Replayed,
     Reply,
+    SetBudget,
 )
 from raftcoord.commands.access import (
     BeginAccess,
@@ -89,6 +90,7 @@ class Audit:
                     revision=index,
                     **self._request_ids(own),
                     key=None if envelope.key is None else envelope.key.name,
+                    **(msgspec.structs.asdict(command) if isinstance(command, SetBudget) else {}),
                 )
         for event in applied.events:
             if event.kind in _WAIT_ENDING_EVENTS:
@@ -192,6 +194,8 @@ def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -
     named = [f"{kind}/{name}" for verb, kind, name in command.needs() if name and verb != "read"]
     if named:
         return named
+    if isinstance(command, SetBudget):
+        return ["budget"]
     if isinstance(command, PutRole | DeleteRole):
         return [f"roles/{command.name}"]
     if isinstance(command, PutIdentity | DeleteIdentity):

@@ -7,22 +7,29 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Final, Protocol
 
-from raftcoord.commands import BACKUPS_RECORDED, Kind, bounds
+from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, Kind, bounds
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
+from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.config import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, backup_age
+from raftcoord.server.operations.capacity import (
+    NEARLY_FULL,
+    Capacity,
+    describe,
+    duration,
+    shortages,
+)
 from raftcoord.server.operations.members import members_of
 
 HIDDEN: Final = "(hidden)"
 """Replacement for a name that the caller has no permission to read."""
-NEARLY_FULL: Final = 0.8
-"""Share of the transactions' size limit above which it is reported."""
+_SET_ONE: Final = "set one with `raftcoord budget set --memory SIZE`"
 
 MayRead = Callable[[Kind, str], bool]
 """Returns whether the caller may read the resources of a kind with a name ("" for all)."""
@@ -41,6 +48,8 @@ class HealthSources(Protocol):
     def gateway(self) -> Gateway: ...
     @property
     def health(self) -> HealthConfig: ...
+    @property
+    def capacity(self) -> Capacity: ...
 
 
 def problems_of(
@@ -55,7 +64,17 @@ def problems_of(
         *_handoff_problems(backlog.handoffs, may_read),
         *_callback_problems(backlog.failures, may_read),
         *_transaction_problems(context),
+        *memory_problems(context),
         *_backup_problems(machine, context.health.max_backup_age),
+    ]
+
+
+def warnings_of(machine: Machine) -> list[str]:
+    """Return advice that is no problem yet: an upgrade or a restore leaves a healthy cluster."""
+    if machine.level < BUDGETED or machine.budget.is_chosen:
+        return []
+    return [
+        f"the cluster has no memory budget, so its state can outgrow the nodes' memory: {_SET_ONE}"
     ]
 
 
@@ -152,7 +171,7 @@ def _handoff_problems(handoffs: Handoffs, may_read: MayRead) -> Iterator[str]:
         # Ending the session of a process that still serves the keys would give them two owners.
         yield (
             "member {} (session {}) of ring {} has owed a handoff".format(*names)
-            + f" for {_duration(seconds)}, and the keys that it lost have no owner: repair or stop"
+            + f" for {duration(seconds)}, and the keys that it lost have no owner: repair or stop"
             " its process; end its session only after the process has stopped"
         )
     if handoffs.overdue > len(listed):
@@ -178,7 +197,7 @@ def _transaction_problems(context: HealthSources) -> Iterator[str]:
         if 0 < context.health.max_transaction_age < (age := ages.longest(state)):
             condition = "open" if state == "open" else f"{state} and unacknowledged"
             yield (
-                f"transaction {ages.oldest(state)} has been {condition} for {_duration(age)}:"
+                f"transaction {ages.oldest(state)} has been {condition} for {duration(age)}:"
                 f" `raftcoord tx ls --state {state}` shows what it and any others wait for"
             )
     if lost := transactions.count_of("lost"):
@@ -186,7 +205,19 @@ def _transaction_problems(context: HealthSources) -> Iterator[str]:
             f"transactions that a restore interrupted: {lost}; list them with"
             " `raftcoord tx ls --state lost`, finish or undo each by hand, then forget it"
         )
-    if (used := transactions.progress.bytes / bounds.TRACKED_BYTES) > NEARLY_FULL:
+
+
+def memory_problems(context: HealthSources) -> Iterator[str]:
+    """Yield a problem for each limit on memory that is nearly reached."""
+    machine = context.machine
+    if machine.level >= BUDGETED:
+        yield from map(describe, shortages(context.capacity.outlooks(machine)))
+        if warnings_of(machine) and machine.budget.used > bounds.MEMORY_LIMITS[MEMORY]:
+            yield (
+                "the state has outgrown the default memory budget, and the cluster has none:"
+                f" {_SET_ONE}"
+            )
+    elif (used := machine.transactions.bytes / bounds.TRACKED_BYTES) > NEARLY_FULL:
         yield (
             f"transactions use {used * 100:.0f} % of their size limit, at which new ones are"
             " rejected: repair failing participants, or shorten the retention"
@@ -196,13 +227,5 @@ def _transaction_problems(context: HealthSources) -> Iterator[str]:
 def _backup_problems(machine: Machine, max_age: float) -> Iterator[str]:
     age = backup_age(machine)
     if 0 < max_age < age and machine.level >= BACKUPS_RECORDED:
-        fact = "is recorded" if age == inf else f"has been saved for {_duration(age)}"
+        fact = "is recorded" if age == inf else f"has been saved for {duration(age)}"
         yield f"no backup {fact}: run `raftcoord snapshot save`, and check its schedule"
-
-
-def _duration(seconds: float) -> str:
-    """Format a duration in the largest unit of which it has at least two."""
-    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"

@@ -15,14 +15,16 @@ from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from raftcoord.commands import bounds
+from raftcoord.commands import BUDGETED, bounds
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
+from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, Surveyor, backup_age
+from raftcoord.server.operations.capacity import Outlook, shortages
 from raftcoord.server.operations.expiry import FILES, Expiry
 from raftcoord.server.operations.health import (
     HealthSources,
@@ -117,6 +119,7 @@ class _NodeCollector(Collector):
         yield from _members(status)
         yield from _waiting(self._context, status)
         yield from _state(self._context)
+        yield from _memory(self._context)
         yield from _transactions(self._context)
         yield from _callbacks(self._context, self._backlog.failures)
         yield from _handoffs(self._backlog.handoffs)
@@ -240,6 +243,36 @@ def _state(context: MetricSources) -> Iterator[Metric]:
     yield _gauge("alarms", "Retained alarms for entries that hit a bug", len(machine.alarms))
 
 
+def _memory(context: MetricSources) -> Iterator[Metric]:
+    """Yield the use of the memory budget. A limit or a time that does not exist is infinite."""
+    machine = context.machine
+    is_budgeted, outlooks = machine.level >= BUDGETED, context.capacity.outlooks(machine)
+    budget = machine.budget.limit(MEMORY) if is_budgeted else None
+    yield _gauge("memory_budget_bytes", "Limit for the whole replicated state", budget or inf)
+    low = shortages(outlooks)
+    gauges: dict[str, tuple[str, Callable[[Outlook], float | None]]] = {
+        "used_bytes": ("Counted size of a feature's records", lambda it: it.usage.used),
+        "limit_bytes": ("A feature's own limit", lambda it: it.usage.limit),
+        "free_bytes": ("Space left under its limit and the budget", lambda it: it.usage.free),
+        "rows": ("Rows in a feature's tables", lambda it: it.usage.rows),
+        "left_seconds": ("Estimated time until rejections can begin", lambda it: it.seconds_left),
+        "low": ("1 if /v1/cluster reports the feature as low on memory", lambda it: it in low),
+    }
+    for name, (description, value_of) in gauges.items():
+        gauge = _labelled(f"memory_{name}", description, "feature")
+        for outlook in outlooks:
+            value = value_of(outlook)
+            gauge.add_metric((outlook.usage.name,), inf if value is None else value)
+        yield gauge
+    size = machine.transactions.bytes
+    space: float = bounds.TRACKED_BYTES
+    if is_budgeted:
+        (usage,) = (it.usage for it in outlooks if it.usage.name == "transactions")
+        space = inf if usage.free is None else min(size + usage.free, usage.limit or inf)
+    yield _gauge("transaction_bytes", "Counted size of the transactions", size)
+    yield _gauge("transaction_limit_bytes", "Space for transactions", space)
+
+
 def _transactions(context: MetricSources) -> Iterator[Metric]:
     transactions = context.machine.transactions
     counts = transactions.count()
@@ -255,8 +288,6 @@ def _transactions(context: MetricSources) -> Iterator[Metric]:
     for state in LISTED:
         ages.add_metric((state,), context.gateway.ages.longest(state))
     yield ages
-    yield _gauge("transaction_bytes", "Size of the stored transactions", transactions.bytes)
-    yield _gauge("transaction_limit_bytes", "Size that rejects new ones", bounds.TRACKED_BYTES)
 
 
 def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:

@@ -13,7 +13,12 @@ from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.router import Route
-from raftcoord.server.operations.health import is_cut_off, problems_of, tolerated_failures
+from raftcoord.server.operations.health import (
+    is_cut_off,
+    problems_of,
+    tolerated_failures,
+    warnings_of,
+)
 from raftcoord.server.operations.members import Members, members_of
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
@@ -60,6 +65,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
         ],
         "tolerated_failures": tolerated_failures(status),
         "problems": problems_of(context, backlog, may_read),
+        "warnings": warnings_of(context.machine),
     }
     return Response(view, status.revision, headers=NO_STORE)
 

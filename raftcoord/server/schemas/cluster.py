@@ -96,7 +96,8 @@ class Cluster(TypedDict):
 
     `cut_off` is true if the node cannot reach a majority of the voters, and so does not know
     whether the others have a leader. `tolerated_failures` is the number of voters that can still
-    fail without stopping writes; it is negative if a majority is missing.
+    fail without stopping writes; it is negative if a majority is missing. `warnings` are advice for
+    a healthy cluster.
     """
 
     cluster: str
@@ -109,6 +110,7 @@ class Cluster(TypedDict):
     members: list[ClusterMember]
     tolerated_failures: int
     problems: list[str]
+    warnings: list[str]
 
 
 class BackupRecorded(TypedDict):

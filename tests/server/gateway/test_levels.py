@@ -47,3 +47,14 @@ async def test_a_request_waits_for_the_level_of_a_new_cluster(server: Harness) -
         await until(lambda: begun.done() or server.gateway.reads.awaits_revision())
         raise_level(server)
         assert (await begun).status == 200
+
+
+@in_loop
+async def test_the_budget_cannot_be_set_below_its_level(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcoord.server.context.LEVEL_WAIT", 0.01)
+    async with served(server=server):
+        problem = (await server.post("/v1/budget", {"memory": "2GiB"})).json()
+        assert problem["type"] == "upgrade-unfinished"
+        assert not (await server.get("/v1/budget")).json()["enforced"]

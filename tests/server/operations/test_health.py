@@ -259,8 +259,10 @@ async def every_state_problem() -> list[str]:
         clock.now += 3_600
         degraded = replace(status(), peers={"n2": member(), "n3": DOWN})
         configure(server, health=HealthConfig(max_backup_age=1), status=lambda: degraded)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(bounds, "TRACKED_BYTES", server.machine.transactions.progress.bytes)
-            found = await problems(server)
+        found = await problems(server)
         apply(server, RecordBackup(0))
-        return found + await problems(server)
+        found += await problems(server)
+    async with served() as server:  # below level 4, where transactions have a fixed limit
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(server.machine.transactions.progress), "bytes", bounds.TRACKED_BYTES)
+            return found + await problems(server)

@@ -1,0 +1,142 @@
+"""/v1/budget: the memory budget, its use, and changes to its limits."""
+
+import re
+from decimal import Decimal
+from typing import Annotated, Final
+
+from raftcoord.commands import BUDGETED, BudgetSet, Kind, Need, SetBudget, bounds
+from raftcoord.errors import Malformed
+from raftcoord.machine.access.access import Access
+from raftcoord.machine.budget import MEMORY, NAMES
+from raftcoord.machine.requests.lanes import lane_owner
+from raftcoord.server.context import READ_PARAMS, AppContext, read, to_response
+from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
+from raftcoord.server.operations.capacity import Outlook
+from raftcoord.server.operations.health import memory_problems, warnings_of
+from raftcoord.server.routes import declare
+from raftcoord.server.schemas import budget as schemas
+
+_DEFAULT: Final = "default"
+_SIZES: Final = "1 MiB to 1 TiB, in bytes or with a unit such as 2GiB or 300MB; none; default"
+_SIZE: Final = re.compile(r"([0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})\s*(?:([kmgt])(i?b?)|b?)")
+_NAMED_OWNERS: Final[dict[str, Kind]] = {"slots": "once", "rings": "rings"}
+"""Features whose owners are resources of a kind. The owners of the others are identities."""
+
+
+def _size(field: str, value: int | str) -> int | str:
+    """Return a limit in bytes, 0 for none, or `_DEFAULT`. Raises Malformed.
+
+    MB is decimal and MiB binary, as in the configuration. A bare M is binary, as in Docker.
+    """
+    text = str(value).strip().lower()
+    if text == _DEFAULT:
+        return text
+    if found := _SIZE.fullmatch("0" if text == "none" else text):
+        number, prefix, suffix = Decimal(found[1]), found[2], found[3]
+        unit = (1_000 if suffix == "b" else 1_024) ** ("kmgt".index(prefix) + 1) if prefix else 1
+        if not number or bounds.MEMORY_LIMIT_MIN <= number * unit <= bounds.MEMORY_LIMIT_MAX:
+            return int(number * unit)
+        shown = f"{int(number * unit):,} bytes"
+    else:
+        shown = repr(str(value)[: fields.MAX_QUOTED])
+    raise Malformed(f"{field} is {shown}; allowed: {_SIZES}", field=field, allowed=_SIZES)
+
+
+_Limit = Annotated[int | str | None, fields.Allowed(_SIZES, _size)]
+
+
+class _Settings(Fields):
+    memory: _Limit = None
+    idempotency: _Limit = None
+    slots: _Limit = None
+    transactions: _Limit = None
+    locks: _Limit = None
+    sessions: _Limit = None
+    rings: _Limit = None
+    shrink: Annotated[
+        bool | None, fields.Allowed("true lets the oldest finished transactions shrink")
+    ] = None
+
+
+async def get_budget(context: AppContext, request: Request) -> Response:
+    """Get the memory budget, and each feature's limit, use and estimated time left."""
+    headers = (await read(context, request.query(*READ_PARAMS), lambda: None)).headers
+    largest = await context.capacity.largest_owners(context.machine)
+
+    def feature(outlook: Outlook) -> schemas.FeatureUsage:
+        usage, left = outlook.usage, outlook.seconds_left
+        owner: schemas.LargestOwner | None = None
+        if usage.name in largest:
+            name, used = largest[usage.name]
+            is_visible = _may_see(context.machine.access, request.caller.identity, usage.name, name)
+            owner = {"name": name if is_visible else None, "used": used}
+        return {
+            "name": usage.name,
+            "used": usage.used,
+            "rows": usage.rows,
+            "limit": usage.limit,
+            "free": usage.free,
+            "largest": owner,
+            "seconds_left": None if left is None else round(left, 3),
+            "low": outlook.is_low,
+        }
+
+    def view() -> schemas.Budget:
+        machine = context.machine
+        is_enforced = machine.level >= BUDGETED
+        return {
+            "enforced": is_enforced,
+            "memory": machine.budget.limit(MEMORY) if is_enforced else None,
+            "used": machine.budget.used,
+            "shrink": machine.budget.shrinks,
+            "features": [feature(outlook) for outlook in context.capacity.outlooks(machine)],
+            "problems": list(memory_problems(context)),
+            "warnings": warnings_of(machine),
+        }
+
+    return Response(*context.gateway.reads.stale(view), headers=NO_STORE + headers)
+
+
+def _may_see(access: Access, identity: str, feature: str, owner: str) -> bool:
+    """Return whether a caller could also learn the name of an owner from other routes."""
+    if not access.begun:
+        return True
+    if feature in _NAMED_OWNERS:
+        return access.allows(identity, Need("read", _NAMED_OWNERS[feature], owner))
+    return owner in (identity, lane_owner(identity)) or access.allows(identity, Need("admin", "*"))
+
+
+def set_budget(context: AppContext, request: Request, body: _Settings) -> SetBudget:
+    """Change the memory budget or the limits of features. Omitted settings stay as they are."""
+    given = {name: limit for name in NAMES if (limit := getattr(body, name)) is not None}
+    limits = {name: None if limit == _DEFAULT else limit for name, limit in given.items()}
+    return SetBudget(limits, body.shrink)
+
+
+def _changed(context: AppContext, request: Request, result: CommandResult) -> Response:
+    budget = context.machine.budget
+    used = {MEMORY: budget.used, **{usage.name: usage.used for usage in budget.usage()}}
+
+    def render(reply: BudgetSet) -> schemas.BudgetChanged:
+        return {
+            "limits": {name: reply.limits.get(name) for name in NAMES},
+            "shrink": reply.shrink,
+            "exceeded": [
+                {"name": name, "limit": limit, "used": used[name]}
+                for name, limit in reply.limits.items()
+                if used[name] > limit
+            ],
+        }
+
+    return to_response(result, render)
+
+
+ROUTES = (
+    Route("GET", "/v1/budget", get_budget, schemas.Budget, query=READ_PARAMS),
+    declare.write("POST", "/v1/budget", set_budget, schemas.BudgetChanged, respond=_changed),
+)
