@@ -4,7 +4,7 @@ The server validates requests against them. The state machine rechecks those tha
 """
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, compress, islice, repeat
 from typing import Any, Final
 
 import msgspec
@@ -158,6 +158,8 @@ def meta_problem(meta: dict[str, Any], limit: int = META_BYTES) -> str | None:
 def layers(value: Any) -> Iterator[list[Any]]:
     """Yield the lists and dicts in a value, one level of nesting at a time."""
     found = [value]
-    while found := [item for item in found if isinstance(item, _CONTAINERS)]:
+    # Mostly in C: the `meta` of a transaction can have 65,000 containers.
+    while found := list(compress(found, map(isinstance, found, repeat(_CONTAINERS)))):
         yield found
-        found = [item for one in found for item in (one.values() if type(one) is dict else one)]
+        contents = (one.values() if type(one) is dict else one for one in filter(None, found))
+        found = list(chain.from_iterable(contents))

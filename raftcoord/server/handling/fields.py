@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
-from msgspec import Meta, json
+from msgspec import Meta
 
 from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
@@ -18,6 +18,7 @@ Id = Annotated[int, Meta(ge=0, le=MAX_ID)]
 """An id or token in a request body, limited to the range that the log can store."""
 MAX_QUOTED = 40
 """Maximum number of characters of an invalid value that an error quotes."""
+_JSON_TYPES = {dict, list, str, int, float, bool, type(None)}
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
 """Tolerance in milliseconds for the floating-point error of decimal seconds."""
@@ -195,10 +196,18 @@ def bad_value(field: str, problem: str, kind: str, limit: int) -> Malformed:
 
 def _is_json(value: Any) -> bool:
     """Return False for values that only MessagePack has: non-string keys, bytes, times, NaN."""
-    try:  # a round trip in C is several times faster than a walk in Python
-        return bool(json.decode(json.encode(value)) == value)
-    except TypeError:
-        return False
+    items = [value]
+    for layer in bounds.layers(value):
+        for container in filter(None, layer):
+            if type(container) is dict:
+                if not set(map(type, container)) <= {str}:
+                    return False
+                items += container.values()
+            else:
+                items += container
+    types = set(map(type, items))
+    floats = [item for item in items if type(item) is float] if float in types else ()
+    return types <= _JSON_TYPES and all(map(math.isfinite, floats))
 
 
 Name = Annotated[str, Allowed(NAME_ALLOWED, name)]
