@@ -255,13 +255,14 @@ def test_options_and_large_meta_reach_the_cluster(
 ) -> None:
     large = "ä" * 30_000
     with db.transaction():
-        postgres.send(db, receiver.urls, meta={"n": large}, retry_interval=timedelta(minutes=1))
-    receiver.add_saga(db, 2, undo="in_order", abort_on=402, headers={"X-Tenant": "7"})
+        message = postgres.send(
+            db, receiver.urls, meta={"n": large}, retry_interval=timedelta(minutes=1)
+        )
+    saga = receiver.add_saga(db, 2, undo="in_order", abort_on=402, headers={"X-Tenant": "7"})
     parts = postgres.recover(raftcoord_client, db)
-    assert [raftcoord_client.transaction_state(one.transaction)["options"] for one in parts] == [
-        {"retry_interval": 60},
-        {"undo": "in_order", "abort_on": [402]},
-    ]
+    states = {one.gid: raftcoord_client.transaction_state(one.transaction) for one in parts}
+    assert states[message]["options"] == {"retry_interval": 60}
+    assert states[saga]["options"] == {"undo": "in_order", "abort_on": [402]}
     assert server.do("table raftcoord.queue") == []
     wait_for(lambda: {*receiver.seen} == {large, 2}, "delivery")
     with pytest.raises(TypeError, match="unknown option undo="):
