@@ -147,6 +147,12 @@ MUTATIONS = (
         ),
     ),
     _saga(
+        "finished-keys-lost-by-snapshots",
+        "Restoring a snapshot loses the keys of finished transactions, so they can run again.",
+        Edit("machine.transactions.table:TransactionTable.rebuild", "self.finished.named()", "()"),
+        SNAPSHOTS,
+    ),
+    _saga(
         "shrunk-abort-becomes-commit",
         "A shrunk transaction does not keep its decision.",
         Edit(f"{_FINISHED}.shrink", "Remains(record.decision", 'Remains("commit"'),

@@ -46,10 +46,8 @@ CREATIONS = {
 }
 """Event → the feature that has grown."""
 RESERVED_FOR = ("locks", "sessions")
-UNRESERVED = 0.9
+UNRESERVED_PERCENT = 90
 SHARE = 8
-STORED_REPLY = 1_000
-"""Upper bound in bytes on a command's stored reply, which is added after the check."""
 LARGEST_COMMAND = 6_000
 """Upper bound on the bytes that one command of the workloads adds."""
 
@@ -66,10 +64,8 @@ class BudgetModel(Observer):
         self._limits: dict[str, int] = {}
         self._shrinks = False
         self._used: dict[int, int] = {}
-        self._previous = 0
 
     def read(self, entry: Entry) -> None:
-        is_alone, self._previous = entry.last and entry.number != self._previous, entry.number
         self._used[entry.number] = entry.machine.budget.used
         if self._shrinks:
             self.shrinking_until = entry.revision
@@ -87,14 +83,14 @@ class BudgetModel(Observer):
                 raise Violation(BUDGET, f"entry {entry.number} rejects {command} for space")
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature = reply.fields["field"]
-            if is_alone and not self._shrinks and self._room(entry, feature) > LARGEST_COMMAND:
+            if entry.last and not self._shrinks and self._room(entry, feature) > LARGEST_COMMAND:
                 raise Violation(
                     BUDGET, f"entry {entry.number} rejects {feature} despite free space"
                 )
-        elif is_alone and entry.machine.level >= BUDGETED:
+        elif entry.last and entry.machine.level >= BUDGETED:
             for event in entry.events:
                 feature = CREATIONS.get(event.kind)
-                if feature and (room := self._room(entry, feature)) < -STORED_REPLY:
+                if feature and (room := self._room(entry, feature)) < 0:
                     text = f"entry {entry.number} accepts {feature} {-room:.0f} bytes over a limit"
                     raise Violation(BUDGET, text)
 
@@ -105,7 +101,7 @@ class BudgetModel(Observer):
         defaults = bounds.MEMORY_LIMITS if "memory" in self._limits else {}
         budget = self._limits.get("memory") or float("inf")
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
-        usable = budget if feature in RESERVED_FOR else budget * UNRESERVED
+        usable = budget if feature in RESERVED_FOR else budget * UNRESERVED_PERCENT / 100
         held = usage.used  # an upper bound for the owners that the model does not know
         if feature in CREATIONS.values():
             owner = command.name if isinstance(command, ClaimSlot) else entry.envelope.identity
@@ -113,8 +109,8 @@ class BudgetModel(Observer):
         return min(usable - entry.machine.budget.used, own - usage.used) - held / SHARE
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
-        used, counted = machine.budget.used, self._used.get(machine.applied, 0)
-        if used != counted:
+        used, counted = machine.budget.used, self._used.get(machine.applied)
+        if counted not in (None, used):
             text = f"{member} restores entry {machine.applied} with {used} bytes, not {counted}"
             raise Violation(BUDGET, text)
 

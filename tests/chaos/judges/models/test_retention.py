@@ -48,7 +48,8 @@ def test_short_retention_expires_during_a_run(monkeypatch: pytest.MonkeyPatch) -
     expire = Transactions.expire
 
     def seen(self: Transactions, number: int) -> None:
-        gone.append(self.table.rows[number].decision)
+        record = self.stored.get(number)
+        gone.append(record and record.decision)
         expire(self, number)
 
     monkeypatch.setattr(Transactions, "expire", seen)
