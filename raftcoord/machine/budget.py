@@ -36,6 +36,9 @@ RESERVE_PERCENT: Final = 10
 RESERVED_FOR: Final = frozenset(("locks", "sessions"))
 PRESSURE_PERCENT: Final = 75
 """Use of a feature's space from which finished transactions shrink, if the operator allows it."""
+OVERDRAWN_PERCENT: Final = 125
+"""Use of the budget from which votes are stored without their results. Results can make an admitted
+saga 25 times as large, and a node that runs out of memory would lose more."""
 RETRY_AFTER: Final = 60
 """Seconds. Space returns only as records expire or are released."""
 
@@ -107,6 +110,16 @@ class Budget(Resource):
         """Return the bytes that a feature may still take, or None if nothing limits it."""
         tightest = self._tightest(self._store.account(name), name in RESERVED_FOR)
         return None if tightest is None else max(tightest[0], 0)
+
+    def has_used_share(self, name: str, owner: str) -> bool:
+        """Return whether an owner may add no more to a feature."""
+        free = self.free(name)
+        return free is not None and self._store.account(name).by_owner.get(owner, 0) >= SHARE * free
+
+    def is_overdrawn(self) -> bool:
+        """Return whether essential commands have taken the state far beyond the budget."""
+        budget = self.limit(MEMORY)
+        return budget is not None and self.used * 100 > budget * OVERDRAWN_PERCENT
 
     def is_under_pressure(self, name: str) -> bool:
         """Return whether a feature has used `PRESSURE_PERCENT` of the space open to it."""

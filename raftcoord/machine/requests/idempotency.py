@@ -36,6 +36,7 @@ from raftcoord.commands import (
     RefreshLock,
     Replayed,
     Reply,
+    TransactionAnswer,
     bounds,
     decode_reply,
     encode_reply,
@@ -99,7 +100,12 @@ class IdempotencyKeys(Resource):
         self._deadlines = deadlines
         self._replays: dict[type, Replay] = {}
         self.table: PackedTable[int, KeyRecord] = PackedTable(
-            store, "keys", int, KeyRecord, survives_restore=False, cost=Cost(ACCOUNT, 350, _owner)
+            store,
+            "keys",
+            int,
+            KeyRecord,
+            survives_restore=False,
+            cost=Cost(ACCOUNT, 350, lambda _, it: _owner(it.identity, it.name)),
         )
         self.lanes = Lanes(store, deadlines)
         self._numbers: dict[str, int] = store.large_index()
@@ -167,10 +173,10 @@ class IdempotencyKeys(Resource):
                 size=len(answer),
             )
         identity = envelope.identity
+        if envelope.command.priority and self._can_skip(key, envelope, savepoint, reply):
+            return reply
         if position is not None:
             self._advance(identity, position)
-        elif envelope.command.priority and self._can_skip(envelope, savepoint):
-            return reply
         name = qualified(identity, key.name)
         former = self._numbers.get(name)
         if former is not None:  # expired, but not collected yet
@@ -191,16 +197,17 @@ class IdempotencyKeys(Resource):
         if number and (record := self.table[number]).answer:
             self._forget(number, record)
 
-    def _can_skip(self, envelope: Envelope, savepoint: Savepoint) -> bool:
+    def _can_skip(self, key: Key, envelope: Envelope, savepoint: Savepoint, reply: Reply) -> bool:
         """Return whether the key of a command that the budget never rejects can stay unused.
 
-        Renewals and repeated votes could otherwise exceed the budget without bound, and executing
-        them again is harmless. The key of any other command is paid for by the work that it ends.
+        Renewals and repeated votes could otherwise exceed their caller's share without bound, and
+        executing them again is harmless. Any other such command ends work, so it cannot recur.
         """
-        is_harmless = type(envelope.command) in _RENEWALS or (
-            self._store.change_count() == savepoint[0]
-        )
-        return is_harmless and self._store.level >= BUDGETED and self._budget.free(ACCOUNT) == 0
+        store = self._store
+        is_repeat = type(reply) is TransactionAnswer and store.change_count() == savepoint[0]
+        if store.level < BUDGETED or not (is_repeat or type(envelope.command) in _RENEWALS):
+            return False
+        return self._budget.has_used_share(ACCOUNT, _owner(envelope.identity, key.name))
 
     def _arm(self, number: int, ends: int) -> None:
         """Schedule the collection of a key that has its reply."""
@@ -330,9 +337,8 @@ def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[Request
     return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (UNTRACKED,)
 
 
-def _owner(number: int, record: KeyRecord) -> str:
-    is_lane = record.name.startswith(bounds.LANE_PREFIX)
-    return lane_owner(record.identity) if is_lane else record.identity
+def _owner(identity: str, name: str) -> str:
+    return lane_owner(identity) if name.startswith(bounds.LANE_PREFIX) else identity
 
 
 def _with_attempts(record: KeyRecord, attempts: tuple[RequestId, ...]) -> KeyRecord:

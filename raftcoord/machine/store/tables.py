@@ -36,6 +36,8 @@ FREED, MAX_UNFREED = 2_048, 65_536
 """Replaced rows that a commit or pause frees, and that it may leave to later ones. Freeing those of
 the largest entry at once takes 55 ms."""
 
+CHARGED_PER_STEP = 1 << 20
+"""Bytes of loaded rows that one step charges. Counting their objects takes about 3 ms."""
 MINOR_GROWTH = 256
 """Bytes by which a row may grow without counting as added, such as by the id of a retry."""
 
@@ -325,10 +327,13 @@ class Store:
 
     def charge_loaded(self, table: Table[K, R]) -> Iterator[None]:
         """Charge the rows of a table that was loaded from a snapshot, in steps."""
-        rows = iter(table.rows.values())
+        rows, paused_at = iter(table.rows.values()), self.bytes
         for keys, records in table.scan() if table.cost.row else ():
             for key, record, row in zip(keys, records, rows, strict=False):
                 self._charge(table, key, record, table.size(key, row), 1)
+                if self.bytes - paused_at > CHARGED_PER_STEP:
+                    paused_at = self.bytes
+                    yield
             yield
 
     def set(self, rows: dict[K, Any], key: K, value: Any) -> None:

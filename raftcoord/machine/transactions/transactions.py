@@ -29,6 +29,7 @@ from msgspec.structs import replace
 
 from raftcoord.commands import (
     BUDGETED,
+    DROPPED_RESULT,
     AcknowledgeTransaction,
     BeginTransaction,
     CommitTransaction,
@@ -149,6 +150,8 @@ class Transactions(TransactionReads, Resource):
                 raise errors.conflict(number, record, name, given[name])
         offered = command.results or {}
         results = {name: offered[name] for name in votes if name in offered and given[name] is None}
+        if results and self._budget.is_overdrawn() and self._store.level >= BUDGETED:
+            results = dict.fromkeys(results, DROPPED_RESULT)
         if results:
             self.progress.add_results(number, results)
         if command.report is not None and len(votes) == 1:

@@ -159,14 +159,25 @@ def test_retries_are_served_when_full() -> None:
     assert c.decode_reply(cluster.call(release, key="release").answer) == released
 
 
-def test_keyed_renewals_do_not_grow_a_full_state() -> None:
-    cluster = Cluster()
+def test_keyed_renewals_stop_at_the_share_of_their_caller() -> None:
+    cluster = Cluster(idempotency=MIB)
     keepalive = c.KeepAlive((cluster.call(c.OpenSession(HOUR)).id,))
-    cluster.call(keepalive, key="kept")
-    cluster.exhaust()
-    for number in range(5):
+    for number in range(2_600):
         assert isinstance(cluster.call(keepalive, key=f"k{number}"), c.KeptAlive)
-    assert len(cluster.machine.keys.table) == 1
+    assert cluster.machine.budget.free("idempotency") == pytest.approx(MIB / (SHARE + 1), rel=0.05)
+    assert isinstance(cluster.claim("a", None, lane(1)), c.SlotClaimed)
+
+
+def test_results_are_dropped_far_beyond_the_budget() -> None:
+    cluster, result = Cluster(memory=MIB), b"1" * bounds.STEP_RESULT_BYTES
+    begun = [cluster.call(c.BeginTransaction(("a",), HOUR, ask="at_once")) for _ in range(100)]
+    for one in begun:
+        reply = cluster.call(c.VoteTransaction(one.id, {"a": "commit"}, {"a": result}))
+        assert isinstance(reply, c.TransactionAnswer)
+    first, last = (cluster.machine.transactions.get(it.id) for it in (begun[0], begun[-1]))
+    assert first.participants["a"].result == result
+    assert (last.participants["a"].vote, last.participants["a"].result) == ("commit", b"")
+    assert MIB < cluster.machine.budget.used < 1.3 * MIB
 
 
 def test_space_returns_when_slots_expire() -> None:

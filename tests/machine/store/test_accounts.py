@@ -55,6 +55,14 @@ def test_counted_bytes_are_within_a_quarter(case: str, monkeypatch: pytest.Monke
     assert cluster.machine.budget.used == pytest.approx(allocated, rel=0.25)
 
 
+def test_large_payloads_are_charged_in_steps() -> None:
+    cluster, cart = Cluster(), {"lines": [{"id": number} for number in range(5_000)]}
+    for _ in range(8):
+        cluster.call(c.BeginTransaction(("db",), HOUR, meta=cart))
+    store = cluster.machine._store
+    assert sum(1 for _ in store.charge_loaded(store.tables["transactions"])) >= 8
+
+
 def test_snapshot_of_large_rows_loads() -> None:
     class WithBlobs(Machine):
         def __init__(self, *levels) -> None:
