@@ -10,7 +10,7 @@ MAX_SCANNED = 2_000
 """Transactions scanned per page, which takes a few milliseconds."""
 MAX_LISTED = 2_000
 """Participants and guards per page. Each can take a kilobyte."""
-MAX_BYTES = 1 << 20
+MAX_BYTES = 512 << 10
 """MessagePack that a page decodes or shows, after which it ends."""
 
 
