@@ -1,4 +1,4 @@
-"""The table in docs/capacity.md agrees with what the state machine counts."""
+"""The table in docs/capacity.md agrees with the state machine's accounts."""
 
 import re
 from collections.abc import Callable

@@ -25,7 +25,7 @@ _DEFAULT: Final = "default"
 _SIZES: Final = "1 MiB to 1 TiB, in bytes or with a unit such as 2GiB or 300MB; none; default"
 _SIZE: Final = re.compile(r"([0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})\s*(?:([kmgt])(i?b?)|b?)")
 _NAMED_OWNERS: Final[dict[str, Kind]] = {"slots": "once", "rings": "rings"}
-"""Features whose owners are resources of a kind. The owners of the others are identities."""
+"""Resource kind of a feature's owners. All other features are owned by identities."""
 
 
 def _size(field: str, value: int | str) -> int | str:

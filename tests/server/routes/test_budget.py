@@ -1,4 +1,4 @@
-"""/v1/budget, and what clients can still do when the budget is full."""
+"""/v1/budget, and the requests that still work when the budget is full."""
 
 import itertools
 from pathlib import Path
