@@ -5,11 +5,10 @@ traceparent.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from raftcoord.consensus.messages import MAX_MARK
-from raftcoord.server.handling.media import Headers
 
 HEADER: Final = "X-Request-Id"
 TRACE: Final = "traceparent"
@@ -59,9 +58,9 @@ def given_id(headers: Mapping[str, str]) -> str:
     return "" if found is None else found[1]
 
 
-def trace_context(headers: Headers) -> dict[str, str]:
+def trace_context(parent: str, states: Iterable[str]) -> dict[str, str]:
     """Return the valid headers of the client's trace context, to be passed on."""
-    parent, state = headers.get(TRACE, ""), ",".join(headers.getall(TRACE_STATE, ()))
+    state = ",".join(states)
     if not (_TRACE.fullmatch(parent) and parent.isascii() and parent.isprintable()):
         return {}
     has_state = 0 < len(state) <= MAX_TRACE_STATE and state.isascii() and state.isprintable()

@@ -37,7 +37,6 @@ from raftcoord.commands import (
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
-from raftcoord.server.config.config import DtmConfig
 from raftcoord.server.saga_callbacks.dtm import DtmDialect
 from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT, Health, RequestSlots, Ticket
 from raftcoord.server.saga_callbacks.messages import Attempt, NativeDialect, Verdict
@@ -128,7 +127,7 @@ class DecisionNotifier:
         *,
         cluster: str,
         secret: bytes,
-        dtm_timeout: float = DtmConfig.branch_timeout,
+        dtm_timeout: float = BRANCH_TIMEOUT,
     ) -> None:
         self._machine = machine
         self._node = node

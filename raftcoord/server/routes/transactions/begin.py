@@ -23,7 +23,7 @@ from raftcoord.errors import (
 from raftcoord.server.context import (
     AppContext,
 )
-from raftcoord.server.gateway.request_ids import TRACE, trace_context
+from raftcoord.server.gateway.request_ids import TRACE, TRACE_STATE, trace_context
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.fields import Allowed, Milliseconds
 from raftcoord.server.handling.request import Request
@@ -94,7 +94,9 @@ def _options(context: AppContext, request: Request, body: _Begin) -> CallbackOpt
     options = body.options(body.ask, has_urls=bool(body.callbacks))
     is_traced = body.callbacks and context.machine.level >= STEP_DETAILS
     if is_traced and TRACE.title() not in options.headers:
-        options = structs.replace(options, trace=trace_context(request.headers))
+        headers = request.headers
+        trace = trace_context(headers.get(TRACE, ""), headers.getall(TRACE_STATE, ()))
+        options = structs.replace(options, trace=trace)
     # Even default options make the leader reject the command while an older member remains.
     is_large = body.meta is not None and len(msgpack.encode(body.meta)) > bounds.META_BYTES
     return options if is_large or options != CallbackOptions() else None
