@@ -1,13 +1,16 @@
 """Commands for the clients of dtm (docs/dtm.md). Each replies with a `TransactionAnswer`."""
 
 from collections.abc import Iterable
-from typing import ClassVar, Literal
+from typing import ClassVar, Final, Literal
 
 from msgspec import Struct, field, structs
 
 from raftcoord.commands.base import Command, Need
 
 DtmType = Literal["saga", "tcc", "msg"]
+
+BRANCH_TIMEOUT: Final = 3
+"""dtm's default for the seconds to wait for a branch's response."""
 
 
 class DtmBranch(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal
 
-from raftcoord.commands import bounds
+from raftcoord.commands import BRANCH_TIMEOUT, bounds
 from raftcoord.server.addresses import normalize
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.logs import FORMATS, LEVELS
@@ -347,7 +347,7 @@ KEYS = _table(
         "branch_timeout",
         "seconds",
         "time to wait for a branch's response if the client sets no request_timeout",
-        default=3,
+        default=BRANCH_TIMEOUT,
         low=0.001,
         high=bounds.REQUEST_TIMEOUT // 1000,
     ),

@@ -34,6 +34,7 @@ from raftcoord.commands import (
     VoteTransaction,
     bounds,
 )
+from raftcoord.commands.dtm import BRANCH_TIMEOUT
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
