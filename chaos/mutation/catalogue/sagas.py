@@ -37,6 +37,7 @@ MUTATIONS = (
         "failing-undo-blocks",
         "A failing undo blocks those of earlier steps.",
         Edit(f"{_STEPS}:_blocking", "callback.attempts == 0", "True"),
+        _BUSY,
     ),
     _saga(
         "current-step-not-undone",
