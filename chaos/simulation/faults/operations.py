@@ -103,7 +103,7 @@ def low_budget(ctx: FaultContext) -> bool:
     used = {usage.name: usage.used for usage in machine.budget.usage()}.get(
         name, machine.budget.used
     )
-    limit = round(used * rng.uniform(1.0, 1.5)) + 1
+    limit = round(used * rng.uniform(0.7, 1.6)) + 1
     ctx.note(f"{name} to {limit} bytes, of which {used} are used")
     return world.submit(SetBudget(dict.fromkeys(NAMES) | {name: limit}, rng.random() < 0.5))
 

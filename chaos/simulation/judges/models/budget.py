@@ -94,6 +94,11 @@ class BudgetModel(Observer):
                     text = f"entry {entry.number} accepts {feature} {-room:.0f} bytes over a limit"
                     raise Violation(BUDGET, text)
 
+    def is_exceeded(self, entry: Entry) -> bool:
+        """Return whether the state was larger than the budget before or after a log entry."""
+        used = max(self._used.get(entry.number - 1, 0), entry.machine.budget.used)
+        return 0 < self._limits.get("memory", 0) < used
+
     def _room(self, entry: Entry, feature: str) -> float:
         """Return the bytes that the sender of the entry's command may still add to a feature."""
         assert entry.envelope is not None

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.judges.models.budget import BudgetModel
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
@@ -39,6 +40,7 @@ class Saga:
     Args:
         level: feature level at its begin.
         results: participant → JSON; empty bytes if the result was dropped.
+        over_budget: participants whose result was dropped because the budget was exceeded.
         attempts: participant → recorded failures of its current request.
         given_up: an operator has stopped waiting for acknowledgements.
         shrunk: an operator has deleted its details.
@@ -48,6 +50,7 @@ class Saga:
     level: int
     votes: dict[str, str]
     results: dict[str, bytes] = field(default_factory=dict)
+    over_budget: frozenset[str] = frozenset()
     attempts: dict[str, int] = field(default_factory=dict)
     decision: str | None = None
     acked: frozenset[str] = frozenset()
@@ -126,7 +129,8 @@ class SagaModel(Observer):
         changed: id → state, for those that the last command changed.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, budget: BudgetModel) -> None:
+        self._budget = budget
         self.latest: dict[int, Saga] = {}
         self.stored: set[int] = set()
         self.changed: dict[int, Saga] = {}
@@ -144,7 +148,7 @@ class SagaModel(Observer):
         if isinstance(command, BeginTransaction) and number:
             self._begin(entry, number, command)
         elif isinstance(command, VoteTransaction) and number in self.stored:
-            self._put(entry, number, self.latest[number].after_vote(command, entry.machine.level))
+            self._vote(entry, command)
         for event in entry.events:
             if event.kind == "transaction.decided" and (decided := int(event.key)) in self.stored:
                 self._put(entry, decided, self.latest[decided].after_decision(event.data.decision))
@@ -178,6 +182,17 @@ class SagaModel(Observer):
             raise Violation("feature levels", f"{text} {entry.machine.level}")
         self.stored.add(number)
         self._put(entry, number, Saga(command, entry.machine.level, dict(command.votes)))
+
+    def _vote(self, entry: Entry, command: VoteTransaction) -> None:
+        saga, stored = self.latest[command.id], entry.machine.transactions.stored
+        if self._budget.is_exceeded(entry) and (record := stored.get(command.id)):
+            # The use within a batch is unknown, so the machine tells whether it dropped a result.
+            progress = stored.details(command.id, record).progress
+            kept = dict(progress.results if progress else ())
+            dropped = {name: b"" for name in command.results or () if kept.get(name) == b""}
+            saga = replace(saga, over_budget=saga.over_budget.union(dropped))
+            command = msgspec.structs.replace(command, results=(command.results or {}) | dropped)
+        self._put(entry, command.id, saga.after_vote(command, entry.machine.level))
 
     def _note(self, entry: Entry, command: NoteCallbacks) -> None:
         for note in command.notes:

@@ -170,7 +170,8 @@ class SagaRequests(Observer):
         one, together = bounds.STEP_RESULT_BYTES, bounds.STEP_RESULTS_BYTES
         if saga.level < STEP_DETAILS:
             one, together = bounds.RESULT_BYTES, bounds.RESULTS_BYTES
-        room = min(one, together - sum(map(len, saga.results.values())))
+        left = together - sum(map(len, saga.results.values()))
+        room = 0 if name in saga.over_budget else min(one, left)
         kept = saga.results.get(name)
         return name in saga.begin.votes or any(
             len(result or b"") > room if kept == DROPPED_RESULT else result == kept
