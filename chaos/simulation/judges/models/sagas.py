@@ -40,7 +40,7 @@ class Saga:
     Args:
         level: feature level at its begin.
         results: participant → JSON; empty bytes if the result was dropped.
-        over_budget: participants whose result was dropped because the budget was exceeded.
+        over_budget: participants that lost their result to an exceeded budget.
         attempts: participant → recorded failures of its current request.
         given_up: an operator has stopped waiting for acknowledgements.
         shrunk: an operator has deleted its details.
