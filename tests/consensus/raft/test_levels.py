@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
+from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD_BUILDS, ORDINARY
 from raftcoord.commands import Envelope, KeepAlive, Levels, SessionOpened, encode, level_of
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.pending import Outcome
@@ -15,6 +15,7 @@ from raftcoord.machine import Machine
 from raftcoord.server.operations.leader_duties import features, merge_keepalives
 from tests.consensus.harness.lockstep import RunningMember, Stopped, World, kinds
 
+OLD = OLD_BUILDS[1]
 OLD_LEVEL, NEW_LEVEL = OLD.highest, NEW.highest
 
 
