@@ -79,7 +79,7 @@ class _Caller:
     def _on_response(self, status: int, body: bytes) -> None:
         traffic, request = self._traffic, self._request
         if status >= 300:
-            traffic.fail(f"{request.kind}: {status} {body[:160].decode(errors='replace')}")
+            traffic.fail(f"{request.kind}: {status} {json.loads(body)['detail']}")
         else:
             traffic.done[request.kind] += 1
             traffic.longest = max(traffic.longest, traffic.now() - request.arrived)
