@@ -309,6 +309,12 @@ def _descriptors() -> Iterable[int]:
         return range(3, 1 << 16)
 
 
+CHILD_NICENESS: Final = 10
+"""Added to a forked child's nice value. A large snapshot takes seconds of processor time, which a
+busy node needs for its requests. The child still gets a tenth of a contended core.
+"""
+
+
 def _detach_child(parent: int, exit_pipe: int) -> None:
     """Close a forked child's descriptors except `exit_pipe`, and make it die with its parent.
 
@@ -365,6 +371,7 @@ class RealEnvironment:
             status = FAILED
             try:
                 _detach_child(parent, exit_pipe)
+                os.nice(CHILD_NICENESS)
                 job()
                 status = 0
             except OSError as error:

@@ -65,6 +65,18 @@ def test_a_forked_child_reports_its_errno() -> None:
     assert asyncio.run(statuses()) == [errno.ENOSPC, FAILED, 0]
 
 
+def test_a_forked_child_yields_the_processor_to_its_parent() -> None:
+    def report() -> None:
+        raise OSError(100 + os.nice(0), "the exit status carries the nice value")
+
+    async def status() -> int:
+        ended = asyncio.get_running_loop().create_future()
+        RealEnvironment().fork(report, ended.set_result)
+        return await asyncio.wait_for(ended, 20)
+
+    assert asyncio.run(status()) == 100 + min(os.nice(0) + 10, 19)
+
+
 def test_a_forked_child_holds_nothing_of_its_parents(tmp_path: Path) -> None:
     def listed() -> None:
         open_ = [f"/dev/fd/{one}" for one in os.listdir("/dev/fd") if int(one) > 2]
