@@ -206,8 +206,8 @@ def test_page_is_bounded_in_bytes() -> None:
         run(driver, key=None, meta={"cart": "x" * 65_000})
     transactions = driver.machine.transactions
     views, cursor = listing.page(transactions)
-    assert len(views) == cursor == 17
-    assert listing.page(transactions, prefix="none") == ([], 17)
+    assert len(views) == cursor == 9
+    assert listing.page(transactions, prefix="none") == ([], 9)
 
 
 def test_full_budget_accepts_the_submit_of_a_prepared_transaction() -> None:
