@@ -9,8 +9,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import msgpack
+
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
+from raftcoord.commands import FoundCluster
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 from raftcoord.consensus.rules.clock import MAX_STEP
 
@@ -22,6 +25,7 @@ MAX_LAG = 60.0
 """Milliseconds by which a timestamp may lag: one loop iteration."""
 TICK = 0.5
 """Virtual seconds between ticks; any longer pause is detected."""
+_FOUNDING = msgpack.encode(FoundCluster.__struct_config__.tag)
 
 
 class _Leadership:
@@ -88,7 +92,8 @@ class ClusterTime(Observer):
         if (term, index) > self._last:
             self._last = (term, index)
             self._check_ahead(time, stamp, index)
-        if leadership is not None and leads:
+        # The leader appends a cluster's first command before its clock starts.
+        if leadership is not None and leads and _FOUNDING not in command:
             self._check_pace(time, stamp, member, leadership)
 
     def _check_ahead(self, time: float, stamp: int, index: int) -> None:
