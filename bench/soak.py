@@ -40,7 +40,7 @@ from bench.systems.processes import BenchError
 
 IN_TURN: tuple[tuple[Kind, ...], ...] = (("keys", "slots"), ("sagas", "slots"))
 """Parts of the mix, for a machine that cannot drive all of it at once."""
-SAMPLING = 0.2
+SAMPLING = 0.5
 """Seconds between two measurements of the memory."""
 WARM = 10
 """Minutes of warm-up, after which memory should be stable."""

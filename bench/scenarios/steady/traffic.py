@@ -21,7 +21,8 @@ from bench.scenarios.steady import mix
 from bench.systems.nodes import HOST
 from raftcoord.commands import bounds
 
-CONNECTIONS = 96
+CONNECTIONS: dict[mix.Kind, int] = {"keys": 96, "slots": 3, "sagas": 12}
+"""Size of each kind's pool. It bounds the burst after a pause, as the pool of a service does."""
 STEP = 0.005
 """Seconds between checks for new arrivals."""
 OVERDUE = 10.0
@@ -37,9 +38,10 @@ class _Request(NamedTuple):
 
 
 class _Caller:
-    """One connection, with its current request."""
+    """One connection of a pool, with its current request."""
 
-    def __init__(self, traffic: Traffic) -> None:
+    def __init__(self, traffic: Traffic, pool: _Pool) -> None:
+        self._pool = pool
         self._traffic = traffic
         self._request = _Request("keys", 0, 0.0)
         self._is_acquiring = False
@@ -87,7 +89,22 @@ class _Caller:
                 self._is_acquiring, self._request = False, request._replace(arrived=traffic.now())
                 self._send_to_lock("release", {"token": json.loads(body)["token"]})
                 return
-        traffic.release(self)
+        self._pool.idle.append(self)
+        self._pool.dispatch()
+
+
+class _Pool:
+    """The connections of one kind of request, and the requests that wait for one."""
+
+    def __init__(self, traffic: Traffic, size: int) -> None:
+        self.callers = [_Caller(traffic, self) for _ in range(size)]
+        self.idle = deque(self.callers)
+        self.waiting: deque[_Request] = deque()
+
+    def dispatch(self) -> None:
+        """Send waiting requests on the idle connections."""
+        while self.waiting and self.idle:
+            self.idle.popleft().send(self.waiting.popleft())
 
 
 class Traffic:
@@ -111,9 +128,8 @@ class Traffic:
         self.longest = 0.0
         self._scale = scale
         self._numbers = count()
-        self._callers = [_Caller(self) for _ in range(CONNECTIONS)]
-        self._idle = deque(self._callers)
-        self._waiting: deque[_Request] = deque()
+        self._pools = {kind: _Pool(self, size) for kind, size in CONNECTIONS.items()}
+        self._callers = [caller for pool in self._pools.values() for caller in pool.callers]
 
     async def connect(self, ports: Sequence[int]) -> None:
         """Open the connections, evenly over the nodes. Raises OSError."""
@@ -131,23 +147,15 @@ class Traffic:
             await asyncio.sleep(STEP)
             elapsed = min(self.now() - began, seconds)
             for kind in kinds:
+                pool = self._pools[kind]
                 rate = mix.RATES[kind] * self._scale / (2 if kind == "keys" else 1)
                 while sent[kind] < int(rate * elapsed):
                     sent[kind] += 1
-                    self._waiting.append(
-                        _Request(kind, next(self._numbers), began + sent[kind] / rate)
-                    )
-            while self._waiting and self.now() - self._waiting[0].arrived > OVERDUE:
-                self.fail(f"{self._waiting.popleft().kind}: the cluster has fallen behind")
-            while self._waiting and self._idle:
-                self._idle.popleft().send(self._waiting.popleft())
-
-    def release(self, caller: _Caller) -> None:
-        """Pass a connection to the next waiting request, or return it to the pool."""
-        if self._waiting:
-            caller.send(self._waiting.popleft())
-        else:
-            self._idle.append(caller)
+                    arrived = began + sent[kind] / rate
+                    pool.waiting.append(_Request(kind, next(self._numbers), arrived))
+                while pool.waiting and self.now() - pool.waiting[0].arrived > OVERDUE:
+                    self.fail(f"{pool.waiting.popleft().kind}: the cluster has fallen behind")
+                pool.dispatch()
 
     def fail(self, reason: str) -> None:
         """Count an error."""
