@@ -1,8 +1,8 @@
 """Shared deadlines for rows that are many and are kept long, such as slots.
 
 A deadline of its own costs a row 230 bytes. Here, rows that expire at about the same time share
-one, and cost only their encoded key. A row is collected up to 1/64 of its lifetime late, and at
-most a minute, so its resource must itself treat an expired row as absent.
+one, and cost only their encoded key. A row is collected up to 1/1024 of its lifetime late, and
+at most 66 s, so its resource must itself treat an expired row as absent.
 """
 
 from collections.abc import Callable
@@ -16,8 +16,9 @@ K = TypeVar("K", int, str)
 
 CHUNK: Final = 32
 """Keys per row of the table, which bounds the work of one expiry."""
-PRECISION: Final = 6
-"""A lifetime is rounded up by less than 2^-PRECISION of itself."""
+PRECISION: Final = 10
+"""A lifetime is rounded up by less than 2^-PRECISION of itself. With 6, the 4,900 sagas of half a
+minute expired together and delayed requests by 0.3 s."""
 MAX_ROUNDING: Final = 1 << 16
 """Milliseconds."""
 
@@ -57,7 +58,12 @@ class Expiries(Generic[K]):
             cost=Cost(account, 150),
         )
         self._last_chunks: Table[int, int] = Table(
-            store, f"{name}-times", int, int, survives_restore=survives_restore, cost=Cost(account)
+            store,
+            f"{name}-times",
+            int,
+            int,
+            survives_restore=survives_restore,
+            cost=Cost(account, 400),
         )
         deadlines.on(name, self._expire, survives_restore=survives_restore)
 
