@@ -31,6 +31,9 @@ again. Bytes do not show it: an entry that takes 64 locks has 900 bytes and cost
 LOADED_PER_SECOND = 50_000_000
 """Bytes of a snapshot that a restart loads per second. Replay may take as long as loading, so that
 large snapshots are written less often: with a million locks after 2 seconds of applying."""
+APPLY_PER_SNAPSHOT = 2.0
+"""Replay may also take this multiple of the time that the previous snapshot took. Otherwise a slow
+node with a large state would spend more time on snapshots than on applying entries."""
 KEPT_BYTES = 64 << 20
 """Maximum bytes of entries kept before the last snapshot, for lagging members."""
 SLICE: Final = 0.005
@@ -93,6 +96,7 @@ class Snapshotter:
         self._writing = False
         self._retry_at = 0.0
         self.apply_time = 0.0
+        self._write_time = 0.0
         self._marked: tuple[int, SnapshotMarker] | None = None
         self._requests: list[tuple[int, Callable[[SnapshotMarker | None], None]]] = []
         self._installation: Installation | None = None
@@ -121,7 +125,9 @@ class Snapshotter:
             self._serve_requests()
         long = core.bytes_since_snapshot >= max(core.settings.snapshot_bytes, size)
         behind = core.machine.revision - core.last_snapshot[1]
-        slow = self.apply_time >= max(REPLAY_SECONDS, size / LOADED_PER_SECOND)
+        slow = self.apply_time >= max(
+            REPLAY_SECONDS, size / LOADED_PER_SECOND, APPLY_PER_SNAPSHOT * self._write_time
+        )
         caught_up = core.applied == core.commit  # do not interrupt the replay after a restart
         if long or (slow and caught_up) or behind >= MAX_REPLAY_COMMANDS:
             self.take_snapshot()
@@ -170,7 +176,7 @@ class Snapshotter:
             return
         self._writing = True
         behind, apply_time = core.bytes_since_snapshot, self.apply_time
-        revision = core.machine.revision
+        revision, began = core.machine.revision, core.now()
         meta = SnapshotMeta(
             cluster=core.log.cluster,
             index=core.applied,
@@ -201,6 +207,7 @@ class Snapshotter:
                 return
             core.bytes_since_snapshot = max(core.bytes_since_snapshot - behind, 0)
             self.apply_time = max(self.apply_time - apply_time, 0.0)
+            self._write_time = core.now() - began
             core.counters["snapshots"] += 1
             self._mark(marker, revision)
 
