@@ -60,8 +60,9 @@ def test_shell_examples_run(tmp_path: Path) -> None:
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
     assert process.returncode == 0, errors
-    roles = [re.findall(r"\b(leader|follower)\b", output[at:]) for at in (0, -400)]
-    assert [sorted(found[-3:]) for found in roles] == [["follower", "follower", "leader"]] * 2
+    roles = re.findall(r"\b(leader|follower)\b", output[-800:])
+    assert sorted(roles[-3:]) == ["follower", "follower", "leader"]
+    assert "raftcoord budget set" in output[-800:]  # a recovered cluster has no budget
     assert output.count("begins with orders as of revision") == 3
     assert output.count("`raftcoord tx ls --state lost`") == 4  # three restores and a recovery
 

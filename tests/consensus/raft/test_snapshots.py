@@ -305,6 +305,21 @@ def test_entries_that_took_long_to_apply_are_a_reason_for_a_snapshot() -> None:
     assert taken == [0, 1]
 
 
+def test_a_slow_snapshot_postpones_the_next_one() -> None:
+    world, taken = slow_world(), []
+    environment = world.members["A"].environment
+    environment.hold("fork")
+    world["A"].snapshotter.take_snapshot()
+    world.tick("A", dt=1.0)
+    environment.release()
+    for _ in range(2):  # 1.8 s each
+        world.propose("A", *VALUES)
+        for _ in VALUES:
+            world.tick("A")
+        taken.append(world["A"].core.counters["snapshots"])
+    assert taken == [1, 2]
+
+
 def test_a_turn_stops_applying_when_it_took_long() -> None:
     """Otherwise a node that replays its log misses the heartbeats of its leader."""
     world = slow_world()
