@@ -1,4 +1,4 @@
-"""The memory budget: what it rejects, what always works, and who is affected."""
+"""The memory budget: rejections, shares, the reserve, and lanes of idempotency keys."""
 
 from itertools import count
 from typing import Any

@@ -103,8 +103,9 @@ spec:
               exec: {command: [sleep, "5"]}
           resources:
             # No CPU limit: a throttled leader misses heartbeats.
-            requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 1Gi}
+            # The memory is 2.5 times the default budget (docs/capacity.md); change both together.
+            requests: {cpu: 500m, memory: 2560Mi}
+            limits: {memory: 2560Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
