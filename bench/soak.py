@@ -38,8 +38,6 @@ from bench.stats import median
 from bench.systems.nodes import HOST, Node, System, fetch_json, running
 from bench.systems.processes import BenchError
 
-IN_TURN: tuple[tuple[Kind, ...], ...] = (("keys", "slots"), ("sagas", "slots"))
-"""Parts of the mix, for a machine that cannot drive all of it at once."""
 SAMPLING = 0.5
 """Seconds between two measurements of the memory."""
 WARM = 10
@@ -79,14 +77,14 @@ class Soak(Struct):
         surroundings: describes the machine.
         began: the first term.
         records: number of preloaded records of each kind.
-        is_in_turn: the parts of the mix ran one after another.
+        kinds: the parts of the mix that ran.
     """
 
     surroundings: dict[str, object]
     began: int
     minutes: list[Minute] = field(default_factory=list)
     records: dict[str, int] = field(default_factory=dict)
-    is_in_turn: bool = False
+    kinds: tuple[Kind, ...] = KINDS
 
     @property
     def elections(self) -> int:
@@ -129,30 +127,26 @@ async def run(
     minutes: int,
     done: Callable[[Soak], None],
     *,
-    is_in_turn: bool = False,
+    kinds: tuple[Kind, ...] = KINDS,
     length: float = 60.0,
 ) -> Soak:
     """Put load on a running system, and call `done` after each "minute" of `length` seconds."""
-    found = Soak(describe(system.folder), _term(system), [], system.records, is_in_turn)
-    parts = IN_TURN if is_in_turn else (KINDS,)
+    found = Soak(describe(system.folder), _term(system), [], system.records, kinds)
     async with participants(HOST) as urls:
-        traffic = Traffic(urls, system.scale)
+        traffic = Traffic(urls, kinds, system.scale)
         try:
             await traffic.connect([node.port for node in system.nodes])
-            for minute in range(minutes):
-                kinds = parts[minute * len(parts) // minutes]
-                found.minutes.append(await _minute(system, traffic, kinds, length))
+            for _ in range(minutes):
+                found.minutes.append(await _minute(system, traffic, length))
                 done(found)
         finally:
             traffic.close()
     return found
 
 
-async def _minute(
-    system: PreloadedRaftcoord, traffic: Traffic, kinds: Sequence[Kind], length: float
-) -> Minute:
+async def _minute(system: PreloadedRaftcoord, traffic: Traffic, length: float) -> Minute:
     peak, before = 0.0, system.cpu_seconds()
-    sending = asyncio.create_task(traffic.run(kinds, length))
+    sending = asyncio.create_task(traffic.run(length))
     while not sending.done():
         peak = max(peak, *(node.child.resident_with_children() for node in system.nodes))
         await asyncio.wait([sending], timeout=SAMPLING)
@@ -195,7 +189,7 @@ def sentence(found: Soak) -> str:
         f"{len(found.minutes)} minutes on {machine}: {done:,} operations, {errors:,} errors,"
         f" {found.elections} elections"
         f"{most}{'' if grown is None else f' after the first {WARM} minutes'}."
-        f"{' The keyed writes and the sagas ran one after another.' if found.is_in_turn else ''}"
+        f" Requests: {', '.join(found.kinds)}."
         f" Preloaded: {preloaded or 'nothing'}. A node and its snapshot's child process took at"
         f" most {max(minute.peak for minute in found.minutes):,.0f} MiB together."
     )
@@ -253,7 +247,7 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--minutes", type=int, default=30)
     parser.add_argument("--scale", type=float, default=1.0, help="factor for all rates")
     parser.add_argument(
-        "--in-turn", action="store_true", help="run the keyed writes first, then the sagas"
+        "--only", nargs="+", choices=KINDS, default=KINDS, help="send only these parts of the mix"
     )
     parser.add_argument("--json", type=Path, default=DATA / "soak.json", metavar="FILE")
     parser.add_argument("--report", type=Path, metavar="PAGE", help="write it into a page")
@@ -279,7 +273,7 @@ def main(argv: Sequence[str]) -> int:
                 print("bench: preloading the steady state takes minutes", file=sys.stderr)
                 with running([system]):
                     minutes = max(1, options.minutes)
-                    found = asyncio.run(run(system, minutes, say, is_in_turn=options.in_turn))
+                    found = asyncio.run(run(system, minutes, say, kinds=tuple(options.only)))
         if options.report:
             _page(found, options.report)
         else:

@@ -112,6 +112,7 @@ class Traffic:
 
     Args:
         urls: saga step → URL of its participant.
+        kinds: the parts of the mix to send.
         scale: factor for the rates.
 
     Attributes:
@@ -120,7 +121,7 @@ class Traffic:
         errors: count for each reason in the latest `run`.
     """
 
-    def __init__(self, urls: Mapping[str, str], scale: float) -> None:
+    def __init__(self, urls: Mapping[str, str], kinds: Sequence[mix.Kind], scale: float) -> None:
         self.urls = dict(urls)
         self.now: Callable[[], float] = asyncio.get_running_loop().time
         self.done: Counter[str] = Counter()
@@ -128,7 +129,7 @@ class Traffic:
         self.longest = 0.0
         self._scale = scale
         self._numbers = count()
-        self._pools = {kind: _Pool(self, size) for kind, size in CONNECTIONS.items()}
+        self._pools = {kind: _Pool(self, CONNECTIONS[kind]) for kind in kinds}
         self._callers = [caller for pool in self._pools.values() for caller in pool.callers]
 
     async def connect(self, ports: Sequence[int]) -> None:
@@ -138,16 +139,15 @@ class Traffic:
             protocol = iter([caller.connection]).__next__
             await loop.create_connection(protocol, HOST, ports[at % len(ports)])
 
-    async def run(self, kinds: Sequence[mix.Kind], seconds: float) -> None:
-        """Send requests of these kinds for some time. Open requests carry over to the next call."""
+    async def run(self, seconds: float) -> None:
+        """Send requests for some time. Open requests carry over to the next call."""
         self.done, self.errors, self.longest = Counter(), Counter(), 0.0
         began, elapsed = self.now(), 0.0
         sent: Counter[str] = Counter()
         while elapsed < seconds:
             await asyncio.sleep(STEP)
             elapsed = min(self.now() - began, seconds)
-            for kind in kinds:
-                pool = self._pools[kind]
+            for kind, pool in self._pools.items():
                 rate = mix.RATES[kind] * self._scale / (2 if kind == "keys" else 1)
                 while sent[kind] < int(rate * elapsed):
                     sent[kind] += 1
