@@ -1,6 +1,7 @@
 """The counted bytes are close to those that CPython allocates, and snapshots load at any size."""
 
 import gc
+import sys
 import tracemalloc
 from uuid import UUID
 
@@ -44,6 +45,7 @@ def test_counted_bytes_are_within_a_quarter(case: str, monkeypatch: pytest.Monke
     monkeypatch.setattr(Feed, "add", lambda *arguments: None)  # it has a fixed limit of its own
     cluster = Cluster()
     gc.collect()
+    blocks = sys.getallocatedblocks()
     tracemalloc.start()
     try:
         for number in range(RECORDS):
@@ -52,6 +54,7 @@ def test_counted_bytes_are_within_a_quarter(case: str, monkeypatch: pytest.Monke
         allocated, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
+    allocated += 8 * (sys.getallocatedblocks() - blocks)  # the mean rounding to 16 bytes
     assert cluster.machine.budget.used == pytest.approx(allocated, rel=0.25)
 
 
