@@ -73,7 +73,7 @@ class Budget(Resource):
     """The limits, and the rule by which they reject commands. It applies from level 4 on.
 
     Attributes:
-        on_rejection: may free space after a command was rejected at a limit. What the command
+        on_rejection: may free space after a command was rejected at a limit. Space that the command
             itself had freed is rolled back.
     """
 
