@@ -1,6 +1,7 @@
 """In-process sagas end all done or all undone, despite failures, crashes and deployments."""
 
 import asyncio
+import logging
 import signal
 import subprocess
 import sys
@@ -191,7 +192,11 @@ def test_unstorable_results_are_dropped(client: Client, caplog: pytest.LogCaptur
     assert caplog.text.count("dropped the result") == 3
 
 
-def test_failures_are_recorded_and_count_across_workers(client: Client) -> None:
+def test_failures_are_recorded_and_count_across_workers(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    # xdist crashes on a captured log that contains a lone surrogate.
+    caplog.set_level(logging.CRITICAL, "raftcoord.sagas")
     order = Order(
         b=[OSError("gateway \ud800" + "x" * 300)] * 9, B=[KeyError(7)], options={"vote_attempts": 2}
     )
