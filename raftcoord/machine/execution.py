@@ -182,7 +182,8 @@ class Executor:
                         if type(reply) is GeneratorType:
                             reply = yield from reply
                         self._elections.follow(events)
-                        self._check_budget(command, reply, savepoint)
+                        if store.grown:
+                            self._check_budget(command, reply, savepoint)
                     except RaftcoordError as error:
                         reply = self._rejection(error, envelope, changes)
                     # A batch stores its replies together, so only those that change need a row.
