@@ -110,7 +110,7 @@ class Handoff:
             tuple[str, int],
             Partitions,
             survives_restore=True,
-            cost=Cost("rings", 200, lambda key, _: key[0], extra=lambda it: 130 * len(it)),
+            cost=Cost("rings", 200, lambda key, _: key[0], extra=lambda it: 300 * len(it)),
         )
         self.incarnations: Table[tuple[str, int], Incarnation] = Table(
             store,

@@ -61,7 +61,7 @@ class RingReads:
         self._store = store
         self._sessions = sessions
         self.table: Table[str, Ring] = Table(
-            store, "rings", str, Ring, survives_restore=True, ordered=True, cost=Cost("rings", 500)
+            store, "rings", str, Ring, survives_restore=True, ordered=True, cost=Cost("rings", 330)
         )
         self.members: Table[tuple[str, str], Member] = Table(
             store,
@@ -69,7 +69,7 @@ class RingReads:
             tuple[str, str],
             Member,
             survives_restore=True,
-            cost=Cost("rings", 300, lambda key, _: key[0], lambda it: it.meta),
+            cost=Cost("rings", 230, lambda key, _: key[0], lambda it: it.meta),
         )
         self.changes: Table[tuple[str, int], Change] = Table(
             store,
@@ -77,7 +77,7 @@ class RingReads:
             tuple[str, int],
             Change,
             survives_restore=False,
-            cost=Cost("rings", 300, lambda key, _: key[0], lambda it: it.before and it.before.meta),
+            cost=Cost("rings", 230, lambda key, _: key[0], lambda it: it.before and it.before.meta),
         )
         self._members_by_ring: dict[str, dict[str, Member | None]] = {}
         self._points = PointCache()

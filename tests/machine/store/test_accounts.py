@@ -28,6 +28,17 @@ def keyed_cycle(cluster, number):
     return cluster.call(release, key=str(UUID(int=2 * number + 1)))
 
 
+def join(cluster, number, **options):
+    address = f"10.0.0.{number % 30}:6379"
+    return cluster.call(c.JoinRing(f"cache-{number // 30}", f"w-{number}", 1.0, address, **options))
+
+
+def join_with_handoff(cluster, number):
+    if number % 30 == 0:
+        cluster.call(c.PutRing(f"cache-{number // 30}", 8, handoff=True))
+    return join(cluster, number, session=cluster.call(c.OpenSession(HOUR)).id)
+
+
 CASES = {
     "slots": lambda cluster, n: cluster.call(c.ClaimSlot("webhooks", f"evt_{n:020}", "web", HOUR)),
     "sessions": lambda cluster, n: cluster.call(c.OpenSession(HOUR)),
@@ -37,6 +48,9 @@ CASES = {
     "waiters": lambda cluster, n: cluster.call(acquire(f"{n // 100}", f"w-{n}", wait=HOUR)),
     "elections": lambda cluster, n: cluster.call(acquire(f"{c.ELECTION_PREFIX}{n:08}", f"w-{n}")),
     "keys": keyed_cycle,
+    "rings": lambda cluster, n: cluster.call(c.PutRing(f"cache-{n:08}")),
+    "members": join,
+    "members-with-handoff": join_with_handoff,
 }
 
 
