@@ -28,6 +28,17 @@ def test_operator_changes_a_limit(window: Open, raftcoord_cluster: MemoryCluster
     assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
 
 
+def test_a_change_names_every_exceeded_limit(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    raftcoord_cluster.do(overfill)
+    page = visit(window(), raftcoord_cluster, "capacity")
+    page.get_by_role("button", name="Change limit: Slots").click()
+    page.get_by_role("textbox").fill("3 MiB")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("status")).to_contain_text(": the limit is now below the 1.")
+
+
 def test_shortage_is_shown_in_chinese(window: Open, raftcoord_cluster: MemoryCluster) -> None:
     raftcoord_cluster.do(overfill)
     page = visit(window(locale="zh-CN"), raftcoord_cluster, "capacity")

@@ -92,8 +92,9 @@ export class Capacity {
       done: this.changed,
       run: async (value) => {
         const { exceeded } = await ask("POST", "/v1/budget", { [name]: value });
-        const found = exceeded.find((one) => one.name === name);
-        return found ? t("limit-below-use", { used: size(found.used) }) : t("setting-changed");
+        // A cluster's first budget also turns on the default limits of the features.
+        const warn = (one) => t("limit-below-use", { name: title(one.name), used: size(one.used) });
+        return exceeded.map(warn).join(" ") || t("setting-changed");
       },
     }));
   }
