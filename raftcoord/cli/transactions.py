@@ -208,7 +208,7 @@ def _attempt(attempt: Record) -> str:
     what = {None: "vote", "commit": "commit", "abort": "undo"}[attempt["decision"]]
     status = f" with {attempt['status']}" if attempt["status"] else ""
     text = f": {attempt['text']}" if attempt["text"] else ""
-    outcome = "failed" if attempt["failed"] else "done"
+    outcome = "failed" if attempt["failed"] else "in progress" if attempt["ongoing"] else "done"
     return f"{_duration(attempt['ago'])} ago: {what} {outcome}{status}{text}"
 
 
@@ -261,7 +261,7 @@ def _retry_matching(
     """Retry the failing transactions that match, a page at a time, and return their number."""
 
     def matches(name: str, callback: Record) -> bool:
-        is_failing = callback.get("error") and callback.get("active", True)
+        is_failing = callback.get("attempts") and callback.get("active", True)
         is_named = participant in (None, name)
         return bool(is_failing) and is_named and callback["url"].startswith(url or "")
 
@@ -317,6 +317,9 @@ def forget(client: Client, record: Record, yes: bool, as_json: bool) -> None:
         raise _nothing_to_do(record, "has no details left")
     names = ", ".join(name for name, part in record["participants"].items() if not part["acked"])
     consequence = _FORGETTING.get(state, _SHRINKING).format(names=names)
+    pending = [name for name, part in record["participants"].items() if part.get("callback")]
+    if state == "aborted" and pending:  # it began below feature level 3
+        consequence += " " + _FORGETTING["undoing"].format(names=", ".join(pending))
     click.echo(click.wrap_text(printable(consequence)), err=True)
     if not yes:
         if not sys.stdin.isatty():

@@ -17,7 +17,16 @@ from raftcoord.machine.transactions import listing
 from raftcoord.testing.server import InMemoryServer
 from tests.cli.test_views import Cli
 from tests.client.harness import InspectedCluster
-from tests.server.operations.stuck_sagas import DAY, ERROR, LOST, OPEN, UNDOING, apply, stuck_sagas
+from tests.server.operations.stuck_sagas import (
+    DAY,
+    ERROR,
+    LOST,
+    OPEN,
+    UNDOING,
+    apply,
+    begin_working_saga,
+    stuck_sagas,
+)
 
 
 @pytest.fixture
@@ -79,6 +88,22 @@ def test_attempts_are_shown_with_and_without_a_url(cli: Cli) -> None:
     cli.here.do(lambda server: [apply(server, command) for command in (begin, failure)])
     assert r"ago: vote failed: OSError: \x1b[2J" in cli.run("tx", "show", "steps/1")
     assert r"OSError: \x1b[2J" in cli.run("tx", "ls", "steps/")
+
+
+def test_a_step_that_is_still_working_is_neither_done_nor_retried(cli: Cli) -> None:
+    cli.here.do(begin_working_saga)
+    assert "ago: vote in progress with 202" in cli.run("tx", "show", "order/working")
+    assert cli.json("tx", "retry", "--prefix", "order/working") == {"retried": 0}
+
+
+def test_forget_warns_of_pending_aborts_of_an_old_transaction() -> None:
+    begin = BeginTransaction(("a",), DAY, key="old", callbacks={"a": "https://a.example/"})
+    with InspectedCluster() as here:
+        here.do(lambda server: apply(server, begin))
+        cli = Cli(here)
+        cli.run("tx", "rollback", "old")
+        assert cli.json("tx", "show", "old")["state"] == "aborted"
+        assert "not be sent again" in " ".join(cli.run("tx", "forget", "old", code=64).split())
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from raftcoord.machine.transactions import listing
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
 from tests.console.browser import TIMEOUT, Window
-from tests.server.operations.stuck_sagas import ERROR, apply, stuck_sagas
+from tests.server.operations.stuck_sagas import ERROR, apply, begin_working_saga, stuck_sagas
 
 Open = Callable[..., Window]
 HOSTILE = "<img src=x onerror=alert(1)>\u202e&amp;"
@@ -278,6 +278,17 @@ def test_a_transaction_is_rolled_back(window: Open, raftcoord_cluster: MemoryClu
     page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
     expect(page.get_by_text("No transaction is open")).to_be_visible()
     assert api("GET", "transactions", str(number))["reason"] == "rollback"
+
+
+def test_a_step_that_is_still_working_is_not_shown_as_failed(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    raftcoord_cluster.do(stuck_sagas)
+    raftcoord_cluster.do(begin_working_saga)
+    page = visit(window(), raftcoord_cluster, "transactions")
+    row = page.get_by_role("row", name="order/working")
+    expect(row).to_contain_text("vote in progress")
+    expect(row).not_to_contain_text("failed")
 
 
 def test_stuck_sagas_are_shown_retried_and_forgotten(

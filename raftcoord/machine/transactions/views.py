@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from raftcoord.commands import Ask, CallbackOptions, Decide, Guard, Meta, TransactionState, Vote
 from raftcoord.machine.transactions import steps
+from raftcoord.machine.transactions.attempts import Attempt
 from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.machine.transactions.finished import Details
 from raftcoord.machine.transactions.options import DEFAULTS, public
@@ -38,6 +39,7 @@ class AttemptView(Struct, frozen=True, gc=False):
         decision: the decision that was to be delivered; None for a vote.
         ago: milliseconds since it ended.
         failed: it produced no vote, no acknowledgement, and no response to ask again.
+        ongoing: the participant responded that it is still working.
     """
 
     decision: Vote | None
@@ -45,6 +47,7 @@ class AttemptView(Struct, frozen=True, gc=False):
     status: int
     text: str
     failed: bool
+    ongoing: bool = False
 
 
 class ParticipantView(Struct, frozen=True, gc=False):
@@ -91,6 +94,13 @@ class TransactionView(Struct, frozen=True, gc=False):
     shrunk: bool = False
 
 
+def _attempt(attempt: Attempt, time: int) -> AttemptView:
+    ago, failed = max(time - attempt.time, 0), attempt.failed
+    return AttemptView(
+        attempt.decision, ago, attempt.status, attempt.text, bool(failed), ongoing=failed is None
+    )
+
+
 def view_of(
     number: int, details: Details, callbacks: Mapping[str, Callback], active: list[str], time: int
 ) -> TransactionView:
@@ -104,12 +114,7 @@ def view_of(
         for name, one in callbacks.items()
     }
     attempts = {
-        name: tuple(
-            AttemptView(
-                one.decision, max(time - one.time, 0), one.status, one.text, bool(one.failed)
-            )
-            for one in history.attempts
-        )
+        name: tuple(_attempt(one, time) for one in history.attempts)
         for name, history in details.history().items()
     }
     expires = record.decision is None and record.deadline != NO_DEADLINE

@@ -172,16 +172,17 @@ function participant(name, part, { decision, step }, read) {
 function progress({ attempts: n, error, next_in }, read) {
   const wait = left(next_in, read);
   return [
-    error && h("small", { class: "refusal name" }, t("callback-failed", { n, error })),
+    error && n > 0 && h("small", { class: "refusal name" }, t("callback-failed", { n, error })),
     h("small", null, wait < 1 ? t("calling") : t("next-attempt", { time: duration(wait) })),
   ];
 }
 
 function history(attempts, read) {
-  const line = ({ decision, ago, failed, status, text }) => {
+  const line = ({ decision, ago, failed, ongoing, status, text }) => {
     const what = t(`attempt.${decision ?? "vote"}`);
     const time = duration(ago + passed(read));
-    const words = [t(failed ? "attempt-failed" : "attempt-done", { what, time }), status, text];
+    const outcome = failed ? "attempt-failed" : ongoing ? "attempt-ongoing" : "attempt-done";
+    const words = [t(outcome, { what, time }), status, text];
     return h("small", { class: failed ? "refusal name" : "name" }, words.filter(Boolean).join(" · "));
   };
   return h(

@@ -35,6 +35,7 @@ class Attempt(TypedDict):
     decision: Vote | None
     ago: float
     failed: bool
+    ongoing: bool
     status: int | None
     text: str
 

@@ -58,3 +58,12 @@ def stuck_sagas(server: InMemoryServer) -> None:
         for one in (OPEN, UNDOING)
     ]
     apply(server, NoteCallbacks(tuple(notes)))
+
+
+def begin_working_saga(server: InMemoryServer) -> None:
+    """After `stuck_sagas`, begin a saga whose step has responded with 202."""
+    urls, report = {"a": "https://a.example/"}, AttemptReport(202, ongoing=True)
+    begin = BeginTransaction(("a",), DAY, callbacks=urls, key="order/working", ask="in_order")
+    note = CallbackNote(UNDOING + 1, "a", 0, DAY, "the response status was 202", True, (report,))
+    apply(server, begin)
+    apply(server, NoteCallbacks((note,)))

@@ -143,4 +143,5 @@ async def test_a_reported_failure_is_shown_with_its_age() -> None:
         server.node.advance(3_600_000)
         (attempt,) = (await server.get(FIRST)).json()["participants"]["a"]["attempts"]
         assert 3_600 <= attempt.pop("ago") < 7_200
-        assert attempt == {"decision": None, "failed": True, "status": None, "text": "e" * 200}
+        assert (attempt.pop("failed"), attempt.pop("ongoing")) == (True, False)
+        assert attempt == {"decision": None, "status": None, "text": "e" * 200}

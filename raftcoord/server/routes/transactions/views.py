@@ -70,6 +70,7 @@ def _attempt(context: AppContext, attempt: AttemptView) -> schemas.Attempt:
         "decision": attempt.decision,
         "ago": seconds_ago(context, attempt.ago),
         "failed": attempt.failed,
+        "ongoing": attempt.ongoing,
         "status": attempt.status or None,
         "text": attempt.text,
     }
