@@ -182,8 +182,7 @@ class Executor:
                         if type(reply) is GeneratorType:
                             reply = yield from reply
                         self._elections.follow(events)
-                        if store.grown:
-                            self._check_budget(command, reply, savepoint)
+                        self._check_budget(command, reply, savepoint)
                     except RaftcoordError as error:
                         reply = self._rejection(error, envelope, changes)
                     # A batch stores its replies together, so only those that change need a row.
@@ -197,6 +196,8 @@ class Executor:
 
     def _check_budget(self, command: Command, reply: Reply, savepoint: Savepoint) -> None:
         """Roll back a command that has added more than the budget allows, and raise its error."""
+        if not self._store.grown:
+            return
         is_exempt = command.priority or command.essential or type(reply) is Replayed
         if is_exempt or self._store.level < BUDGETED:
             return
