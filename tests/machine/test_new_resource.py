@@ -27,6 +27,7 @@ from raftcoord.machine.events import SHOWN, Collection
 from raftcoord.machine.fork import LEAP, Successor
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 from tests.machine.helpers import packed
@@ -63,8 +64,8 @@ class Toys(Resource):
 
     def __init__(self, store: Store, deadlines: Deadlines, sessions: Sessions) -> None:
         self._store, self._deadlines, self._sessions = store, deadlines, sessions
-        self.table = Table(store, "toys", str, Toy, survives_restore=True)
-        self.loans = Table(store, "loans", str, int, survives_restore=False)
+        self.table = Table(store, "toys", str, Toy, survives_restore=True, cost=Cost("toys", 150))
+        self.loans = Table(store, "loans", str, int, survives_restore=False, cost=Cost("toys", 100))
         deadlines.on("toy", self.expire, survives_restore=True)
         sessions.on_end("loan", self.session_ended)
 

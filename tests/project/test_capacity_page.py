@@ -5,11 +5,13 @@ from collections.abc import Callable
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from raftcoord import commands as c
 from raftcoord.commands import bounds
 from raftcoord.machine.budget import SHARE
 from tests.machine.resources.test_budget import HOUR, Cluster
+from tests.machine.resources.test_finished import DTM
 from tests.project.runner import ROOT
 
 PAGE = (ROOT / "docs" / "capacity.md").read_text()
@@ -55,6 +57,13 @@ def saga(cluster: Cluster, number: int) -> int:
     return finish(cluster, c.BeginTransaction(STEPS, HOUR, "auto", **options))
 
 
+def dtm_saga(cluster: Cluster, number: int) -> None:
+    url, payload = "https://shop.example/".ljust(50, "x"), b"1" * 100
+    branches = tuple(c.DtmBranch(f"0{step}", url, url, payload) for step in (1, 2, 3))
+    begun = cluster.call(replace(DTM, gid=f"{number:022}", branches=branches))
+    cluster.call(c.VoteTransaction(begun.id, {branch.id: "commit" for branch in branches}))
+
+
 def shrunk_saga(cluster: Cluster, number: int) -> None:
     cluster.call(c.ForgetTransaction(saga(cluster, number)))
 
@@ -64,6 +73,7 @@ CASES: dict[str, tuple[str, Callable[[Cluster, int], object]]] = {
     "slot": ("slots", slot),
     "transaction of two participants": ("transactions", transaction),
     "saga of three steps": ("transactions", saga),
+    "dtm saga of three branches": ("transactions", dtm_saga),
     "shrunk saga": ("transactions", shrunk_saga),
     "session": ("sessions", lambda cluster, number: cluster.call(c.OpenSession(HOUR))),
     "held lock": ("locks", lock),

@@ -214,3 +214,10 @@ def test_every_command_declares_its_permissions() -> None:
     """Only access commands rely on the default, which requires a full admin."""
     for kind in get_args(AnyCommand):
         assert kind.internal or "needs" in vars(kind) or kind.__module__ == access.__name__, kind
+
+
+def test_key_digests_inspect_a_command_type_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    command = commands.AcquireLock("a", "me", ttl=1_000)
+    first = commands.keyed("key", command)
+    monkeypatch.delattr(msgspec.structs, "fields")  # a quarter of a keyed request's cost
+    assert commands.keyed("key", command) == first
