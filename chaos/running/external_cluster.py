@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
@@ -15,7 +16,7 @@ import msgspec
 
 from chaos.connect import ConnectOptions
 from chaos.history import Invoke, Line, Result
-from chaos.nemesis.fault import CannotInject, Fault
+from chaos.nemesis.fault import CannotInject, Fault, FaultContext
 from chaos.nemesis.members import Members, status_of
 from chaos.running.settings import CannotRun
 
@@ -75,11 +76,17 @@ class Injected(Fault):
     external = True
     command: ClassVar[tuple[str, ...]] = ()
 
+    def __init__(self, context: FaultContext, pick: float) -> None:
+        super().__init__(context, pick)
+        # An interrupt reaches only the main thread. The start command thus runs to its end, and
+        # the stop command cannot overtake it.
+        self._calls = ThreadPoolExecutor(max_workers=1)
+
     def start(self) -> None:
-        self._call("start")
+        self._calls.submit(self._call, "start").result()
 
     def stop(self) -> None:
-        self._call("stop")
+        self._calls.submit(self._call, "stop").result()
 
     def abort(self) -> None:
         """Undo the fault, which would otherwise outlast the run."""

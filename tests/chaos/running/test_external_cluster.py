@@ -119,7 +119,7 @@ def test_a_run_that_is_interrupted_takes_the_users_fault_back(urls: str, tmp_pat
     log, script = tmp_path / "log", tmp_path / "inject.sh"
     heard = tmp_path / "heard"
     wait = f"while [ ! -e {heard} ]; do sleep 0.02; done"
-    script.write_text(f'[ $1 = start ] || {wait}\necho "$@" >> {log}\n')
+    script.write_text(f'touch {log}\n{wait}\necho "$@" >> {log}\n')
     schedule = tmp_path / "schedule"
     schedule.write_text('{"fault": "power", "before": 0.1, "lasts": 600}\n')
     words = ("--cluster", urls, CONSENT, "--inject", f"sh {script}", "--kinds", "power")
@@ -137,7 +137,7 @@ def test_a_run_that_is_interrupted_takes_the_users_fault_back(urls: str, tmp_pat
     process.send_signal(signal.SIGINT)
     assert process.stdout is not None
     first = next(line for line in process.stdout if "interrupted; stopping" in line)
-    heard.touch()  # the message comes before the fault is undone, which may be slow
+    heard.touch()  # the message comes before the user's commands have ended
     output = first + process.communicate(timeout=60)[0]
     assert process.returncode == INTERRUPTED, output
     assert log.read_text().splitlines() == ["start power", "stop power"]
