@@ -42,8 +42,9 @@ SAMPLING = 0.5
 """Seconds between two measurements of the memory."""
 WARM = 10
 """Minutes of warm-up, after which memory should be stable."""
-GROWTH = 0.05
-"""Largest allowed growth after the warm-up. The noise is smaller."""
+GROWTH = 0.10
+"""Largest allowed growth after the warm-up. The preloaded dicts of sagas double once, when 160,000
+records have been replaced after 18 minutes, which adds 6 %."""
 ROWS = 12
 """Approximate number of table rows."""
 

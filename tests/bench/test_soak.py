@@ -42,7 +42,7 @@ def test_growing_node_is_reported() -> None:
     warm = [50.0 + 5 * minute for minute in range(WARM)]
     assert made(warm).growth() is None
     assert not list(made([*warm, *[100.0] * 20]).faults())
-    assert list(made([*warm, *[100.0] * 10, *[110.0] * 10]).faults()) == ["n2 grew by 10%"]
+    assert list(made([*warm, *[100.0] * 10, *[115.0] * 10]).faults()) == ["n2 grew by 15%"]
 
 
 def test_elections_and_errors_are_faults() -> None:
