@@ -44,7 +44,11 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.commands.versions import BATCHED
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY, ConcurrencyLimiter
+from raftcoord.server.gateway.concurrency_limit import (
+    LIGHT_LOAD,
+    TARGET_LATENCY,
+    ConcurrencyLimiter,
+)
 from raftcoord.server.gateway.group_commit import GroupCommit
 from raftcoord.server.gateway.in_flight import (
     Proposer,
@@ -298,9 +302,15 @@ class PendingCommands:
             raise too_many()
 
     def is_overloaded(self) -> bool:
-        """Return whether the concurrency limit rejects a non-priority command."""
+        """Return whether the concurrency limit rejects a non-priority command.
+
+        Priority commands count as load, so that begun work finishes first. They cannot take the
+        last places: a leader's votes for saga steps alone can exceed the limit after a pause.
+        """
         pending = len(self._open)
-        return pending >= self.limiter.limit and self.limiter.is_full(pending)
+        if pending < self.limiter.limit or self._load[False] < LIGHT_LOAD:
+            return False
+        return self.limiter.is_full(pending)
 
     def client_request_id(self, seq: int) -> str:
         """Return the client's id for a recent request, or "" if it has none."""

@@ -173,7 +173,7 @@ SCENARIOS: dict[str, list[Step]] = {
     "a large body": [post(body=b'{"owner":"w","ttl":1' + b" " * 20_000 + b"}")],
     "the largest plain body": [post(body=b'{"owner":"w","ttl":1' + b" " * 8_171 + b"}")],
     "acquires under overload": [  # enough of them to change the length of the request id
-        lambda server: setattr(server.gateway.submissions.limiter, "limit", 0),
+        lambda server: setattr(server.gateway.submissions, "is_overloaded", lambda: True),
         *[ACQUIRE, RELEASE] * 11,
     ],
     "too many waiters": [

@@ -187,7 +187,7 @@ async def test_a_request_count_mismatch_is_left_to_aiohttp() -> None:
 @in_loop
 async def test_an_overloaded_node_rejects_writes_without_parsing_them() -> None:
     server, wire = wired()
-    server.gateway.submissions.limiter.limit = 0
+    server.gateway.submissions.is_overloaded = lambda: True
     for data in (post(body=b"{"), post(target="/v1/sessions", body=b"{"), RELEASE):
         wire.send(data)
         await run_until_idle(server, wire)
@@ -479,7 +479,7 @@ async def test_requests_leave_no_reference_cycles() -> None:
 async def test_errors_are_written_in_the_next_loop_iteration_and_in_order(overloaded: bool) -> None:
     server, wire = wired()
     if overloaded:
-        server.gateway.submissions.limiter.limit = 0
+        server.gateway.submissions.is_overloaded = lambda: True
     wire.send(post(body={"owner": "w", "ttl": -1}))
     wire.send(STATUS)
     assert not wire.written

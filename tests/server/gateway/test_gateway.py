@@ -7,6 +7,7 @@ import pytest
 from raftcoord.commands import KeepAlive, OpenSession
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from raftcoord.machine.machine import Machine
+from raftcoord.server.gateway.concurrency_limit import LIGHT_LOAD, MIN_LIMIT
 from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.pending_commands import WINDOW, PendingCommands
@@ -200,6 +201,22 @@ async def test_pending_commands_are_limited_separately_by_priority() -> None:
     node.resume()
     await asyncio.gather(urgent, *waiting)
     assert isinstance(await gateway.submit(OpenSession(2_000)), CommandResult)
+
+
+@in_loop
+async def test_priority_commands_leave_places_for_a_light_load() -> None:
+    gateway, node = opened()
+    node.hold()
+    commands = [OpenSession(2_000), *[KeepAlive(())] * MIN_LIMIT]
+    tasks = [asyncio.create_task(gateway.submit(command)) for command in commands]
+    await until(lambda: len(gateway.submissions) == len(tasks))
+    gateway.submissions.limiter.limit = MIN_LIMIT
+    tasks += [asyncio.create_task(gateway.submit(OpenSession(2_000))) for _ in range(LIGHT_LOAD)]
+    await until(tasks[-1].done)
+    node.resume()
+    *accepted, rejected = await asyncio.gather(*tasks, return_exceptions=True)
+    assert {type(one) for one in accepted} == {CommandResult}
+    assert isinstance(rejected, Overloaded)
 
 
 @in_loop
