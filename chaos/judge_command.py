@@ -8,13 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from chaos import checkers, history
+from chaos import checkers, exit_status, history
 from chaos.checkers import Checker, Verdict
 from chaos.history import History, Invoke, Operation, Result, Unreadable
 from chaos.inputs import reading
 from chaos.report import report
 
-UNAVAILABLE = 69
 MALFORMED = (
     LookupError,
     TypeError,
@@ -48,11 +47,11 @@ def verdict(found: History, files: Sequence[Path]) -> Verdict:
     return result
 
 
-def exit_code(result: Verdict) -> int:
-    """Return 1 for a violation, otherwise 0. An undecided search is reported in the text."""
-    if not result.good:
-        return 1
-    return 0
+def exit_code(result: Verdict, *, interrupted: bool = False) -> int:
+    """Return the exit status for a verdict."""
+    return exit_status.of_checks(
+        violated=not result.good, undecided=bool(result.undecided), interrupted=interrupted
+    )
 
 
 def _judge(options: argparse.Namespace) -> int:

@@ -10,21 +10,16 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from chaos.exit_status import BUG, INTERRUPTED, UNAVAILABLE, UNREADABLE, USAGE
 from chaos.history import Unreadable
 from chaos.inputs import CannotRead
 
 if TYPE_CHECKING:
     from chaos.simulation.profiles import Profile
 
-USAGE = 64
-UNREADABLE = 65
-UNAVAILABLE = 69
-BUG = 70
-INTERRUPTED = 130
-
 
 def main(argv: Sequence[str]) -> int:
-    """Run a command. Return 0 if valid, 1 on a violation, and 64 or above without a verdict.
+    """Run a command and return one of the statuses in `chaos.exit_status`.
 
     Unexpected exceptions are caught because Python would exit with 1, which means a violation.
     """

@@ -17,6 +17,7 @@ from typing import Any
 
 from chaos import history
 from chaos.connect import PLAINTEXT, ConnectOptions
+from chaos.exit_status import INTERRUPTED, UNAVAILABLE, USAGE, VALID
 from chaos.inputs import reading
 from chaos.judge_command import exit_code, verdict
 from chaos.nemesis import schedule
@@ -36,9 +37,6 @@ from cluster.data.layout import LAST_PORT, ClusterLayout
 from cluster.errors import ClusterError
 from raftcoord.client.transport.addresses import CA, CREDENTIAL
 
-USAGE = 64
-UNAVAILABLE = 69
-INTERRUPTED = 130
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 REPORT, HISTORY, SCHEDULE = "report.html", "history.jsonl", "schedule.jsonl"
 KEPT = frozenset((REPORT, HISTORY, SCHEDULE))
@@ -55,8 +53,8 @@ def register(commands: Any) -> None:
     run = commands.add_parser(
         "run",
         help="inject faults into a real cluster under load and check the history",
-        epilog="exit status: 0 valid, 1 violation, 64 usage error, 65 unreadable input,"
-        " 69 could not run, 130 Ctrl-C or SIGTERM",
+        epilog="exit status: 0 valid, 1 violation, 2 validity unknown, 64 usage error,"
+        " 65 unreadable input, 69 could not run, 130 Ctrl-C or SIGTERM",
     )
     run.add_argument(
         "--minutes", type=_above(0.0), help="minutes to inject faults; each kind runs at least once"
@@ -155,7 +153,7 @@ class _RunCommand:
             if ended.loaded:
                 if ended.interrupted:
                     _log("all processes stopped; checking the history")
-                self._check()
+                self._check(interrupted=ended.interrupted)
         except (CannotRun, ClusterError) as error:
             return _failed(str(error), UNAVAILABLE)
         finally:
@@ -163,7 +161,7 @@ class _RunCommand:
         if not ended.loaded:
             return _failed("interrupted before the workload started; nothing to check", INTERRUPTED)
         _log(f"seed {settings.seed}, {len(ended.steps)} faults")
-        return INTERRUPTED if ended.interrupted and self._code == 0 else self._code
+        return self._code
 
     @contextlib.contextmanager
     def _cluster(self) -> Iterator[LocalCluster | ExternalCluster]:
@@ -173,18 +171,18 @@ class _RunCommand:
         with held(ClusterLayout(self._settings.folder), make=True) as data:
             yield LocalCluster(self._settings, data)
 
-    def _check(self) -> None:
+    def _check(self, *, interrupted: bool) -> None:
         settings = self._settings
         found = history.load(settings.history)
         result = verdict(found, [settings.history])
         file = self._options.report or settings.folder / REPORT
         page.write(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
         _log(f"report: {file}")
-        self._code = exit_code(result)
+        self._code = exit_code(result, interrupted=interrupted)
 
     def _tidy(self) -> None:
         folder = self._settings.folder
-        if self._code != 0 or self._options.keep or self._options.data is not None:
+        if self._code != VALID or self._options.keep or self._options.data is not None:
             _log(f"logs, history and schedule are in {folder}")
             return
         for entry in folder.iterdir():

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos import history, main
+from chaos import exit_status, history, main
 from chaos.checkers.linear import search
 from chaos.history import FORMAT, Header, Invoke, Line, Result
 
@@ -62,5 +62,5 @@ def test_undecided_search_is_reported(
 ) -> None:
     monkeypatch.setattr(search, "VISITS_PER_STEP", 0)
     file = saved(tmp_path / "history.jsonl", ("lock.acquire", LOCK, GRANT))
-    assert main.main(["judge", str(file)]) == 0
+    assert main.main(["judge", str(file)]) == exit_status.UNKNOWN
     assert capsys.readouterr().out.splitlines()[-1].startswith("validity unknown")
