@@ -9,23 +9,24 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from chaos.mutation import record
 from chaos.simulation.runner.pool import cores
 
 if TYPE_CHECKING:
-    from chaos.mutation.search import Finding, Play, Search
+    from chaos.mutation.search import Finding
 
 USAGE = 64
 INTERRUPTED = 130
 
+SEEDS = 300
+"""Default seeds per mutation. Any product change alters the run of every seed, and the hardest
+mutations show in about one seed of 40. Each of those survives 300 seeds with a probability of
+0.05 %, but 60 seeds with 22 %.
+"""
 
-def register(
-    commands: argparse._SubParsersAction[argparse.ArgumentParser], play: Play | None = None
-) -> None:
-    """Add the `mutate` subcommand.
 
-    Args:
-        play: module-level function that runs one attempt; tests replace it.
-    """
+def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the `mutate` subcommand."""
     parser = commands.add_parser(
         "mutate",
         help="inject bugs one at a time and check that the simulation catches each",
@@ -34,32 +35,42 @@ def register(
     )
     parser.add_argument("--only", nargs="+", metavar="NAME", help="run only these mutations")
     parser.add_argument("--list", action="store_true", help="list the mutations and exit")
-    parser.add_argument("--seeds", type=int, metavar="N", help="try up to N seeds per mutation")
+    parser.add_argument(
+        "--seeds",
+        type=int,
+        default=SEEDS,
+        metavar="N",
+        help="try up to N seeds per mutation, the recorded one first (default %(default)s)",
+    )
     parser.add_argument("--jobs", type=int, default=cores(), help="processes (default %(default)s)")
     parser.add_argument("--write", type=Path, metavar="FILE", help="save the table as Markdown")
-    parser.set_defaults(go=lambda options: _main(options, play))
+    parser.add_argument(
+        "--record", action="store_true", help="record the check and seed that catch each mutation"
+    )
+    parser.set_defaults(go=_main)
 
 
-def _main(options: argparse.Namespace, play: Play | None) -> int:
-    """Run the command. Raises OSError if the table cannot be written."""
-    from chaos.mutation import search
-    from chaos.mutation.catalogue import MUTATIONS
+def _main(options: argparse.Namespace) -> int:
+    """Run the command. Raises OSError if the table or the record cannot be written."""
+    from chaos.mutation.catalogue import ALIASES, MUTATIONS
+    from chaos.mutation.search import Finding
 
-    unknown = [name for name in options.only or () if name not in MUTATIONS]
+    names = dict.fromkeys(ALIASES.get(name, name) for name in options.only or MUTATIONS)
+    unknown = [name for name in names if name not in MUTATIONS]
     if unknown:
         return _usage_error(f"unknown mutation {unknown[0]!r}; see --list")
-    for name, number in (("--jobs", options.jobs), ("--seeds", options.seeds)):
-        if number is not None and number < 1:
-            return _usage_error(f"{name} {number} is below 1")
+    for flag, number in (("--jobs", options.jobs), ("--seeds", options.seeds)):
+        if number < 1:
+            return _usage_error(f"{flag} {number} is below 1")
     if options.write is not None and options.only:
         return _usage_error("--write needs all mutations; omit --only")
-    chosen = [MUTATIONS[name] for name in options.only or MUTATIONS]
     if options.list:
-        for mutation in chosen:
-            _echo(f"{mutation.name:42} {mutation.area:14} {mutation.breaks}")
+        for name in names:
+            _echo(f"{name:42} {MUTATIONS[name].package:20} {MUTATIONS[name].bug}")
         return 0
-    plan = search.Search(chosen, options.jobs, most=options.seeds, play=play or search.play)
-    return _run_search(plan, options.write)
+    recorded = record.load()
+    findings = [Finding(MUTATIONS[name], recorded.get(name), options.seeds) for name in names]
+    return _run(findings, options)
 
 
 def _usage_error(sentence: str) -> int:
@@ -67,62 +78,92 @@ def _usage_error(sentence: str) -> int:
     return USAGE
 
 
-def _run_search(search: Search, page: Path | None) -> int:
-    finished: list[Finding] = []
-
-    def on_result(finding: Finding) -> None:
-        finished.append(finding)
-        _print_finding(finding)
+def _run(findings: Sequence[Finding], options: argparse.Namespace) -> int:
+    from chaos.mutation.search import control, search
 
     try:
-        findings = search.run(on_result)
-        wrong = search.control(findings)
+        search(findings, options.jobs, _print_finding)
+        false_alarms = control(findings, options.jobs)
     except KeyboardInterrupt:
-        caught = sum(finding.seed is not None for finding in finished)
-        _echo(f"interrupted: {caught} mutations were caught, {len(finished) - caught} were not")
-        return INTERRUPTED if caught == len(finished) else 1
-    missed = [finding for finding in findings if finding.seed is None]
-    table = format_table(findings)
+        return _report_interrupt(findings)
+    table = _table(findings)
     _echo(f"\n{table}")
-    for attempt, broken in wrong:
+    _print_differences(findings)
+    for attempt, broken in false_alarms:
         name, seed = attempt.name, attempt.seed
         _echo(f"UNMODIFIED CODE FAILS: {broken.judge}: {broken.text} (seed {seed}, as in {name})")
-    _print_summary(findings, missed, bool(wrong))
-    if page is not None and not missed:
-        page.write_text(f"# Mutations\n\n{table}", encoding="utf-8")
-        _echo(f"wrote the table to {page}")
-    return int(bool(missed or wrong))
-
-
-def format_table(findings: Sequence[Finding]) -> str:
-    """Return a Markdown table of the findings, followed by the number of catches per judge.
-
-    The judge "crash" means that an assertion in raftcoord failed before any judge reported.
-    """
-    lines = ["| mutation | area | bug | caught by | seed |", "|---|---|---|---|---|"]
-    for finding in findings:
-        mutation = finding.mutation
-        judge = "NOT CAUGHT" if finding.broken is None else finding.broken.judge
-        cells = (mutation.name, mutation.area, mutation.breaks, judge, str(finding.seed or "-"))
-        lines.append(f"| {' | '.join(cells)} |")
-    judges = Counter(finding.broken.judge for finding in findings if finding.broken is not None)
-    counts = ", ".join(f"{judge} {count}" for judge, count in judges.most_common())
-    return "\n".join((*lines, "", f"Caught by: {counts or 'none'}.", ""))
+    caught = sum(finding.catch is not None for finding in findings)
+    unmodified = "fails too" if false_alarms else "passes the same seeds"
+    _echo(f"{caught} of {len(findings)} mutations were caught; the unmodified code {unmodified}")
+    if options.record and not false_alarms:
+        _update_record(findings)
+    if options.write is not None and caught == len(findings):
+        options.write.write_text(f"# Mutations\n\n{table}", encoding="utf-8")
+        _echo(f"wrote the table to {options.write}")
+    return int(caught < len(findings) or bool(false_alarms))
 
 
 def _print_finding(finding: Finding) -> None:
     name = finding.mutation.name
-    if finding.broken is None:
-        _echo(f"{name}: NOT CAUGHT by {finding.tried} seeds")
-        return
-    text = finding.broken.text.partition("\n")[0]
-    _echo(f"{name}: {finding.broken.judge}, seed {finding.seed}: {text[:160]}")
+    if finding.catch is None:
+        _echo(f"{name}: NOT CAUGHT by {len(finding.verdicts)} seeds")
+    elif broken := finding.verdicts[finding.catch.seed]:
+        text = broken.text.partition("\n")[0]
+        _echo(f"{name}: {finding.catch}: {text[:160]}")
 
 
-def _print_summary(findings: Sequence[Finding], missed: Sequence[Finding], wrong: bool) -> None:
-    caught = len(findings) - len(missed)
-    control = "fails too" if wrong else "passes the same seeds"
-    _echo(f"{caught} of {len(findings)} mutations were caught; the unmodified code {control}")
+def _report_interrupt(findings: Sequence[Finding]) -> int:
+    """Print the results so far and return the exit status."""
+    for finding in findings:
+        if finding.verdicts and not finding.is_final:
+            _echo(f"{finding.mutation.name}: undecided after {len(finding.verdicts)} seeds")
+    caught = sum(finding.catch is not None for finding in findings)
+    missed = sum(finding.is_final for finding in findings) - caught
+    _echo(f"interrupted: {caught} mutations were caught, {missed} were not")
+    return 1 if missed else INTERRUPTED
+
+
+def _table(findings: Sequence[Finding]) -> str:
+    """Return a Markdown table of the findings, followed by the number of catches per check.
+
+    The check "crash" means that an assertion in raftcoord failed before any other check reported.
+    """
+    lines = ["| mutation | area | bug | caught by | seed |", "|---|---|---|---|---|"]
+    for finding in findings:
+        mutation, catch = finding.mutation, finding.catch
+        check, seed = (catch.check, str(catch.seed)) if catch else ("NOT CAUGHT", "-")
+        lines.append(
+            f"| {mutation.name} | {mutation.package} | {mutation.bug} | {check} | {seed} |"
+        )
+    checks = Counter(finding.catch.check for finding in findings if finding.catch)
+    counts = ", ".join(f"{check} {count}" for check, count in checks.most_common())
+    return "\n".join((*lines, "", f"Caught by: {counts or 'none'}.", ""))
+
+
+def _print_differences(findings: Sequence[Finding]) -> None:
+    """Print the catches that differ from the record.
+
+    They do not fail the run. Many mutations violate several rules, and the seed decides which
+    violation comes first.
+    """
+    for finding in findings:
+        name, catch, recorded = finding.mutation.name, finding.catch, finding.recorded
+        if catch is None or catch == recorded:
+            continue
+        if recorded is None:
+            _echo(f"NOT RECORDED: {name}: {catch}")
+        else:
+            what = "SEED" if catch.check == recorded.check else "CHECK"
+            _echo(f"OTHER {what}: {name}: {catch} (recorded: {recorded})")
+
+
+def _update_record(findings: Sequence[Finding]) -> None:
+    """Record the catches. Other mutations keep their entries, unless they no longer exist."""
+    from chaos.mutation.catalogue import MUTATIONS
+
+    kept = {name: catch for name, catch in record.load().items() if name in MUTATIONS}
+    record.save(kept | {found.mutation.name: found.catch for found in findings if found.catch})
+    _echo(f"updated {record.FILE}")
 
 
 def _echo(line: str) -> None:

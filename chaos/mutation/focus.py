@@ -6,99 +6,150 @@ a rare coincidence would take hundreds of seeds.
 
 from typing import Any
 
-_SHORT: dict[str, Any] = {"seconds": 10.0, "pause": 0.5, "http_every": 0}
-
-CALM: dict[str, Any] = {**_SHORT, "faults": {"kill": 1, "snapshot": 1}, "pause": 2.0}
-"""Almost no faults, for bugs that show in normal operation."""
-
-KILLS: dict[str, Any] = {
-    **_SHORT,
-    "faults": {"kill": 3, "kill_leader": 4, "kill_all": 1, "pause_leader": 1, "transfer": 1},
+_LARGE_QUEUES = {"in_flight": 4_096, "waiting": 16_384, "queue": 20_000, "window": 16_320}
+_STALLS = {"isolate_leader": 2, "mute": 2, "pause": 2, "kill": 1}
+_MEMBERSHIP = {
+    "add_member": 3,
+    "remove_member": 3,
+    "remove_leader": 2,
+    "replace_member": 2,
+    "isolate_leader": 3,
+    "split": 3,
+    "kill_leader": 2,
+    "wipe": 1,
 }
 
-POWER: dict[str, Any] = {
-    **_SHORT,
-    "load": 100.0,
-    "sync": (0.005, 0.05),
-    "faults": {"kill": 1, "power_cut": 2, "power_cut_of_majority": 2, "power_cut_of_all": 3},
-}
 
-UNSENT: dict[str, Any] = {
-    **_SHORT,
-    "load": 150.0,
-    "pause": 0.3,
-    "faults": {"slow_link": 4, "mute": 4, "kill_all": 4, "power_cut_of_majority": 2, "split": 1},
-}
-"""Leaders are re-elected while they hold unreplicated entries."""
+def _short(faults: dict[str, int], **fields: Any) -> dict[str, Any]:
+    return {"seconds": 10.0, "pause": 0.5, "http_every": 0, "faults": faults, **fields}
 
-CUTS: dict[str, Any] = {
-    **_SHORT,
-    "load": 80.0,
-    "faults": {
-        "isolate_leader": 4,
-        "split": 3,
-        "deaf": 1,
-        "mute": 2,
-        "one_way": 1,
-        "slow_link": 1,
-        "pause_leader": 2,
-        "kill_leader": 1,
-    },
-}
 
-SNAPSHOTS: dict[str, Any] = {
-    **_SHORT,
-    "load": 80.0,
-    "faults": {"snapshot": 4, "kill": 2, "power_cut": 2, "wipe": 2, "kill_for_long": 1},
+FOCUS: dict[str, dict[str, Any]] = {
+    # Almost no faults, for bugs that show in normal operation.
+    "calm": _short({"kill": 1, "snapshot": 1}, pause=2.0),
+    # Processes.
+    "kills": _short({"kill": 3, "kill_leader": 4, "kill_all": 1, "pause_leader": 1, "transfer": 1}),
+    "stalls": _short(_STALLS, pause=1.0),
+    # Slow syncs keep commands in flight while a node shuts down.
+    "stops": _short(
+        {"stop": 4, "stop_leader": 1, "slow_network": 1},
+        load=80.0,
+        pause=0.3,
+        clients=12,
+        sync=(0.02, 0.06),
+    ),
+    "competing-candidates": _short(
+        {"kill_leader": 4, "slow_link": 4, "slow_network": 2, "kill": 2, "drift": 1}, pause=0.3
+    ),
+    # Leaders are re-elected while they hold unreplicated entries.
+    "unreplicated-entries": _short(
+        {"slow_link": 4, "mute": 4, "kill_all": 4, "power_cut_of_majority": 2, "split": 1},
+        load=150.0,
+        pause=0.3,
+    ),
+    # The network.
+    "partitions": _short(
+        {
+            "isolate_leader": 4,
+            "split": 3,
+            "deaf": 1,
+            "mute": 2,
+            "one_way": 1,
+            "slow_link": 1,
+            "pause_leader": 2,
+            "kill_leader": 1,
+        },
+        load=80.0,
+    ),
+    "partitioned-clients": _short(
+        {"cut_clients": 6, "isolate_leader": 1}, seconds=30.0, pause=2.0, way="stream"
+    ),
+    "resets": _short({"reset": 4, "storm": 2, "loss_with_reset": 2, "split": 1}),
+    "unknown-outcomes": _short(
+        {"reset": 3, "slow_link": 2, "kill_leader": 2}, load=150.0, pause=0.2
+    ),
+    "corrupt-frames": _short({"damaged_segment": 6, "garbage": 2, "reset": 1}, load=80.0),
+    "intruders": _short({"intruder": 2, "garbage": 4, "reset": 1, "kill": 1}),
+    # Disks.
+    "power-cuts": _short(
+        {"kill": 1, "power_cut": 2, "power_cut_of_majority": 2, "power_cut_of_all": 3},
+        load=100.0,
+        sync=(0.005, 0.05),
+    ),
+    "failed-syncs": _short(
+        {"failed_sync": 4, "power_cut": 2, "power_cut_of_all": 1, "kill": 1, "snapshot": 1},
+        load=80.0,
+    ),
+    "bit-flips": _short(
+        {"flip_entry": 4, "flip_journal": 1, "flip_snapshot": 4, "snapshot": 2, "kill": 1},
+        load=80.0,
+    ),
+    # Members lose acknowledged entries that few others hold.
+    "corrupt-tails": _short(
+        {"flip_needed_tail": 5, "flip_tail": 1, "kill": 1}, seconds=12.0, pause=0.8, load=60.0
+    ),
+    "full-disks": _short(
+        {"full_disk": 1},
+        seconds=16.0,
+        pause=0.7,
+        load=150.0,
+        workloads=("locks", "sessions", "rings", "transactions"),
+    ),
+    "wipes": _short(
+        {"wipe": 4, "isolate_leader": 3, "split": 2, "kill_leader": 2, "mute": 1}, load=80.0
+    ),
+    # Snapshots.
+    "snapshots": _short(
+        {"snapshot": 4, "kill": 2, "power_cut": 2, "wipe": 2, "kill_for_long": 1}, load=80.0
+    ),
+    "snapshots-in-chunks": _short(
+        {"wipe": 2, "snapshot": 3},
+        pause=1.0,
+        load=60.0,
+        sizes={**_LARGE_QUEUES, "chunk": 512, "snapshot": 3 << 10, "keep": 6},
+    ),
+    "snapshots-after-partitions": _short(
+        {"isolate_leader": 3, "split": 3, "pause": 2},
+        seconds=15.0,
+        pause=0.8,
+        load=120.0,
+        sizes={**_LARGE_QUEUES, "snapshot": 1 << 10, "keep": 3},
+    ),
+    # Membership and upgrades.
+    "membership": _short(_MEMBERSHIP, seconds=15.0),
+    "membership-and-snapshots": _short(
+        {**_MEMBERSHIP, "snapshot": 6, "kill_for_long": 3}, seconds=15.0
+    ),
+    # Frequent elections, and more membership changes than a leader may accept.
+    "concurrent-changes": _short(
+        {
+            "changes_at_once": 3,
+            "changes_at_first": 4,
+            "add_member": 4,
+            "snapshot": 3,
+            "slow_network": 1,
+            "isolate_leader": 1,
+        },
+        seconds=15.0,
+    ),
+    "upgrades": _short(
+        {"upgrade": 6, "kill": 1, "add_member": 1},
+        seconds=12.0,
+        pause=0.6,
+        workloads=("locks", "chaos.workloads.upgrades:Upgrades"),
+    ),
+    # Limits.
+    "low-budget": _short({"low_budget": 6, "snapshot": 1, "kill": 1}, load=80.0),
+    "small-queues": _short(
+        {"isolate_leader": 2, "kill": 1},
+        pause=1.0,
+        load=80.0,
+        sizes={"in_flight": 2, "waiting": 2, "queue": 2, "window": 64},
+    ),
+    "small-window": _short(
+        {"isolate_leader": 2, "kill": 1}, pause=1.0, load=80.0, sizes={**_LARGE_QUEUES, "window": 8}
+    ),
+    "large-queues": _short(_STALLS, pause=1.0, sizes=_LARGE_QUEUES),
+    "short-retention": _short(_STALLS, pause=1.0, sizes={**_LARGE_QUEUES, "retention": 1_000}),
 }
-
-WIPES: dict[str, Any] = {
-    **_SHORT,
-    "load": 80.0,
-    "faults": {"wipe": 4, "isolate_leader": 3, "split": 2, "kill_leader": 2, "mute": 1},
-}
-
-DISKS: dict[str, Any] = {
-    **_SHORT,
-    "load": 80.0,
-    "faults": {"failed_sync": 4, "power_cut": 2, "power_cut_of_all": 1, "kill": 1, "snapshot": 1},
-}
-
-FLIPS: dict[str, Any] = {
-    **_SHORT,
-    "load": 80.0,
-    "faults": {"flip_entry": 4, "flip_journal": 1, "flip_snapshot": 4, "snapshot": 2, "kill": 1},
-}
-
-RESETS: dict[str, Any] = {
-    **_SHORT,
-    "faults": {"reset": 4, "storm": 2, "loss_with_reset": 2, "split": 1},
-}
-
-GARBAGE: dict[str, Any] = {
-    **_SHORT,
-    "load": 80.0,
-    "faults": {"damaged_segment": 6, "garbage": 2, "reset": 1},
-}
-
-RIVALS: dict[str, Any] = {
-    **_SHORT,
-    "pause": 0.3,
-    "faults": {"kill_leader": 4, "slow_link": 4, "slow_network": 2, "kill": 2, "drift": 1},
-}
-"""Concurrent candidates on slow links."""
-
-MEMBERS: dict[str, Any] = {
-    **_SHORT,
-    "seconds": 15.0,
-    "faults": {
-        "add_member": 3,
-        "remove_member": 3,
-        "remove_leader": 2,
-        "replace_member": 2,
-        "isolate_leader": 3,
-        "split": 3,
-        "kill_leader": 2,
-        "wipe": 1,
-    },
-}
+"""Name → fields of `Profile`."""

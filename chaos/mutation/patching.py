@@ -1,143 +1,94 @@
-"""Temporary source-level patches of raftcoord at run time.
+"""Temporary patches of raftcoord's functions at run time.
 
-An edit replaces a snippet in a function's source and swaps in the recompiled code object. Existing
-references to the function (handler tables, imports) therefore run the patched code too. A snippet
-that does not match raises an error, so a stale mutation cannot pass unnoticed.
+A patch consists of hunks as in a unified diff. A hunk's header names a function below `raftcoord`
+instead of line numbers, so that the patch survives changes elsewhere in the file:
+
+    @@ consensus.rules.replication:next_after_response
+    -    if ok:
+    +    if True:
+
+The function gets the recompiled code object, so existing references to it (handler tables, imports)
+run the patched code too.
 """
 
 from __future__ import annotations
 
-import ast
-import importlib
 import inspect
-import textwrap
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+import pkgutil
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from types import CodeType, FunctionType
-from typing import Any
-
-PRODUCT = "raftcoord"
 
 
 class CannotPatch(Exception):
-    """Raised when a change does not match the code."""
-
-
-@dataclass(frozen=True)
-class Edit:
-    """Replacement of a snippet in a function's source.
-
-    Args:
-        where: `package.module:Class.method` or `package.module:function`, below `raftcoord`.
-        old: a snippet that occurs exactly once in the dedented source.
-        new: its replacement.
-    """
-
-    where: str
-    old: str
-    new: str
-
-
-@dataclass(frozen=True)
-class Value:
-    """Replacement of a module or class attribute. See `Edit` for the format of `where`."""
-
-    where: str
-    new: Any
-
-
-Change = Edit | Value
+    """Raised when a patch does not match the code."""
 
 
 @contextmanager
-def patched(changes: Iterable[Change]) -> Iterator[None]:
-    """Apply the changes within the block. Raises CannotPatch before changing anything."""
-    codes, values = _prepared(changes)
-    before = [(function, function.__code__) for function, _ in codes]
-    kept = [(owner, name, inspect.getattr_static(owner, name)) for owner, name, _ in values]
-    try:
-        for function, code in codes:
+def patched(patch: str) -> Iterator[None]:
+    """Apply a patch within the block. Raises CannotPatch before changing anything."""
+    with ExitStack() as undo:
+        for function, code in compile_patch(patch).items():
+            undo.callback(setattr, function, "__code__", function.__code__)
             function.__code__ = code
-        for owner, name, value in values:
-            setattr(owner, name, value)
         yield
-    finally:
-        for function, code in before:
-            function.__code__ = code
-        for owner, name, value in kept:
-            setattr(owner, name, value)
 
 
-def _prepared(
-    changes: Iterable[Change],
-) -> tuple[list[tuple[FunctionType, CodeType]], list[tuple[Any, str, Any]]]:
-    edits: dict[str, list[Edit]] = {}
-    values = []
-    for change in changes:
-        owner, name = _owner(change.where)
-        if isinstance(change, Edit):
-            edits.setdefault(change.where, []).append(change)
-        else:
-            values.append((owner, name, change.new))
-    codes = [(_function(where), _changed(where, group)) for where, group in edits.items()]
-    return codes, values
+def compile_patch(patch: str) -> dict[FunctionType, CodeType]:
+    """Return the new code of each function that a patch changes. Raises CannotPatch."""
+    return {function: _compile(function, source) for function, source in _sources(patch).items()}
 
 
-def _owner(where: str) -> tuple[Any, str]:
-    """Resolve `where` to a module or class and an attribute name."""
-    module, _, path = where.partition(":")
-    owner: Any = importlib.import_module(f"{PRODUCT}.{module}")
-    *outer, name = path.split(".")
-    for part in outer:
-        owner = getattr(owner, part, None)
-    if name not in getattr(owner, "__dict__", ()):
-        raise CannotPatch(f"there is no {where}")
-    return owner, name
+def nested_code(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object and those of all classes, functions and comprehensions in it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from nested_code(constant)
 
 
-def _function(where: str) -> FunctionType:
-    owner, name = _owner(where)
-    found = vars(owner)[name]
+def _sources(patch: str) -> dict[FunctionType, str]:
+    """Apply the hunks in order, and return the new source of each function."""
+    preamble, *hunks = f"\n{patch}".split("\n@@ ")
+    if preamble or not hunks:
+        raise CannotPatch("a patch must start with '@@ module:function'")
+    sources: dict[FunctionType, str] = {}
+    for hunk in hunks:
+        name, *lines = hunk.splitlines()
+        old = "".join(f"\n{line[1:]}" for line in lines if not line.startswith("+")) + "\n"
+        new = "".join(f"\n{line[1:]}" for line in lines if not line.startswith("-")) + "\n"
+        function = _function(name)
+        source = sources.get(function) or inspect.getsource(function)
+        if source.count(old) != 1:
+            raise CannotPatch(f"{name} has these lines {source.count(old)} times, not once:{old}")
+        sources[function] = source.replace(old, new)
+    return sources
+
+
+def _function(name: str) -> FunctionType:
+    """Return the undecorated function, method or property getter of this name."""
+    try:
+        found = pkgutil.resolve_name(f"raftcoord.{name}")
+    except (ImportError, AttributeError) as error:
+        raise CannotPatch(f"there is no {name}") from error
     if isinstance(found, property):
         found = found.fget
     found = inspect.unwrap(getattr(found, "__func__", found))
     if not isinstance(found, FunctionType):
-        raise CannotPatch(f"{where} is not a function")
+        raise CannotPatch(f"{name} is not a function")
     return found
 
 
-def _changed(where: str, edits: list[Edit]) -> CodeType:
-    """Apply the edits in order and return the function's new code object."""
-    function = _function(where)
-    text = textwrap.dedent(inspect.getsource(function))
-    for edit in edits:
-        found = text.count(edit.old)
-        if found != 1:
-            raise CannotPatch(f"{where} has {edit.old!r} {found} times instead of once")
-        text = text.replace(edit.old, edit.new)
-    code = _compiled(function, text, where)
-    if code.co_freevars != function.__code__.co_freevars:
-        raise CannotPatch(f"{where} would get a different closure: {code.co_freevars}")
-    return code
-
-
-def _compiled(function: FunctionType, text: str, where: str) -> CodeType:
-    # An enclosing function provides the closure cells, e.g. `__class__` for `super()`.
-    cells = ", ".join(function.__code__.co_freevars)
+def _compile(function: FunctionType, source: str) -> CodeType:
+    name = function.__qualname__
+    if "." in name:
+        # `super()` works only in code that was compiled inside a class.
+        source = f"class {name.partition('.')[0]}:\n{source}"
     try:
-        tree = ast.parse(f"def _outer({cells}):\n    return {function.__name__}")
-        inner = ast.parse(text).body[0]
+        module = compile(source, f"<patched {name}>", "exec")
     except SyntaxError as error:
-        raise CannotPatch(f"{where} cannot be compiled: {error}") from error
-    outer = tree.body[0]
-    assert isinstance(outer, ast.FunctionDef)
-    assert isinstance(inner, ast.FunctionDef | ast.AsyncFunctionDef)
-    inner.decorator_list = []
-    outer.body.insert(0, inner)
-    names: dict[str, Any] = dict(function.__globals__)
-    exec(compile(ast.fix_missing_locations(tree), f"<changed {where}>", "exec"), names)
-    made = names["_outer"](*function.__code__.co_freevars)
-    code = made.__code__
-    assert isinstance(code, CodeType)
-    return code.replace(co_qualname=function.__qualname__)
+        raise CannotPatch(f"{name} cannot be compiled: {error}") from error
+    code = next(code for code in nested_code(module) if code.co_qualname == name)
+    if code.co_freevars != function.__code__.co_freevars:
+        raise CannotPatch(f"{name} would get a different closure: {code.co_freevars}")
+    return code

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
 
 from msgspec import Struct
 
-from chaos.mutation.catalogue import MUTATIONS
-from chaos.mutation.mutation import Mutation
-from chaos.mutation.patching import CannotPatch, patched
+from chaos.mutation.catalogue import MUTATIONS, Mutation
+from chaos.mutation.patching import compile_patch, patched
+from chaos.mutation.record import Catch
 from chaos.simulation.outcome import Failure, Outcome
 from chaos.simulation.runner.pool import Lost, Pool
 
@@ -29,9 +28,6 @@ class Attempt(Struct, frozen=True):
     control: bool = False
 
 
-Play = Callable[[Attempt], Outcome]
-
-
 def play(attempt: Attempt) -> Outcome:
     """Run one attempt in this process and undo the patch afterwards."""
     from chaos.simulation.simulate import simulate
@@ -39,7 +35,7 @@ def play(attempt: Attempt) -> Outcome:
     mutation = MUTATIONS[attempt.name]
     if attempt.control:
         return simulate(attempt.seed, mutation.profile)
-    with patched(mutation.changes):
+    with patched(mutation.patch):
         return simulate(attempt.seed, mutation.profile)
 
 
@@ -47,102 +43,94 @@ def verdict(ended: Outcome | Lost) -> Failure | None:
     """Return the violation of a run, if any.
 
     An exception counts as a failed assertion in raftcoord; a timeout does not count as a catch.
-    Raises CannotPatch if the mutation could not be applied.
     """
     if isinstance(ended, Outcome):
         return ended.broken
     if ended.late:
         return None
     lines = ended.why.strip().splitlines()
-    if lines and CannotPatch.__name__ in lines[-1]:
-        raise CannotPatch(lines[-1])
     return Failure(CRASH, lines[-1] if lines else "the worker exited without a message", 0.0)
 
 
-@dataclass
 class Finding:
-    """The result of the search for one mutation.
+    """The progress and the result of the search for one mutation.
 
     Args:
+        recorded: its catch in the record, if any.
         most: maximum number of seeds to try.
-        tried: number of finished runs.
-        seed: the lowest seed that caught the mutation.
-        broken: that seed's violation.
+
+    Attributes:
+        seeds: the seeds in the order of trial: the recorded one, then 1, 2, and so on.
+        verdicts: seed → violation or None, for each finished run.
+        catch: the first catch in the order of `seeds`, whichever run finishes first.
+        is_final: whether no further run can change `catch`.
     """
 
-    mutation: Mutation
-    most: int
-    tried: int = 0
-    seed: int | None = None
-    broken: Failure | None = None
+    def __init__(self, mutation: Mutation, recorded: Catch | None, most: int) -> None:
+        self.mutation = mutation
+        self.recorded = recorded
+        first = recorded.seed if recorded else 1
+        self.seeds = [first, *(seed for seed in range(1, most + 1) if seed != first)][:most]
+        self.verdicts: dict[int, Failure | None] = {}
+        self.catch: Catch | None = None
+        self.is_final = False
 
-    def record(self, seed: int, broken: Failure | None) -> None:
-        """Record a finished run."""
-        self.tried += 1
-        if broken is not None and (self.seed is None or seed < self.seed):
-            self.seed, self.broken = seed, broken
+    def add(self, seed: int, broken: Failure | None) -> None:
+        """Take the verdict of a finished run."""
+        self.verdicts[seed] = broken
+        for earliest in self.seeds:
+            if earliest not in self.verdicts:
+                return
+            if failure := self.verdicts[earliest]:
+                self.catch = Catch(failure.judge, earliest)
+                break
+        self.is_final = True
 
 
-@dataclass
-class Search:
-    """Search that runs each mutation from seed 1 until it is caught or out of seeds.
+def search(findings: Sequence[Finding], jobs: int, on_final: Callable[[Finding], None]) -> None:
+    """Run each mutation until it is caught or out of seeds, and then call `on_final`.
 
-    Args:
-        processes: number of parallel workers.
-        most: seeds per mutation; overrides `Mutation.within`.
+    Raises:
+        CannotPatch: a patch is outdated. In a worker, the exception would count as a catch.
     """
-
-    mutations: Iterable[Mutation]
-    processes: int
-    most: int | None = None
-    play: Play = play
-
-    def run(self, on_result: Callable[[Finding], None] = lambda finding: None) -> list[Finding]:
-        """Run the search, calling `on_result` once a mutation is caught or out of seeds."""
-        findings = {
-            mutation.name: Finding(mutation, self.most or mutation.within)
-            for mutation in self.mutations
-        }
-        for attempt, ended in self._ended(_attempts(findings)):
-            finding = findings[attempt.name]
-            before = finding.seed
-            finding.record(attempt.seed, verdict(ended))
-            over = finding.seed is None and finding.tried == finding.most
-            if over or (before is None and finding.seed is not None):
-                on_result(finding)
-        return list(findings.values())
-
-    def control(self, findings: Iterable[Finding]) -> list[tuple[Attempt, Failure]]:
-        """Run the catching seeds on unmodified code and return the violations; none is expected."""
-        seen: list[tuple[object, int]] = []
-        attempts = []
-        for finding in findings:
-            if finding.seed is None:
-                continue
-            world = (finding.mutation.profile, finding.seed)
-            if world not in seen:
-                seen.append(world)
-                attempts.append(Attempt(finding.mutation.name, finding.seed, True))
-        found = []
-        for attempt, ended in self._ended(attempts):
-            broken = verdict(ended)
-            if broken is not None:
-                found.append((attempt, broken))
-        return found
-
-    def _ended(self, attempts: Iterable[Attempt]) -> Iterator[tuple[Attempt, Outcome | Lost]]:
-        pool: Pool[Attempt, Outcome] = Pool(
-            self.play, jobs=self.processes, cpu_limit=CPU_LIMIT, fresh=True, preload=PRELOAD
-        )
-        with closing(pool.run(attempts)) as ended:
-            yield from ended
+    by_name = {finding.mutation.name: finding for finding in findings}
+    for finding in findings:
+        compile_patch(finding.mutation.patch)
+    for attempt, ended in _ended(_attempts(findings), jobs):
+        finding = by_name[attempt.name]
+        was_final = finding.is_final
+        finding.add(attempt.seed, verdict(ended))
+        if finding.is_final and not was_final:
+            on_final(finding)
 
 
-def _attempts(findings: Mapping[str, Finding]) -> Iterator[Attempt]:
+def control(findings: Iterable[Finding], jobs: int) -> list[tuple[Attempt, Failure]]:
+    """Run the catching seeds on unmodified code and return the violations; none is expected."""
+    attempts: dict[tuple[str, int], Attempt] = {}  # one for each profile and seed
+    for finding in findings:
+        if finding.catch:
+            mutation, seed = finding.mutation, finding.catch.seed
+            attempts[repr(mutation.profile), seed] = Attempt(mutation.name, seed, control=True)
+    return [
+        (attempt, broken)
+        for attempt, ended in _ended(attempts.values(), jobs)
+        if (broken := verdict(ended))
+    ]
+
+
+def _ended(attempts: Iterable[Attempt], jobs: int) -> Iterator[tuple[Attempt, Outcome | Lost]]:
+    pool: Pool[Attempt, Outcome] = Pool(
+        play, jobs=jobs, cpu_limit=CPU_LIMIT, fresh=True, preload=PRELOAD
+    )
+    with closing(pool.run(attempts)) as ended:
+        yield from ended
+
+
+def _attempts(findings: Iterable[Finding]) -> Iterator[Attempt]:
     """Yield seeds round-robin and lazily, so that a caught mutation gets no further seeds."""
-    waiting = deque((finding, 0) for finding in findings.values())
+    waiting = deque((finding, 0) for finding in findings)
     while waiting:
         finding, given = waiting.popleft()
-        if finding.seed is None and given < finding.most:
+        if given < len(finding.seeds) and not any(finding.verdicts.values()):
             waiting.append((finding, given + 1))
-            yield Attempt(finding.mutation.name, given + 1)
+            yield Attempt(finding.mutation.name, finding.seeds[given])

@@ -1,59 +1,59 @@
-"""All mutations, by name."""
+"""All mutations. Each TOML file here holds those that patch one package of raftcoord."""
 
-from chaos.mutation.catalogue import (
-    access,
-    answers,
-    batches,
-    budget,
-    damage,
-    elections,
-    guarded,
-    keyed,
-    leaders,
-    leases,
-    library,
-    links,
-    membership,
-    objects,
-    owners,
-    rare,
-    reads,
-    replication,
-    room,
-    sagas,
-    storage,
-    strangers,
-    upgrades,
-    watches,
-)
-from chaos.mutation.mutation import Mutation
+from __future__ import annotations
 
-_ALL = (
-    *elections.MUTATIONS,
-    *replication.MUTATIONS,
-    *reads.MUTATIONS,
-    *storage.MUTATIONS,
-    *damage.MUTATIONS,
-    *room.MUTATIONS,
-    *links.MUTATIONS,
-    *strangers.MUTATIONS,
-    *membership.MUTATIONS,
-    *leaders.MUTATIONS,
-    *leases.MUTATIONS,
-    *objects.MUTATIONS,
-    *owners.MUTATIONS,
-    *guarded.MUTATIONS,
-    *sagas.MUTATIONS,
-    *budget.MUTATIONS,
-    *watches.MUTATIONS,
-    *keyed.MUTATIONS,
-    *answers.MUTATIONS,
-    *batches.MUTATIONS,
-    *library.MUTATIONS,
-    *upgrades.MUTATIONS,
-    *access.MUTATIONS,
-    *rare.MUTATIONS,
-)
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
-MUTATIONS: dict[str, Mutation] = {mutation.name: mutation for mutation in _ALL}
+import msgspec
+from msgspec import Struct
+
+from chaos.mutation.focus import FOCUS
+from chaos.simulation.profiles import PROFILES, Profile, replace
+
+_FOLDER = Path(__file__).parent
+
+
+class Mutation(Struct, frozen=True):
+    """A deliberate bug in raftcoord.
+
+    Args:
+        name: hyphenated identifier; the name of its TOML table.
+        package: the package that it patches; the name of its file.
+        bug: one-sentence description.
+        patch: hunks as described in `chaos.mutation.patching`.
+        profile: a simulation in which the bug's trigger is frequent.
+    """
+
+    name: str
+    package: str
+    bug: str
+    patch: str
+    profile: Profile
+
+
+def _profile(base: str = "three", focus: str | None = None, **fields: Any) -> Profile:
+    """Return the profile that a mutation's `profile` table describes.
+
+    Args:
+        base: name of a profile of the simulation.
+        focus: name of a set of overrides in `FOCUS`.
+        fields: further overrides.
+    """
+    profile = replace(PROFILES[base], **{**(FOCUS[focus] if focus else {}), **fields})
+    return msgspec.convert(msgspec.structs.asdict(profile), Profile)  # lists become tuples
+
+
+def _read(file: Path) -> Iterator[Mutation]:
+    for name, table in msgspec.toml.decode(file.read_bytes()).items():
+        yield Mutation(name, file.stem, profile=_profile(**table.pop("profile", {})), **table)
+
+
+_ALL = [mutation for file in sorted(_FOLDER.glob("*.toml")) for mutation in _read(file)]
+
+MUTATIONS = {mutation.name: mutation for mutation in _ALL}
 assert len(MUTATIONS) == len(_ALL), "two mutations have one name"
+
+ALIASES: dict[str, str] = msgspec.toml.decode((_FOLDER.parent / "aliases.toml").read_bytes())
+"""Former name → current name."""

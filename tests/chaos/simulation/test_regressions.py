@@ -1,4 +1,4 @@
-"""Scripted regression tests for bugs found by the simulation."""
+"""Scripted regression tests for bugs that random faults trigger too rarely for a mutation."""
 
 from chaos.simulation.cluster.world import World
 from chaos.simulation.profiles import PROFILES, replace
@@ -111,7 +111,7 @@ def test_keepalive_counts_from_its_request_while_commits_stall() -> None:
     world.loop.close()
 
 
-def test_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
+def test_member_removed_during_a_partition_does_not_rejoin() -> None:
     """The member holds the entry that added it, but does not know that it is committed."""
     world = quiet_world(5)
     leader = world.leader()
