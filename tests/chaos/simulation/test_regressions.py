@@ -58,6 +58,10 @@ def test_wiped_member_retries_an_uncommitted_join() -> None:
     assert not any(knows(world, name, wiped) for name in others)
     cut(world, [leader], [wiped])
     world.until(lambda: world.leader() in others, 10, "the others have a leader")
+    # Otherwise, its earlier requests would arrive after the partition, and it would need no retry.
+    for name in others:
+        world.loop.net.reset(wiped, name)
+    world.run(0.1)
     world.loop.net.heal_all()
 
     world.until(node(world, wiped).core.is_voter, 30, "the wiped member votes again")
