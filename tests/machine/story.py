@@ -10,18 +10,20 @@ Unindented lines are input and indented lines are output. `# ` starts a comment.
                                      (default: n1/1, the next seq, no key)
     again                            repeat the last command with the same request id
     show lock a | election e | slot n s | ring r [V] | transaction 1 | session 1 | simple K
-    show digest | alarms
+    show alarms
     show answers | keys              the stored replies of gateways, or of idempotency keys
     check a 3                        whether token 3 holds lock a
     lookup r key [n]                 the members for a key
     page locks [prefix]              the names in a listing
     fault lock.acquire | due session make the next such handler fail after it has run
     watch 7 locks/                   the events under a prefix since revision 7
-    state                            the deadlines, and all tables except stored replies and keys
+    state                            everything that clients can list, the next deadline, and the
+                                     number of rows in each table, which reveals a leak
 
 The lock of election e is written election:e.
 
-The output is `= reply` or `= refused slug status fields`, followed by `! event` lines.
+The output is `= reply` or `= refused slug status fields`, followed by `! event` lines. It omits
+fields that are empty or have their default, so a new optional field changes no story.
 """
 
 import json
@@ -30,6 +32,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, get_args
 
 import msgspec
+from msgspec.structs import FieldInfo
 
 from raftcoord.commands import (
     LEVELS,
@@ -47,6 +50,7 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
 from raftcoord.machine.requests.idempotency import KeyRecord
+from raftcoord.machine.sessions import Session
 from raftcoord.machine.store.tables import LEVEL
 from raftcoord.machine.transactions import listing
 from raftcoord.steps import as_steps, finish
@@ -172,10 +176,11 @@ class Story:
             "slot": lambda: machine.once.get(*rest),
             "ring": lambda: machine.rings.get(rest[0], *map(int, rest[1:])),
             "transaction": lambda: machine.transactions.get(int(rest[0])),
-            "session": lambda: machine.sessions.get(int(rest[0])),
+            "session": lambda: session_text(machine.sessions.get(int(rest[0]))),
             "simple": lambda: machine.simple.state(rest[0]),
-            "digest": machine.digest,
-            "alarms": lambda: machine.alarms,
+            "alarms": lambda: [
+                f"entry {alarm.index}, {alarm.what}: {alarm.error}" for alarm in machine.alarms
+            ],
             "answers": lambda: sorted(machine.dedup.replies.rows),
             "keys": lambda: [key_text(record) for _, record in machine.keys.table.items()],
         }
@@ -223,18 +228,24 @@ class Story:
 
     def _state(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
-        yield f"clock {machine.clock}"
-        for table in machine._tables():
-            if table.name in ("answers", "gateways", "keys"):
-                continue
-            for key, record in table.items():
-                name = " ".join(map(str, key)) if isinstance(key, tuple) else key
-                packed = table.name in ("finished", "shrunk")
-                shown = machine.transactions.stored.get(key) if packed else record
-                yield f"{table.name} {name}: {render(shown)}"
-        for deadline, _, (kind, which) in machine._deadlines.armed.values():
-            if kind != "gateway":
-                yield f"due {deadline} {kind} {which}"
+        yield f"clock {machine.clock}, next deadline {machine.next_deadline()}"
+        for session in machine.sessions.page():
+            yield session_text(session)
+        views = (
+            *machine.locks.page(),
+            *machine.elections.page(),
+            *(view for _, view in machine.once.under("", 100)),
+            *(machine.rings.get(name) for name, _ in machine.rings.page()),
+            *listing.page(machine.transactions)[0],
+        )
+        yield from map(render, views)
+        # Every request leaves a stored reply; `show answers` and `show keys` list those.
+        rows = {
+            table.name: len(table)
+            for table in machine._tables()
+            if len(table) and table.name not in ("answers", "gateways", "keys")
+        }
+        yield f"rows {render(dict(sorted(rows.items())))}"
 
     # Faults.
 
@@ -275,12 +286,12 @@ def _value(text: str) -> Any:
 
 
 def render(value: Any) -> str:
-    """Format structs as `Name field=value`, omitting fields that are None, empty or false."""
+    """Format structs as `Name field=value`, omitting empty fields and defaults."""
     if isinstance(value, msgspec.Struct):
         fields = [
-            f"{name}={render(item)}"
-            for name, item in msgspec.structs.asdict(value).items()
-            if item is not None and item != () and item is not False and item != ""
+            f"{field.name}={render(item)}"
+            for field in msgspec.structs.fields(value)
+            if not _is_omitted(item := getattr(value, field.name), field)
         ]
         return f"({' '.join([type(value).__name__, *fields])})"
     if isinstance(value, tuple | list):
@@ -288,6 +299,19 @@ def render(value: Any) -> str:
     if isinstance(value, dict):
         return f"{{{', '.join(f'{key}: {render(item)}' for key, item in value.items())}}}"
     return str(value)
+
+
+def _is_omitted(value: Any, field: FieldInfo) -> bool:
+    has_factory = field.default_factory is not msgspec.NODEFAULT
+    default = field.default_factory() if has_factory else field.default
+    return value is False or value in (None, (), "", default)
+
+
+def session_text(session: Session) -> str:
+    """Format the fields of a session that the API shows."""
+    identity = f" of {session.identity}" if session.identity else ""
+    meta = f" meta={render(session.meta)}" if session.meta else ""
+    return f"session {session.id}{identity} ttl={session.ttl} expires={session.expires}{meta}"
 
 
 def key_text(record: KeyRecord) -> str:

@@ -9,16 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.machine.helpers import check_indexes
 from tests.machine.story import Story
 
 STORIES = sorted(Path(__file__).with_name("stories").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-@pytest.mark.parametrize("restoring", [False, True], ids=["plain", "restored"])
+@pytest.mark.parametrize("restoring", [False, True], ids=["normal", "restored"])
 def test_story(path: Path, restoring: bool) -> None:
     expected = path.read_text()
-    actual = Story(restoring=restoring).run(expected)
+    story = Story(restoring=restoring)
+    actual = story.run(expected)
+    check_indexes(story.machine)
     if os.environ.get("RAFTCOORD_REWRITE_STORIES") and not restoring:
         path.write_text(actual)
         return
