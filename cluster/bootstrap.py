@@ -42,7 +42,7 @@ def enter(group: str) -> None:
     except SetupError as error:
         sys.exit(f"raftcoord: {error}")
     except KeyboardInterrupt:
-        sys.stderr.write("\nraftcoord: interrupted; the next start begins the installation anew\n")
+        sys.stderr.write("\nraftcoord: interrupted; the next start completes the installation\n")
         sys.exit(130)
 
 

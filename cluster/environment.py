@@ -57,6 +57,12 @@ def canonical(name: str) -> str:
     return name.lower().replace("-", "_").replace(".", "_")
 
 
+def marker_of(metadata: str) -> str:
+    """Return a package's marker, given the name of its `.dist-info` folder."""
+    name, _, version = metadata.removesuffix(".dist-info").partition("-")
+    return Pin(name, version).marker
+
+
 def read_pins(file: Path) -> dict[str, list[Pin]]:
     """Return the pins of pins.txt by section."""
     sections: dict[str, list[Pin]] = {}
@@ -86,8 +92,7 @@ def installed(path: Iterable[str]) -> dict[str, bool]:
             continue
         for name in names:
             if name.endswith(".dist-info"):
-                package, _, version = name[: -len(".dist-info")].partition("-")
-                marker = f"{canonical(package)}-{version}".lower()
+                marker = marker_of(name)
                 found[marker] = found.get(marker, False) or _is_whole(Path(folder or "."), name)
     return found
 

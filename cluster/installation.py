@@ -1,11 +1,8 @@
 """Creation of `.venv` and installation of the pins. Safe to interrupt and to run concurrently.
 
-A file lock lets one process install while the others wait. Several pip processes install into
-staging folders, whose files move into `.venv` at the end, so a failed download changes nothing.
-
-The marker `raftcoord-partial` is written before the first change and removed after the last, so it
-reveals an interrupted installation. In that case a newly created environment is recreated. An
-environment that existed before keeps its other packages, and the pins are reinstalled.
+A file lock lets one process install while the others wait. The file `raftcoord-partial` names the
+work in progress: the word "new" while the environment is created, and the packages while pip runs.
+If the file outlives its process, the next installation repeats that work.
 """
 
 from __future__ import annotations
@@ -15,6 +12,7 @@ import importlib
 import importlib.util
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -31,15 +29,19 @@ from cluster.environment import (
     Environment,
     Pin,
     SetupError,
-    canonical,
     installed,
+    marker_of,
     write_if_changed,
 )
-from cluster.pip_progress import SOURCE_ONLY, PipJob, ProgressBar, run_jobs
 
 LOCK = "raftcoord-lock"
 PARTIAL = "raftcoord-partial"
-STAGING = "raftcoord-staging"
+
+_NO_NETWORK = re.compile(
+    r"NewConnectionError|name resolution|Network is unreachable|Connection refused"
+    r"|ConnectTimeout|timed out|ProxyError|nodename nor servname|No route to host",
+    re.IGNORECASE,
+)
 
 
 def install(environment: Environment, group: str) -> None:
@@ -56,91 +58,112 @@ def install(environment: Environment, group: str) -> None:
 
 def _install_locked(environment: Environment, group: str) -> None:
     note = environment.folder / PARTIAL
-    interrupted = note.read_text(encoding="utf-8") if note.exists() else ""
-    if interrupted == "new" or not os.access(environment.python, os.X_OK):
+    unfinished = note.read_text(encoding="utf-8").split() if note.exists() else []
+    if unfinished == ["new"] or not os.access(environment.python, os.X_OK):
         if environment.is_running():
             raise SetupError("the folder .venv was not finished; remove it and start again")
         environment.stamp.unlink(missing_ok=True)
         write_if_changed(note, "new")
         _clear(environment.folder)
         _make(environment)
-    present = _present(environment)
-    needed = environment.needed(group)
-    if interrupted == "update":
-        # The interrupted update may have been for another group.
-        pinned = (pin for section in environment.pins.values() for pin in section)
-        needed += [p for p in pinned if p.marker in present and p not in needed]
-        present = {}
-    missing = [pin for pin in needed if not present.get(pin.marker)]
-    optional = [
-        [pin for pin in section if not present.get(pin.marker) and pin not in needed]
-        for section in environment.optional(group)
-    ]
-    if missing or any(optional):
-        _add_packages(environment, missing, optional)
+    _remove_metadata(environment, unfinished)
+
+    present = installed(map(str, environment.sites))
+    required, *optional = (
+        [pin for pin in section if not present.get(pin.marker)]
+        for section in (environment.needed(group), *environment.optional(group))
+    )
+    if missing := [pin.marker for section in (required, *optional) for pin in section]:
+        environment.stamp.unlink(missing_ok=True)
+        write_if_changed(note, "\n".join(missing))
+        _remove_metadata(environment, missing)
+        say(f"installing {len(missing)} package{'s' * (len(missing) != 1)}")
+        _add_packages(environment, required, [section for section in optional if section])
     note.unlink(missing_ok=True)
     covered = (name for name in GROUPS if environment.wanted(name) <= environment.wanted(group))
     stamps = environment.stamps() | {name: environment.hash_of(name) for name in covered}
     write_if_changed(environment.stamp, json.dumps(stamps, indent=1))
 
 
-def _present(environment: Environment) -> dict[str, bool]:
-    return installed(map(str, environment.sites))
+def _remove_metadata(environment: Environment, markers: list[str]) -> None:
+    """Remove the metadata of damaged packages, so that pip installs them again."""
+    for site in environment.sites:
+        for metadata in site.glob("*.dist-info"):
+            if marker_of(metadata.name) in markers:
+                shutil.rmtree(metadata)
 
 
 def _add_packages(environment: Environment, required: list[Pin], optional: list[list[Pin]]) -> None:
     """Install `required`, and each list in `optional` that has wheels for this platform."""
-    _ensure_pip(environment)
-    staging = environment.folder / STAGING
-    shutil.rmtree(staging, ignore_errors=True)
-    # One pip handles one package at a time, and one build takes as long as half of the wheels.
-    wheels = [pin for pin in required if pin.name not in SOURCE_ONLY]
-    batches = [[pin for pin in required if pin not in wheels], wheels[::2], wheels[1::2]]
-    jobs = [
-        PipJob(pins, staging / str(number), optional=number >= len(batches))
-        for number, pins in enumerate(batches + optional)
-        if pins
-    ]
+    # Environments created by other tools may lack pip.
+    if not any((site / "pip").exists() for site in environment.sites):
+        _run_module(environment.python, "ensurepip", "--default-pip")
     # Under PYTHONDONTWRITEBYTECODE, every start of a node would compile the project again.
     sources = (ROOT / "raftcoord", ROOT / "cluster")
-    try:
-        with (
-            subprocess.Popen(
-                [environment.python, "-m", "compileall", "-qq", *sources], stderr=subprocess.DEVNULL
-            ),
-            ProgressBar(sum(len(job.pins) for job in jobs)) as bar,
-        ):
-            run_jobs(environment.python, jobs, bar)
-            _move_in(environment, [job for job in jobs if not job.failure])
-    finally:
-        shutil.rmtree(staging, ignore_errors=True)
-    for job in jobs:
-        if job.failure:
-            say(f"continuing without {', '.join(map(str, job.pins))} (optional): {job.failure}")
+    with subprocess.Popen(
+        [environment.python, "-m", "compileall", "-qq", *sources], stderr=subprocess.DEVNULL
+    ):
+        try:
+            _pip_install(environment, required, [pin for pins in optional for pin in pins])
+        except SetupError:
+            if not optional:
+                raise
+            _install_separately(environment, required, optional)
 
 
-def _move_in(environment: Environment, jobs: list[PipJob]) -> None:
-    """Replace the environment's packages by the staged ones."""
-    if not (note := environment.folder / PARTIAL).exists():
-        write_if_changed(note, "update")
-    names = {canonical(pin.name) for job in jobs for pin in job.pins}
-    replaced = {
-        metadata: name
-        for site in environment.sites
-        for metadata in site.glob("*.dist-info")
-        if (name := canonical(metadata.name.partition("-")[0])) in names
+def _install_separately(
+    environment: Environment, required: list[Pin], optional: list[list[Pin]]
+) -> None:
+    """Install each list with its own pip call, and skip the optional ones that fail."""
+    if required:
+        _pip_install(environment, required, [])
+    for pins in optional:
+        try:
+            _pip_install(environment, [], pins)
+        except SetupError as error:
+            _remove_metadata(environment, [pin.marker for pin in pins])
+            say(f"continuing without {', '.join(map(str, pins))} (optional): {error}")
+
+
+def _pip_install(environment: Environment, pins: list[Pin], wheels_only: list[Pin]) -> None:
+    """Install both lists with one pip call, or raise SetupError with the cause."""
+    # The pins list every package, so pip must not resolve dependencies.
+    command = [
+        *(str(environment.python), "-I", "-m", "pip", "install", "--no-deps", "--no-input"),
+        *("--retries", "2", "--disable-pip-version-check", "--compile"),
+        *(f"--only-binary={pin.name}" for pin in wheels_only),
+        *map(str, pins + wheels_only),
+    ]
+    settings = {
+        # A user's setting must not send the packages elsewhere.
+        "PIP_USER": "0",
+        # PySyncObj has no wheel. Compile only the modules of setuptools that its build imports.
+        "PIP_COMPILE": "0",
+        "PYTHONDONTWRITEBYTECODE": "",
     }
-    if replaced:
-        environment.stamp.unlink(missing_ok=True)
-        for metadata in replaced:
-            # pip refuses to uninstall a package whose metadata is incomplete.
-            if not all((metadata / file).exists() for file in ("METADATA", "RECORD")):
-                shutil.rmtree(metadata)
-        _run_module(environment.python, "pip", "uninstall", "--yes", *replaced.values())
-    for job in jobs:
-        shutil.copytree(
-            job.prefix, environment.folder, copy_function=os.replace, dirs_exist_ok=True
+    done = subprocess.run(
+        command,
+        env=os.environ | settings,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        close_fds=False,
+        check=False,
+    )
+    if done.returncode != 0:
+        raise SetupError(_cause(done.stderr))
+
+
+def _cause(output: str) -> str:
+    """Return one sentence for the error output of pip."""
+    if _NO_NETWORK.search(output):
+        return (
+            "the package index cannot be reached; with a network (or an index or wheels that pip"
+            " is configured for) start the same command again"
         )
+    lines = output.strip().splitlines() or ["it gave no reason"]
+    errors = [line for line in lines if line.lower().startswith("error:")] or lines
+    return f"pip could not install the packages: {errors[-1].removeprefix('ERROR: ')}"
 
 
 def _make(environment: Environment) -> None:
@@ -204,15 +227,6 @@ def _install_venv_support() -> None:
         "this Python lacks venv or ensurepip; install the package of your system that holds them"
         " (on Debian and Ubuntu python3-venv)"
     )
-
-
-def _ensure_pip(environment: Environment) -> None:
-    """Install pip if it is missing, as in environments created by other tools."""
-    # Importing the command also writes its bytecode once, instead of once in each pip process.
-    try:
-        _run_module(environment.python, "pip", "install", "--help")
-    except SetupError:
-        _run_module(environment.python, "ensurepip", "--default-pip")
 
 
 def _base_python() -> str:

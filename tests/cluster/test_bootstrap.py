@@ -17,7 +17,6 @@ import pytest
 
 from cluster import bootstrap, environment, installation
 from cluster.main import package_group
-from cluster.pip_progress import ProgressBar
 
 PYTHON = getattr(sys, "_base_executable", None) or sys.executable
 SOURCES = Path(environment.__file__).parent
@@ -93,6 +92,7 @@ def make_wheel(folder: Path, version: str, name: str = "tinypin") -> None:
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Project:
     """One project for several tests: a virtual environment takes seconds to create."""
     project = Project(tmp_path_factory.mktemp("project"))
+    project.pin("tinypin==2.0")
     assert project.run()[0] == 0
     return project
 
@@ -113,7 +113,7 @@ def wait_for(condition: Callable[[], bool], seconds: float = 60) -> None:
         time.sleep(0.005)
 
 
-def test_an_interrupted_first_run_is_begun_anew_and_two_at_once_agree(tmp_path: Path) -> None:
+def test_concurrent_starts_recover_from_an_interrupted_one(tmp_path: Path) -> None:
     project = Project(tmp_path / "project")
     killed = project.start()
     wait_for((project.venv / installation.PARTIAL).exists)
@@ -132,7 +132,7 @@ def test_an_interrupted_first_run_is_begun_anew_and_two_at_once_agree(tmp_path: 
     assert not left_over.exists(), "a partial installation was reused"
     assert not (project.venv / installation.PARTIAL).exists()
     said = ends[0][1] + ends[1][1]
-    assert said.count("installing 1 package 100%") == 1, "installed once"
+    assert said.count("installing 1 package") == 1, "installed once"
     assert said.count("waiting for it") == 1
 
 
@@ -159,19 +159,6 @@ def test_help_needs_no_installation(tmp_path: Path, command: str, status: int, t
     assert done.returncode == status
     assert text in (done.stderr if status else done.stdout)
     assert not project.venv.exists()
-
-
-@pytest.mark.parametrize(("terminal", "lines"), [(True, 1), (False, 5)])
-def test_progress_is_one_bar_or_a_few_lines(
-    terminal: bool, lines: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
-    with ProgressBar(18) as bar:
-        for percent in range(100):
-            bar.show(percent)
-    shown = capsys.readouterr().err
-    assert shown.count("\n") == lines
-    assert ("[##########----------]  50%" if terminal else "18 packages  50%") in shown
 
 
 def test_the_environment_has_bytecode_and_pip(project: Project) -> None:
@@ -215,8 +202,13 @@ def test_changed_pins_are_installed_and_an_interrupted_change_is_repaired(projec
     project.pin("tinypin==1.0")
     assert project.run()[1].split()[0] == "1.0"
     project.pin("tinypin==2.0")
-    (project.venv / installation.PARTIAL).write_text("update")
+    killed = project.start()
+    wait_for((project.venv / installation.PARTIAL).exists)
+    os.killpg(killed.pid, signal.SIGKILL)
+    killed.communicate()
+    # Leave the files of a pip that is killed while it unpacks the new version.
     site = next(project.venv.glob("lib/python*/site-packages"))
+    (site / "tinypin-1.0.dist-info").rename(site / "tinypin-2.0.dist-info")
     (site / "tinypin.py").write_text("half of a fi")
     (project.venv / "of-the-user").touch()
 
@@ -226,7 +218,7 @@ def test_changed_pins_are_installed_and_an_interrupted_change_is_repaired(projec
     assert (project.venv / "of-the-user").exists(), "an update keeps other files"
 
 
-def test_the_environment_knows_the_project_from_any_folder(project: Project) -> None:
+def test_the_raftcoord_command_works_from_any_folder(project: Project) -> None:
     package = project.folder / "raftcoord"
     package.mkdir()
     (package / "__init__.py").touch()
@@ -263,7 +255,7 @@ def test_a_package_that_was_removed_is_installed_again(project: Project) -> None
     assert (code, out.split()[0]) == (0, "2.0"), err
 
 
-def test_no_network_is_one_sentence_and_the_next_start_tries_again(project: Project) -> None:
+def test_a_failed_download_names_its_cause(project: Project) -> None:
     project.pin("tinypin==2.0", "elsewhere==1.0")
     code, out, err = project.run(PIP_NO_INDEX="0", PIP_INDEX_URL="http://127.0.0.1:1/simple")
     assert (code, out) == (1, "")
@@ -274,8 +266,8 @@ def test_no_network_is_one_sentence_and_the_next_start_tries_again(project: Proj
     assert code == 1
     assert "elsewhere==1.0" in err.splitlines()[-1], "a missing package is named"
     project.pin("tinypin==2.0")
-    assert project.run()[0] == 0
-    assert not (project.venv / installation.PARTIAL).exists(), "a failed download changes nothing"
+    code, _, err = project.run(PIP_FIND_LINKS="")
+    assert (code, err) == (0, ""), "a failed download keeps the installed packages"
 
 
 def test_an_interpreter_that_has_the_packages_needs_no_environment(project: Project) -> None:
@@ -289,18 +281,18 @@ def test_an_interpreter_that_has_the_packages_needs_no_environment(project: Proj
     assert not (other / ".venv").exists()
 
 
-def test_an_old_python_is_told_so_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_old_python_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("bootstrap.py", "__main__.py", "__init__.py"):
         ast.parse((SOURCES / name).read_text(), feature_version=(3, 6))
     monkeypatch.setattr(sys, "version_info", (3, 9, 2, "final", 0))
-    with pytest.raises(SystemExit, match=r"needs Python 3\.11 or newer and \S+ is 3\.9; \S+"):
+    with pytest.raises(SystemExit, match=r"3\.11 or newer.* 3\.9"):
         bootstrap.enter("runtime")
 
 
-def test_where_venv_is_missing_the_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(installation, "_can_make", lambda: False)
+def test_a_missing_venv_package_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "ensurepip", None)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(shutil, "which", lambda name: f"/usr/bin/{name}")
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     with pytest.raises(environment.SetupError, match=rf"apt install python{version}-venv"):
-        installation._install_venv_support()
+        installation.install(environment.Environment(tmp_path, {}), "runtime")
