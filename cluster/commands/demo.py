@@ -64,23 +64,23 @@ async def _run(folder: DataFolder) -> int:
         on_ready=lambda _: ready.set(),
     )
     running = asyncio.create_task(supervisor.run())
-    story = asyncio.create_task(Demo(supervisor).tell(ready))
+    steps = asyncio.create_task(Demo(supervisor).run(ready))
     try:
         async with asyncio.timeout(LONGEST):
-            await asyncio.wait((running, story), return_when=asyncio.FIRST_COMPLETED)
-        if not story.done():
+            await asyncio.wait((running, steps), return_when=asyncio.FIRST_COMPLETED)
+        if not steps.done():
             await running
             return INTERRUPTED
-        story.result()
+        steps.result()
     except (CheckFailed, NoResponse, TimeoutError, ClusterError) as error:
-        print(f"\nWRONG: {str(error) or 'it took too long'}\n")
+        print(f"\nFAILED: {str(error) or f'the demo took over {LONGEST:.0f} s'}\n")
         print("\n".join(quiet[-20:]))
         return 1
     finally:
-        story.cancel()
+        steps.cancel()
         supervisor.stop_requested.set()
         await asyncio.wait((running,))
-    print("\nEverything outlived the leader.")
+    print("\nThe lock, the ring and the transaction survived the loss of the leader.")
     return 0
 
 
@@ -92,11 +92,11 @@ class Demo:
         self.begun = time.perf_counter()
         self.dead: Member | None = None
 
-    async def tell(self, ready: asyncio.Event) -> None:
-        print("Three nodes in a folder of their own; one of them will be killed.\n", flush=True)
+    async def run(self, ready: asyncio.Event) -> None:
+        print("This demo starts three temporary nodes and kills the leader.\n", flush=True)
         await ready.wait()
         leader = self._leader()
-        self._line("three nodes run", f"{leader.id} leads")
+        self._line("three nodes started", f"{leader.id} is the leader")
         token = await self._take_lock()
         version, places = await self._make_ring()
         transaction = await self._prepare_transaction()
@@ -107,18 +107,18 @@ class Demo:
         leader.signal(signal.SIGKILL)
         self.dead = leader
         killed = time.perf_counter()
-        self._line(f"killed {leader.id}", f"the leader, process {pid}, with SIGKILL")
+        self._line(f"leader {leader.id} killed", f"SIGKILL to process {pid}")
         await self._lock_is_held(token)
         after = (time.perf_counter() - killed) * 1000
-        await self._rival_is_refused(token)
+        await self._second_client_is_rejected()
         await self._ring_is_the_same(version, places)
         await self._transaction_commits(transaction)
         await self._lock_is_released(token)
         successor = await self._successor(leader)
-        print(f"  {successor} leads now; the first answer came {after:.0f} ms after the kill")
+        print(f"  {successor} is the new leader; first response {after:.0f} ms after the kill")
         self._restart_clock()
-        await self._until(lambda: leader.phase == "ready" and leader.pid != pid, "comes back")
-        self._line(f"{leader.id} is back", "it caught up as a follower")
+        await self._until(lambda: leader.phase == "ready" and leader.pid != pid, "the restart")
+        self._line(f"{leader.id} restarted", "it caught up as a follower")
 
     # Before the kill.
 
@@ -126,7 +126,7 @@ class Demo:
         body = {"owner": "worker-1", "ttl": 60}
         taken = await self._request("POST", f"{LOCK}/acquire", body)
         token = int(_field(taken, 200, "token"))
-        self._line("took the lock orders/42", f"worker-1 holds it, token {token}")
+        self._line("lock orders/42 acquired", f"by worker-1, with token {token}")
         return token
 
     async def _make_ring(self) -> tuple[int, dict[str, Any]]:
@@ -134,7 +134,7 @@ class Demo:
             joined = await self._request("PUT", f"{RING}/members/{member}", {})
             version = int(_field(joined, 200, "version"))
         places = await self._lookups()
-        self._line("made the ring shards", f"3 members, version {version}, {len(KEYS)} keys placed")
+        self._line("hash ring created", f"3 members, version {version}, {len(KEYS)} keys looked up")
         return version, places
 
     async def _lookups(self) -> dict[str, Any]:
@@ -149,8 +149,10 @@ class Demo:
         for participant in PARTICIPANTS:
             vote = {"participant": participant, "vote": "commit"}
             voted = await self._request("POST", f"/v1/transactions/{number}/votes", vote)
-            _expect(_field(voted, 200, "state") == "open", f"a vote answered {voted.body}")
-        self._line(f"prepared transaction {number}", f"{' and '.join(PARTICIPANTS)} voted commit")
+            _expect(_field(voted, 200, "state") == "open", f"a vote returned {voted.body}")
+        self._line(
+            "transaction prepared", f"id {number}; {' and '.join(PARTICIPANTS)} voted commit"
+        )
         return number
 
     # After the kill.
@@ -159,41 +161,41 @@ class Demo:
         found = await self._request("GET", LOCK)
         holders = [(h["owner"], h["token"]) for h in _field(found, 200, "holders")]
         _expect(holders == [("worker-1", token)], f"the lock's holders are {holders}")
-        self._line("the lock is held", f"by worker-1, under the same token {token}")
+        self._line("lock still held", f"by worker-1, with the same token {token}")
 
-    async def _rival_is_refused(self, token: int) -> None:
-        body = {"owner": "rival", "ttl": 60}
-        refused = await self._request("POST", f"{LOCK}/acquire", body)
-        slug = _field(refused, 409, "type")
-        _expect(str(slug).endswith("lock-held"), f"the rival was answered {refused.body}")
-        self._line("a rival is refused", "409 lock-held")
+    async def _second_client_is_rejected(self) -> None:
+        body = {"owner": "worker-2", "ttl": 60}
+        rejected = await self._request("POST", f"{LOCK}/acquire", body)
+        slug = _field(rejected, 409, "type")
+        _expect(str(slug).endswith("lock-held"), f"worker-2 received {rejected.body}")
+        self._line("second client rejected", "worker-2 received 409 lock-held")
 
     async def _ring_is_the_same(self, version: int, places: dict[str, Any]) -> None:
         found = await self._request("GET", RING)
         now = _field(found, 200, "version")
         _expect(now == version, f"the ring's version is {now}, it was {version}")
         _expect(await self._lookups() == places, "keys moved on the ring")
-        self._line("the ring is the same", f"version {version}, every key where it was")
+        self._line("hash ring unchanged", f"version {version}; no key has moved")
 
     async def _transaction_commits(self, number: int) -> None:
         committed = await self._request("POST", f"/v1/transactions/{number}/commit", {})
         decision = _field(committed, 200, "decision")
         _expect(decision == "commit", f"the transaction ended with {decision}")
-        self._line("the transaction commits", f"transaction {number}")
+        self._line("transaction committed", f"id {number}")
 
     async def _lock_is_released(self, token: int) -> None:
         body = {"owner": "worker-1", "token": token}
         _field(await self._request("POST", f"{LOCK}/release", body), 200, "token")
-        taken = await self._request("POST", f"{LOCK}/acquire", {"owner": "rival", "ttl": 60})
+        taken = await self._request("POST", f"{LOCK}/acquire", {"owner": "worker-2", "ttl": 60})
         higher = int(_field(taken, 200, "token"))
         _expect(higher > token, f"token {higher} was granted after {token}")
-        self._line("released, and the rival has it", f"under the higher token {higher}")
+        self._line("lock released", f"worker-2 acquired it, with the higher token {higher}")
 
     async def _successor(self, dead: Member) -> str:
         monitor = self.supervisor.monitor
-        await self._until(lambda: monitor.leader is not None, "leads")
+        await self._until(lambda: monitor.leader is not None, "the election")
         leader = self._leader()
-        _expect(leader is not dead, f"{dead.id} leads, and it was killed")
+        _expect(leader is not dead, f"the killed node {dead.id} is still reported as the leader")
         return leader.id
 
     # Helpers.
@@ -205,7 +207,7 @@ class Demo:
     async def _until(self, reached: Callable[[], bool], what: str) -> None:
         deadline = time.monotonic() + 15
         while not reached():
-            _expect(time.monotonic() < deadline, f"no node {what} within 15 s")
+            _expect(time.monotonic() < deadline, f"{what} took over 15 s")
             await asyncio.sleep(0.01)
 
     async def _request(self, method: str, path: str, body: Any = None) -> Reply:
@@ -228,14 +230,14 @@ class Demo:
                     return reply
                 seen = str(reply.body)
             await asyncio.sleep(0.01)
-        raise CheckFailed(f"{method} {path} got no answer in 10 s; the last was {seen}")
+        raise CheckFailed(f"{method} {path} failed for 10 s; last error: {seen}")
 
     def _restart_clock(self) -> None:
         self.begun = time.perf_counter()
 
     def _line(self, what: str, details: str) -> None:
         took = (time.perf_counter() - self.begun) * 1000
-        print(f"  {what:<34}{took:>8.1f} ms   {details}", flush=True)
+        print(f"  {what:<26}{took:>8.1f} ms   {details}", flush=True)
         self._restart_clock()
 
 

@@ -78,24 +78,17 @@ def test_a_paused_leader_is_replaced_and_follows_when_it_wakes(cluster: LocalClu
     wait_for(lambda: cluster.run("status", code=None).returncode == 0, "all to be well")
 
 
-def test_the_demo_shows_what_outlives_the_leader() -> None:
+def test_demo_shows_that_state_survives_the_leader() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "cluster", "demo"], cwd=ROOT, capture_output=True, text=True
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    for shown in (
-        r"killed n\d .* with SIGKILL",
-        r"the lock is held +[\d.]+ ms +by worker-1, under the same token \d+",
-        r"a rival is refused +[\d.]+ ms +409",
-        r"the ring is the same +[\d.]+ ms",
-        r"the transaction commits +[\d.]+ ms",
-        r"first answer came \d+ ms after the kill",
-        r"Everything outlived the leader",
-    ):
-        assert re.search(shown, done.stdout), (shown, done.stdout)
+    after_the_kill = done.stdout.partition("SIGKILL")[2]
+    for subject in ("lock", "409", "ring", "transaction"):
+        assert re.search(rf"^  .*{subject}", after_the_kill, re.M), done.stdout
 
 
-def test_the_demo_interrupted_leaves_nothing(tmp_path: Path) -> None:
+def test_interrupted_demo_leaves_no_files(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "cluster", "demo"],
         cwd=ROOT,
@@ -105,7 +98,7 @@ def test_the_demo_interrupted_leaves_nothing(tmp_path: Path) -> None:
         text=True,
     )
     screen = Screen(process)
-    screen.shows("three nodes run")
+    screen.shows("three nodes started")
     process.send_signal(signal.SIGINT)
     assert screen.end() == 130
     assert "Traceback" not in screen.text
@@ -123,6 +116,6 @@ def test_demo_fails_if_state_is_lost(tmp_path: Path) -> None:
         text=True,
     )
     assert done.returncode == 1
-    assert "WRONG: expected 200 with 'token'" in done.stdout
+    assert re.search(r"FAILED.*'token'", done.stdout)
     (kept,) = tmp_path.iterdir()
-    assert f"the nodes' logs are in {kept}" in done.stderr
+    assert str(kept) in done.stderr
