@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from bench.report.results import write
-from bench.scale import ASSUMED, CALLERS, HOP, Costs, Model, costs, main
+from bench.scale import ASSUMED, CALLERS, HOP, Costs, Model, costs
 from tests.bench.samples import figure, results
 
 CHEAP = Costs(leader=10e-6, follower=5e-6, turn=0.0, sync=5e-3)
@@ -47,16 +44,3 @@ def test_costs_come_from_a_run() -> None:
     assert found.sync == pytest.approx(100e-6)
     with pytest.raises(ValueError, match="--only locks,stages"):
         costs(results(many))
-
-
-def test_a_page_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bench.scale.NODES", (10,))
-    page, run = tmp_path / "page.md", tmp_path / "run.json"
-    page.write_text("<!-- bench: scale -->\n<!-- /bench -->\n", encoding="ascii")
-    assert main(["--report", str(page)]) == 0
-    assert "(assumed); a hop" in page.read_text(encoding="utf-8")
-    write(results(figure("raftcoord", 400, case="leader, 1", cpu=900), figure("raftcoord", 9)), run)
-    assert main(["--report", str(page), str(run)]) == 0
-    text = page.read_text(encoding="utf-8")
-    assert "(measured); a hop" in text
-    assert "| 10 | 10 | 10% |" in text

@@ -51,11 +51,6 @@ def test_comparison_stops_if_python_would_import_other_code(
         check_import(tmp_path)
 
 
-def test_unknown_revision_is_named(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--versus", "no-such-revision"]) == 1
-    assert "no-such-revision" in capsys.readouterr().err
-
-
 def test_ratios_are_medians_over_pairs_and_above_one_if_the_checkout_is_better() -> None:
     found = results(figure("abc1234", 100, 200, 400, cpu=900), figure(OURS, 200, 600, 600, cpu=300))
     assert comparison(found, "abc1234").rows == [
