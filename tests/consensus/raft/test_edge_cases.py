@@ -32,7 +32,7 @@ def with_member(world: World, name: str, member: Member) -> list[Outcome]:
 
 
 def test_request_ids_differ_between_incarnations() -> None:
-    """Finding 15: the boot count restarts in a new folder."""
+    """The boot count restarts in a new folder."""
     world = led_by_a("ABCDE")
     world.cut("A", "C")
     world.propose("A", "other")

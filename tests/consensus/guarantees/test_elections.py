@@ -1,13 +1,8 @@
-"""Findings 9, 14, 17, 18: elections, on stock PySyncObj and on raftcoord."""
-
-from pathlib import Path
-
-from pysyncobj.node import Node
+"""A term has at most one leader, and only a leader with a majority stays in office."""
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER
 from tests.consensus.harness.lockstep import World, acknowledged
-from tests.consensus.harness.stock import stock
 
 
 def stand(world: World, name: str, asked: str) -> None:
@@ -19,24 +14,7 @@ def stand(world: World, name: str, asked: str) -> None:
     assert world[name].core.role == CANDIDATE
 
 
-def test_finding_09_stock_two_leaders_in_one_term(tmp_path: Path) -> None:
-    with stock("ABF", folder=tmp_path) as world:
-        world.campaign("A")
-        world.drop("A", "B")
-        world.deliver("A", "F")
-        world.deliver("F", "A")
-        assert world.leads("A")
-        world.kill("F")
-        (tmp_path / "F.journal.meta").write_bytes(b"")  # possible after an unsynced rename
-        world.start("F")
-        world.campaign("B")
-        world.deliver("B", "F")
-        world.deliver("F", "B")
-        assert world.leads("B")
-        assert world.field("A", "raftCurrentTerm") == world.field("B", "raftCurrentTerm") == 1
-
-
-def test_finding_09_a_vote_survives_a_power_cut() -> None:
+def test_a_vote_survives_a_power_cut() -> None:
     world = World("ABF")
     world.cut("A", "B")
     stand(world, "A", "F")
@@ -53,7 +31,7 @@ def test_finding_09_a_vote_survives_a_power_cut() -> None:
     assert (world["A"].core.term, world["B"].core.term) == (1, 2), "F's vote of term 1 stays A's"
 
 
-def test_finding_09_no_vote_leaves_before_it_is_durable() -> None:
+def test_no_vote_is_sent_before_it_is_durable() -> None:
     world = World("ABF")
     world.cut("A", "B")
     world.cut("B", "F")
@@ -75,7 +53,7 @@ def test_finding_09_no_vote_leaves_before_it_is_durable() -> None:
     assert world["A"].core.term == world["B"].core.term == 1, "one leader in term 1, and it is B"
 
 
-def test_finding_09_no_campaign_before_the_candidates_own_vote_is_durable() -> None:
+def test_no_campaign_before_the_candidates_own_vote_is_durable() -> None:
     world = World()
     world.members["A"].environment.hold()
     world.campaign("A")
@@ -89,7 +67,7 @@ def test_finding_09_no_campaign_before_the_candidates_own_vote_is_durable() -> N
     assert (world["A"].core.term, world["A"].core.voted_for) == (0, None)
 
 
-def test_finding_09_a_candidates_own_vote_counts_when_it_is_durable() -> None:
+def test_a_candidates_own_vote_counts_when_it_is_durable() -> None:
     world = World("A")
     world.members["A"].environment.hold()
     world.campaign("A")
@@ -99,27 +77,7 @@ def test_finding_09_a_candidates_own_vote_counts_when_it_is_durable() -> None:
     assert world["A"].core.role == LEADER
 
 
-def test_finding_14_stock_counts_one_vote_twice() -> None:
-    with stock("ABCDE") as world:
-        world.campaign("A")
-        world.deliver("A", "B")
-        [vote] = world.links["B", "A"]
-        world.inject("B", "A", vote)
-        world.inject("B", "A", vote)
-        assert world.leads("A"), "with two of five votes"
-
-
-def test_finding_14_stock_counts_a_strangers_vote() -> None:
-    with stock("ABC") as world:
-        world.campaign("A")
-        world.deliver("A", "B")
-        [vote] = world.links["B", "A"]
-        world.drop("B", "A")
-        world.inject("X", "A", vote)
-        assert world.leads("A")
-
-
-def test_finding_14_a_duplicate_vote_counts_once() -> None:
+def test_a_duplicate_vote_counts_once() -> None:
     world = World("ABCDE")
     stand(world, "A", "BC")
     world.deliver("A", "B")
@@ -133,7 +91,7 @@ def test_finding_14_a_duplicate_vote_counts_once() -> None:
     assert world["A"].core.role == LEADER, "with three of five"
 
 
-def test_finding_14_a_duplicate_pre_vote_counts_once() -> None:
+def test_a_duplicate_pre_vote_counts_once() -> None:
     world = World("ABCDE")
     world.campaign("A")
     world.deliver("A", "B")
@@ -145,32 +103,18 @@ def test_finding_14_a_duplicate_pre_vote_counts_once() -> None:
     assert world["A"].core.term == 0
 
 
-def test_finding_14_a_non_members_vote_does_not_count() -> None:
+def test_a_non_members_vote_does_not_count() -> None:
     world = World("ABCX", voters="ABC")
     stand(world, "A", "B")
-    for stranger in "XY":  # one with a connection, one without
-        world.inject(stranger, "A", msg.Vote(term=world["A"].core.term))
+    for non_member in "XY":  # one with a connection, one without
+        world.inject(non_member, "A", msg.Vote(term=world["A"].core.term))
     assert world["A"].core.role == CANDIDATE
     world.deliver("A", "C")
     world.deliver("C", "A")
     assert world["A"].core.role == LEADER
 
 
-def test_finding_17_stock_a_node_that_was_cut_off_deposes_a_healthy_leader() -> None:
-    with stock() as world:
-        world.elect("A")
-        world.pump()
-        world.isolate("C")
-        for _ in range(50):
-            world.campaign("C")
-        world.heal("C")
-        world.campaign("C")
-        world.deliver("C", "A")
-        assert not world.leads("A")
-        assert world.field("A", "raftCurrentTerm") > 50
-
-
-def test_finding_17_a_partitioned_node_cannot_depose_the_leader() -> None:
+def test_a_partitioned_node_cannot_depose_the_leader() -> None:
     world = World()
     world.elect("A")
     world.pump()
@@ -188,22 +132,7 @@ def test_finding_17_a_partitioned_node_cannot_depose_the_leader() -> None:
     assert world["A"].core.term == world["C"].core.term == 1
 
 
-def test_finding_17_stock_a_removed_node_goes_on_campaigning() -> None:
-    with stock(dynamicMembershipChange=True) as world:
-        world.elect("A")
-        world.pump()
-        world["A"].removeNodeFromCluster(Node("C"))
-        for _ in range(6):
-            try:
-                world.pump(rounds=1)
-            except KeyError:  # the removed node's responses break the leader's tick
-                continue
-        world.campaign("C")
-        world.deliver("C", "A")
-        assert not world.leads("A")
-
-
-def test_finding_17_a_removed_node_cannot_depose_the_leader() -> None:
+def test_a_removed_node_cannot_depose_the_leader() -> None:
     world = World()
     world.elect("A")
     world.pump()
@@ -224,24 +153,7 @@ def test_finding_17_a_removed_node_cannot_depose_the_leader() -> None:
     assert world["C"].core.term == 1
 
 
-def test_finding_18_stock_a_deposed_leader_goes_on() -> None:
-    with stock() as world:
-        world.elect("A")
-        world.put("A", 1)
-        world.pump()
-        world.isolate("A")
-        since = world.now
-        world.elect("B", "BC")
-        world.put("B", 2)
-        world.pump("BC")
-        assert world["B"].seen == [1, 2]
-        while world.leads("A") and world.now - since < 60:
-            assert world["A"].seen == [1], "its state is stale"
-            world.tick("A", dt=0.5)
-        assert world.now - since > 25
-
-
-def test_finding_18_an_isolated_leader_steps_down() -> None:
+def test_an_isolated_leader_steps_down() -> None:
     world = World()
     world.elect("A")
     world.propose("A", "1")

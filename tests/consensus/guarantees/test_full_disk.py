@@ -1,9 +1,7 @@
-"""Finding 11: a full disk kills the library's mapped journal with SIGBUS; ours detects it."""
+"""The journal detects a full file system before it needs the space."""
 
 import os
-import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,14 +9,6 @@ import pytest
 
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.storage.journal import Journal
-
-STOCK = """
-import sys
-import pysyncobj.journal
-journal = pysyncobj.journal.FileJournal(sys.argv[1])
-for index in range(1, 10_000):
-    journal.add(b"x" * 1000, index, 1)
-"""
 
 
 @pytest.fixture
@@ -33,15 +23,8 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
 
-def test_finding_11_a_full_disk_kills_the_stock_process_and_is_met_early_by_ours(
-    small_disk: Path,
-) -> None:
-    command = [sys.executable, "-c", STOCK, str(small_disk / "stock")]
-    died = subprocess.run(command, capture_output=True, timeout=60)
-    assert died.returncode == -signal.SIGBUS
-    (small_disk / "stock").unlink()
-
-    folder = str(small_disk / "ours")
+def test_a_full_disk_is_detected_while_the_current_file_has_space(small_disk: Path) -> None:
+    folder = str(small_disk / "journal")
     journal = Journal.create(
         RealEnvironment(),
         folder,

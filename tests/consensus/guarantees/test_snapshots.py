@@ -1,4 +1,4 @@
-"""Findings 4, 5, 6: snapshot transfer, on stock PySyncObj and on raftcoord."""
+"""A snapshot transfer neither commits unmatched entries nor loses acknowledged ones."""
 
 import msgspec
 import pytest
@@ -8,7 +8,6 @@ from raftcoord.consensus.raft import snapshot_transfer
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import SNAPSHOTS, World, acknowledged, kinds
-from tests.consensus.harness.stock import SUCCESS, stock
 
 
 @pytest.fixture(autouse=True)
@@ -47,31 +46,7 @@ def ship(world: World, a: str = "B", b: str = "A") -> list[msg.SnapshotChunk]:
     raise AssertionError("the snapshot did not arrive")
 
 
-def test_finding_04_stock_commits_its_own_end_during_a_transfer() -> None:
-    with stock(logCompactionBatchSize=64) as world:
-        world.elect("A")
-        world.pump()
-        world.isolate("A")
-        results = world.put("A", "mine")
-        world.tick("A", dt=0.2)
-        world.elect("B", "BC")
-        world.put("B", *range(20))
-        world.pump("BC", rounds=8)
-        world.compact("B")
-        world.pump("BC", rounds=3)
-        world.heal("A")
-        world.put("B", "after")
-        world.tick("B", dt=0.2)
-        world.deliver("B", "A")
-        world.deliver("A", "B")
-        world.tick("B", dt=0.2)
-        world.deliver("B", "A", 1)  # the first chunk
-        world.tick("A")
-        assert results == [("mine", SUCCESS)]
-        assert "mine" not in world["B"].seen + world["C"].seen
-
-
-def test_finding_04_a_follower_commits_nothing_during_a_transfer() -> None:
+def test_a_follower_commits_nothing_during_a_transfer() -> None:
     world = World(trailing_entries=0)
     results = behind(world, "A", "mine")
     before = world["A"].core.commit
@@ -99,7 +74,7 @@ def test_finding_04_a_follower_commits_nothing_during_a_transfer() -> None:
     assert world.seen("A") == world.seen("B")
 
 
-def test_finding_04_a_pushed_commit_skips_unmatched_entries() -> None:
+def test_a_pushed_commit_skips_unmatched_entries() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -127,7 +102,7 @@ def test_finding_04_a_pushed_commit_skips_unmatched_entries() -> None:
     assert not results
 
 
-def test_finding_04_a_match_from_an_older_term_does_not_count() -> None:
+def test_a_match_from_an_older_term_does_not_count() -> None:
     world = World("ABCDE")
     world.elect("C")
     world.pump(rounds=2)
@@ -147,41 +122,7 @@ def test_finding_04_a_match_from_an_older_term_does_not_count() -> None:
     assert world.seen("A") == ["theirs", "theirs too"]
 
 
-def test_finding_05_stock_a_second_snapshot_clears_acknowledged_entries() -> None:
-    with stock() as world:
-        world.elect("B")
-        world.pump()
-        world.isolate("A")
-        world.put("B", *range(20))
-        world.pump("BC", rounds=8)
-        world.compact("B")
-        world.pump("BC", rounds=3)
-        world.heal("A")
-        world.tick("B", dt=0.2)
-        world.tick("B", dt=0.2)
-        world.deliver("B", "A")  # two heartbeats, so two requests for a snapshot
-        world.deliver("A", "B", 1)
-        world.tick("B", dt=0.2)
-        world.cut("B", "C")
-        results = world.put("B", "new")
-        world.tick("B", dt=0.2)
-        world.deliver("B", "A")
-        world.deliver("A", "B", 1)  # the second of them
-        world.tick("B", dt=0.2)
-        world.deliver("A", "B")
-        world.tick("B")
-        assert results == [("new", SUCCESS)]
-        last = max(
-            n for n, m in enumerate(world.links["B", "A"]) if (m.get("serialized") or [0] * 3)[2]
-        )
-        world.deliver("B", "A", last + 1)
-        world.kill("B")
-        world.elect("C")
-        world.pump()
-        assert "new" not in world["A"].seen + world["C"].seen
-
-
-def test_finding_05_a_duplicate_snapshot_keeps_acknowledged_entries() -> None:
+def test_a_duplicate_snapshot_keeps_acknowledged_entries() -> None:
     world = World(trailing_entries=0)
     behind(world)
     world.heal("A")
@@ -205,7 +146,7 @@ def test_finding_05_a_duplicate_snapshot_keeps_acknowledged_entries() -> None:
     assert world.seen("A")[-1] == world.seen("C")[-1] == "new"
 
 
-def test_finding_05_entries_behind_the_snapshot_that_match_are_kept() -> None:
+def test_matching_entries_after_the_snapshot_are_kept() -> None:
     """The follower has acknowledged entries beyond its commit index."""
     world = World("ABC", trailing_entries=0)
     world.elect("B")
@@ -237,35 +178,9 @@ def test_finding_05_entries_behind_the_snapshot_that_match_are_kept() -> None:
     assert world.seen("A")[-1] == world.seen("C")[-1] == "later"
 
 
-def test_finding_06_stock_acknowledges_a_snapshot_that_it_cannot_load(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def unreadable() -> None:
-        raise ValueError("a bad checksum, or no room")
-
-    with stock() as world:
-        world.elect("A")
-        world.pump()
-        world.isolate("A")
-        world.put("A", *(f"mine-{n}" for n in range(60)))
-        world.tick("A", dt=0.2)
-        world.elect("B", "BC")
-        world.put("B", *range(20))
-        world.pump("BC", rounds=8)
-        world.compact("B")
-        world.pump("BC", rounds=3)
-        world.heal("A")
-        world.isolate("C")
-        monkeypatch.setattr(world.field("A", "serializer"), "deserialize", unreadable)
-        results = world.put("B", "alone")
-        world.pump("AB", rounds=60)
-        assert results == [("alone", SUCCESS)]
-        assert not world.holds("A", "alone"), "one copy of three"
-
-
 @pytest.mark.parametrize("chunk", [64, 128 << 10])
 @pytest.mark.parametrize("fault", ["damaged on its way", "no room", "the disk fails"])
-def test_finding_06_an_unloadable_snapshot_is_not_acknowledged(
+def test_an_unloadable_snapshot_is_not_acknowledged(
     fault: str, chunk: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_transfer, "CHUNK", chunk)

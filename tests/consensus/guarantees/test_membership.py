@@ -1,32 +1,12 @@
-"""Findings 13, 22: membership, on stock PySyncObj and on raftcoord."""
-
-from pysyncobj.node import Node
+"""Members change one at a time, and a new node votes only after it has caught up."""
 
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Member
 from tests.consensus.harness.lockstep import World, acknowledged, kinds
-from tests.consensus.harness.stock import SUCCESS, stock
 
 
-def test_finding_13_stock_removes_a_majority_one_by_one() -> None:
-    with stock(dynamicMembershipChange=True) as world:
-        world.elect("A")
-        world.pump()
-        world.isolate("A")
-        world["A"].removeNodeFromCluster(Node("B"))
-        world["A"].removeNodeFromCluster(Node("C"))
-        left = world.put("A", "left")
-        for _ in range(3):
-            world.tick("A", dt=0.1)
-        world.elect("B", "BC")
-        right = world.put("B", "right")
-        world.pump("BC", rounds=6)
-        assert (left, right) == ([("left", SUCCESS)], [("right", SUCCESS)])
-        assert (world["A"].seen, world["B"].seen) == (["left"], ["right"])
-
-
-def test_finding_13_a_second_removal_waits_for_the_first() -> None:
+def test_a_second_removal_waits_for_the_first() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -53,18 +33,7 @@ def test_finding_13_a_second_removal_waits_for_the_first() -> None:
     assert world.seen("A") == world.seen("B") == world.seen("C") == ["right"]
 
 
-def test_finding_22_stock_an_empty_node_stops_the_writes() -> None:
-    with stock(dynamicMembershipChange=True) as world:
-        world.elect("A")
-        world.pump()
-        world.isolate("C")
-        world["A"].addNodeToCluster(Node("D"))
-        results = world.put("A", "value")
-        world.pump("AB", rounds=50)
-        assert not results, "two of four"
-
-
-def test_finding_22_an_empty_node_does_not_block_writes() -> None:
+def test_an_empty_node_does_not_block_writes() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -80,7 +49,7 @@ def test_finding_22_an_empty_node_does_not_block_writes() -> None:
     assert world["A"].core.voters == set("ABC"), "a lagging learner is not promoted"
 
 
-def test_finding_22_a_learner_is_promoted_when_it_has_caught_up() -> None:
+def test_a_learner_is_promoted_when_it_has_caught_up() -> None:
     world = World(promote_within=5, batch=100)
     world.elect("A")
     world.propose("A", *(f"value-{n:02}" for n in range(40)))

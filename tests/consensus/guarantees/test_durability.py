@@ -1,54 +1,16 @@
-"""Findings 7, 10, 11, 25: responses must be backed by the disk. See also `test_journal`."""
+"""A node acknowledges only synced entries. See also `test_journal`."""
 
 import itertools
-import struct
-from pathlib import Path
 
 import pytest
-from pysyncobj.journal import ResizableFile
 
 from chaos.simulation.runtime.disk import Killed, kill_at
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
 from raftcoord.errors import DataDamaged
 from tests.consensus.harness.lockstep import JOURNAL, SNAPSHOTS, World, acknowledged
-from tests.consensus.harness.stock import SUCCESS, StockWorld, stock
 
 
-def lose_page(folder: Path, world: StockWorld, name: str, kept: int) -> None:
-    """Keep only the first entries of a member's journal, as if a page had been lost."""
-    end = 40 + sum(len(command) + 24 for command, _, _ in world.log(name)[:kept])
-    with (folder / f"{name}.journal").open("r+b") as file:
-        file.seek(36)
-        file.write(struct.pack("<I", end))
-
-
-def test_finding_10_stock_answers_alone_after_the_end_was_lost(tmp_path: Path) -> None:
-    with stock(folder=tmp_path) as world:
-        world.elect("A")
-        world.put("A", *range(10))
-        world.pump(rounds=30)
-        for name in "ABC":
-            journal = world.field(name, "raftLog")
-            journal.onOneSecondTimer()
-            journal.flush()
-            lose_page(tmp_path, world, name, 6)
-        for name in "ABC":
-            world.kill(name)
-        for name in "ABC":
-            world.start(name)
-        world.campaign("A")
-        for name in "BC":
-            world.deliver("A", name)
-            world.deliver(name, "A")
-        assert world.leads("A")
-        world.isolate("A")
-        results = world.put("A", "alone")
-        for _ in range(5):
-            world.tick("A", dt=0.05)
-        assert results == [("alone", SUCCESS)]
-
-
-def test_finding_10_no_node_leads_after_all_lost_their_tail() -> None:
+def test_no_node_leads_after_all_lost_their_tail() -> None:
     """All three nodes lose their last batch, so none may lead or acknowledge."""
     world = World()
     world.elect("A")
@@ -72,7 +34,7 @@ def test_finding_10_no_node_leads_after_all_lost_their_tail() -> None:
     assert not acknowledged(results)
 
 
-def test_finding_10_a_log_that_ends_before_its_commit_refuses() -> None:
+def test_a_damaged_committed_entry_prevents_the_start() -> None:
     """The damaged entry is followed on disk by a commit record that covers it."""
     world = World()
     world.elect("A")
@@ -88,20 +50,7 @@ def test_finding_10_a_log_that_ends_before_its_commit_refuses() -> None:
     assert refused.value.fields["offset"] > 0
 
 
-def test_finding_11_stock_answers_and_syncs_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    synced = []
-    monkeypatch.setattr(ResizableFile, "flush", synced.append)
-    with stock("A", folder=tmp_path) as world:
-        world.elect("A")
-        results = world.put("A", "value")
-        world.pump(rounds=30)
-        assert results == [("value", SUCCESS)]
-        assert not synced
-
-
-def test_finding_11_a_single_node_acknowledges_only_after_its_sync() -> None:
+def test_a_single_node_acknowledges_only_after_its_sync() -> None:
     world = World("A")
     world.elect("A")
     world.pump(rounds=2)
@@ -124,7 +73,7 @@ def test_finding_11_a_single_node_acknowledges_only_after_its_sync() -> None:
     assert world.seen("A") == ["value"]
 
 
-def test_finding_11_a_leader_counts_itself_when_it_has_synced() -> None:
+def test_a_leader_counts_itself_when_it_has_synced() -> None:
     """The leader sends before its own sync, but one follower's sync alone commits nothing."""
     world = World()
     world.elect("A")
@@ -145,7 +94,7 @@ def test_finding_11_a_leader_counts_itself_when_it_has_synced() -> None:
     assert acknowledged(results) == ["value"]
 
 
-def test_finding_11_two_followers_that_synced_are_a_majority() -> None:
+def test_two_followers_that_synced_are_a_majority() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -159,7 +108,7 @@ def test_finding_11_two_followers_that_synced_are_a_majority() -> None:
     assert world.seen("A") == world.seen("B") == ["value"]
 
 
-def test_finding_11_a_follower_acknowledges_when_it_has_synced() -> None:
+def test_a_follower_acknowledges_when_it_has_synced() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -177,7 +126,7 @@ def test_finding_11_a_follower_acknowledges_when_it_has_synced() -> None:
     assert acknowledged(results) == ["value"]
 
 
-def test_finding_11_one_sync_covers_all_buffered_entries() -> None:
+def test_one_sync_covers_all_buffered_entries() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -195,7 +144,7 @@ def test_finding_11_one_sync_covers_all_buffered_entries() -> None:
     ]
 
 
-def test_finding_11_a_sync_that_failed_is_not_tried_again() -> None:
+def test_a_failed_sync_is_not_retried() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -208,33 +157,8 @@ def test_finding_11_a_sync_that_failed_is_not_tried_again() -> None:
     assert world["B"].core.role == LEADER
 
 
-def test_finding_07_stock_a_kill_during_compaction_loses_entries(
-    tmp_path: Path,
-) -> None:
-    with stock("FGL", folder=tmp_path) as world:
-        world.elect("L")
-        world.put("L", *(f"v{n}" for n in range(8)))
-        world.pump(rounds=6)
-        world.cut("L", "G")
-        results = world.put("L", *(f"w{n}" for n in range(4)))
-        world.tick("L", dt=0.2)
-        world.deliver("L", "F")
-        world.compact("F")
-        world.tick("F")  # writes the dump; the journal is cut in the next turn
-        world.deliver("F", "L")
-        world.tick("L")
-        assert len(results) == 4
-        world.kill("F")
-        world.start("F")
-        world.tick("F")
-        world.kill("L")
-        world.elect("F")
-        world.pump()
-        assert "w3" not in world["F"].seen
-
-
 @pytest.mark.parametrize("power", [False, True])
-def test_finding_07_a_kill_during_compaction_loses_nothing(power: bool) -> None:
+def test_a_kill_during_compaction_loses_nothing(power: bool) -> None:
     """Kill the follower after each disk operation of the snapshot in turn."""
     for number in itertools.count(1):
         world = World("FGL", trailing_entries=0)
@@ -273,29 +197,7 @@ def test_finding_07_a_kill_during_compaction_loses_nothing(power: bool) -> None:
         )
 
 
-def test_finding_25_stock_leads_with_an_empty_state(tmp_path: Path) -> None:
-    with stock(folder=tmp_path) as world:
-        world.elect("A")
-        world.put("A", *range(10))
-        world.pump()
-        world.compact("A")
-        world.pump(rounds=4)
-        world.kill("A")
-        dump = tmp_path / "A.dump"
-        data = bytearray(dump.read_bytes())
-        data[len(data) // 2] ^= 1
-        dump.write_bytes(data)
-        world.start("A")
-        world.tick("A")
-        world.elect("A")
-        world.put("A", "new")
-        world.pump()
-        assert world.leads("A")
-        assert world["A"].seen == []
-        assert world["B"].seen[-1] == "new"
-
-
-def test_finding_25_a_damaged_snapshot_prevents_the_start() -> None:
+def test_a_damaged_snapshot_prevents_the_start() -> None:
     world = World(trailing_entries=0)
     world.elect("A")
     world.propose("A", *map(str, range(10)))
