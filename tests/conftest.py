@@ -6,6 +6,7 @@ Property tests use the same examples in each run, so that a failed build fails a
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 
@@ -46,6 +47,16 @@ settings.register_profile("build", settings.get_profile("search"), derandomize=T
 settings.load_profile("build")
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_earlier_objects() -> None:
+    """Exclude the modules and collected tests from garbage collection, which they would dominate.
+
+    It runs for each module, because some tests call `gc.unfreeze`.
+    """
+    gc.collect()
+    gc.freeze()
+
+
 def _failed_checks() -> str:
     return os.environ.get(FAILED_CHECKS, "")
 
@@ -58,4 +69,4 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if _failed_checks():
-        terminalreporter.write_line(f"FAILED checks of the house: {_failed_checks()}", red=True)
+        terminalreporter.write_line(f"FAILED checks: {_failed_checks()}", red=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 import shutil
@@ -112,27 +113,28 @@ def test_killed_before_a_node_wrote_its_first_byte_it_is_initialised_the_next_ti
     assert folder.start() == {"n1": "", "n2": "", "n3": "rejoin"}
 
 
-@pytest.mark.parametrize("steps", range(1, 40))
-def test_killed_between_any_two_steps_no_data_is_initialised_over(
-    tmp_path: Path, steps: int, monkeypatch: pytest.MonkeyPatch
+def test_a_crash_during_the_start_never_causes_a_second_init(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Crash the start after each disk operation and repeat it, with and without node data.
 
     A node that has written data must never get --init on an empty folder.
     """
-    folder = Folder(tmp_path)
-    cut = Cut(monkeypatch, steps)
-    with cut:
-        folder.start()
-    if not cut.happened:
-        return
-    first = folder.start()
-    assert set(first.values()) == {"--init"}, "nobody had data"
-    for node in first:
-        folder.write(node)
-    assert set(folder.start().values()) == {""}
-    shutil.rmtree(folder.places.folder / "n1")
-    assert folder.start() == {"n1": "rejoin", "n2": "", "n3": ""}
+    for steps in itertools.count(1):
+        folder = Folder(tmp_path / str(steps))
+        cut = Cut(monkeypatch, steps)
+        with cut:
+            folder.start()
+        if not cut.happened:
+            break
+        first = folder.start()
+        assert set(first.values()) == {"--init"}, "no node had data"
+        for node in first:
+            folder.write(node)
+        assert set(folder.start().values()) == {""}
+        shutil.rmtree(folder.places.folder / "n1")
+        assert folder.start() == {"n1": "rejoin", "n2": "", "n3": ""}
+    assert steps > 3
 
 
 class Cut:

@@ -14,7 +14,8 @@ from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.judge import Judge
 from tests.machine.logs import Entry, LogMaker, make
 
-LOGS = st.randoms(use_true_random=False)
+LOGS = st.randoms(use_true_random=True)
+"""A seeded generator. Drawing each of a log's choices from Hypothesis is far slower."""
 LENGTH = 120
 
 

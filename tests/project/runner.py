@@ -69,6 +69,8 @@ def main(argv: list[str]) -> int:
     # With exec, pytest's summary is the last output and its exit status is ours. tests/conftest.py
     # prints the failed checks above that summary and fails the run.
     environment = {**os.environ, FAILED_CHECKS: ", ".join(failed)}
+    # Without cached bytecode, each process that a test starts would compile its modules again.
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
     os.chdir(ROOT)
     os.execve(sys.executable, [sys.executable, "-m", "pytest", *wanted], environment)
 

@@ -34,7 +34,7 @@ def run_random(random: Random, length: int, machine: Machine) -> Machine:
 
 
 @settings(max_examples=60, deadline=None)
-@given(random=st.randoms(use_true_random=False), length=st.integers(0, 150))
+@given(random=st.randoms(use_true_random=True), length=st.integers(0, 150))
 def test_fork_of_a_random_state(random: Random, length: int) -> None:
     old = run_random(random, length, Machine())
     new = successor_of(old)
@@ -62,7 +62,7 @@ def test_fork_of_a_random_state(random: Random, length: int) -> None:
 
 
 @settings(max_examples=25, deadline=None)
-@given(random=st.randoms(use_true_random=False), length=st.integers(0, 150))
+@given(random=st.randoms(use_true_random=True), length=st.integers(0, 150))
 def test_fork_with_uncommitted_entries(random: Random, length: int) -> None:
     """Transactions ignore the uncommitted entries; all other state includes them."""
     certain = run_random(random, length, Machine())

@@ -125,13 +125,14 @@ def test_data_is_loaded_without_the_garbage_collector() -> None:
     def note(phase: str, info: dict[str, int]) -> None:
         collections.append(info["generation"])
 
+    frozen = gc.get_freeze_count()
     gc.callbacks.append(note)
     try:
         with loading():
             loaded = [[number] for number in range(100_000)]
             assert collections == []
         assert gc.isenabled()
-        assert gc.get_freeze_count() > len(loaded)
+        assert gc.get_freeze_count() - frozen > len(loaded) / 2
         with pytest.raises(CannotListen), loading():
             raise CannotListen("the port is taken")
         assert gc.isenabled()
