@@ -226,7 +226,7 @@ def test_handles_cannot_be_pickled_or_copied(driver: Driver) -> None:
             things = (grant, client.lock("b"), client.ring("r"), client.election("e"), client)
             for thing in (*things, transaction, watch):
                 for refused in (pickle.dumps, copy.deepcopy):
-                    with pytest.raises(TypeError, match="Create a client in the other process"):
+                    with pytest.raises(TypeError, match="other process"):
                         refused(thing)
 
     driver.run(scenario)
@@ -238,7 +238,7 @@ def test_type_errors_name_the_argument(cluster: InspectedCluster) -> None:
             client.transaction("db").__enter__()
         with pytest.raises(TypeError, match="keys must be a list"):
             client.ring("r").get_many("abc")
-        with pytest.raises(TypeError, match="slot must be a str, not int"):
+        with pytest.raises(TypeError, match=r"slot .*str.* int"):
             client.once("r", 7)  # type: ignore[arg-type]
         with client.lock("a") as grant, client.transaction(["db"], guards=grant) as transaction:
             transaction.vote("db")

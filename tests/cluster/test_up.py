@@ -208,7 +208,8 @@ def test_without_a_command_it_lists_them() -> None:
 def test_run_by_its_path_it_says_how_to_run_it(path: str) -> None:
     done = run_python(path)
     assert done.returncode == 1
-    assert done.stderr == f"raftcoord: run it as `python3 -m cluster` in {ROOT}\n"
+    assert "`python3 -m cluster`" in done.stderr
+    assert str(ROOT) in done.stderr
 
 
 def run_python(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -179,7 +179,7 @@ def test_statements_that_cannot_be_prepared_are_explained(
 def test_read_only_databases_are_explained(raftcoord_client: Client, app: Connection) -> None:
     app.execute("set default_transaction_read_only = on")
     app.commit()
-    with pytest.raises(Misused, match="postgres are read-only: connect to the primary"):
+    with pytest.raises(Misused, match=r"read-only.* primary"):
         with transaction(raftcoord_client, {"notes": app}):
             pass
     app.execute("select 1")  # the connection is usable

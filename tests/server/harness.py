@@ -89,6 +89,31 @@ class Harness(InMemoryServer):
         """Set the permitted callback URLs."""
         object.__setattr__(self.context, "callbacks", AllowList(urls))
 
+    # Internal progress that tests wait for, and that no response shows. Tests use these names, so
+    # that a refactoring of the server changes only this place.
+
+    @property
+    def open_connections(self) -> int:
+        return self.http_server._open
+
+    @property
+    def active_requests(self) -> int:
+        return self.http_server.app._active
+
+    @property
+    def lingering_acquires(self) -> int:
+        """Number of acquires that outlive their connection, because the client may retry."""
+        return len(self.gateway.acquires._lingering)
+
+    @property
+    def awaited_revisions(self) -> int:
+        """Number of future revisions that reads wait for."""
+        return len(self.gateway.reads._reaching)
+
+    def has_queued_acquire(self) -> bool:
+        """Return whether the gateway knows that one of its acquires waits in a lock's queue."""
+        return any(wait.queued for wait in self.gateway.acquires._waits.values())
+
     async def connect(self) -> Connection:
         return Connection(*await asyncio.open_connection("127.0.0.1", self.port))
 

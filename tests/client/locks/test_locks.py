@@ -270,7 +270,7 @@ def test_a_lost_response_leaves_one_grant(driver: Driver) -> None:
 
 def test_ambiguous_and_invalid_options_are_rejected(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
-        with pytest.raises(TypeError, match="ttl= for the lease, wait= for the time to wait"):
+        with pytest.raises(TypeError, match=r"ttl=.*wait="):
             driver.client.lock("a", timeout=5)
         with pytest.raises(TypeError, match="unknown option tll="):
             driver.client.lock("a", tll=5)

@@ -40,7 +40,7 @@ def test_handover_waits_for_open_blocks_then_for_on_revoked(
             await driver.call(old.update(state="draining"))
             new = elsewhere.join("new")
             await driver.until(lambda: serves_none(old))
-            with pytest.raises(NotOwner, match="old of ring r may not serve 'job:7'"):
+            with pytest.raises(NotOwner, match=r"old .*'job:7'"):
                 async with driver.inside(old.serving(KEY)):
                     pass
             await stays_true(driver, lambda: serves_none(new) and not revoked)

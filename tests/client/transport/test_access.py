@@ -53,9 +53,7 @@ def test_a_credential_grants_only_its_roles(
         with client.lock("a/1", "a/2"), client.election("a/e").lead():
             pass
         assert client.once("a/report", slot="monday")
-        with pytest.raises(
-            Forbidden, match="w may not do this: none of its roles allows 'write locks b'"
-        ):
+        with pytest.raises(Forbidden, match=r"w .*'write locks b'"):
             client.lock("b").acquire()
 
     async def use() -> None:

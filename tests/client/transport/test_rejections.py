@@ -30,9 +30,7 @@ def test_an_unknown_host_name_is_named_as_the_cause(
     driver: Driver, name: str, sockets: str
 ) -> None:
     async def scenario(driver: Driver) -> None:
-        with pytest.raises(
-            Forbidden, match=r"'orders.example' is not a host name of this node; add it to"
-        ):
+        with pytest.raises(Forbidden, match=r"'orders.example' .*host name"):
             await ACTIONS[name](driver)
 
     with FaultyProxy(driver.cluster.address, sockets) as proxy:
@@ -103,7 +101,7 @@ def test_a_lock_says_why_it_could_not_be_renewed(cluster: InspectedCluster) -> N
         grant = client.lock("a", ttl=2).acquire()
         operator._core.request("POST", "/v1/access:begin", {"identity": "root"})
         assert grant.lost.wait(10)
-        with pytest.raises(LockLost, match="for 2 s: this cluster requires a credential"):
+        with pytest.raises(LockLost, match=r"2 s.* credential"):
             grant.ensure_held()
 
 

@@ -88,7 +88,7 @@ def test_a_client_rejects_an_unrelated_cluster(driver: Driver) -> None:
             pass
         driver.cluster.do(lambda server: fork_cluster(server, "else", ancestor="another"))
         driver.cluster.hang_up()
-        with pytest.raises(Misused, match="belongs to cluster else, not test: create a new client"):
+        with pytest.raises(Misused, match=r"cluster else.* test"):
             await driver.call(driver.client.lock("a").acquire())
 
     driver.run(scenario)

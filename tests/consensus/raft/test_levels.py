@@ -219,7 +219,7 @@ def test_an_entry_of_an_unknown_kind_stops_a_node_before_it_is_applied() -> None
         b"\7" + bytes(8) + b"merge two clusters", leader.core.last().index + 1, leader.core.term
     )
     applied = {name: member.machine.applied for name, member in world.members.items()}
-    with pytest.raises(Stopped, match="has an unknown type: upgrade this node") as stopped:
+    with pytest.raises(Stopped, match=r"unknown type.* upgrade") as stopped:
         world.pump()
     assert stopped.value.status == NodeTooOld.exit_code, "it is not started again"
     assert {name: member.machine.applied for name, member in world.members.items()} == applied

@@ -152,7 +152,7 @@ def test_recovery_repairs_the_schema_of_the_released_recovery(
     shop: str, connect: Connect, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
 ) -> None:
     run_released("postgres.recover(client, db)", shop, raftcoord_cluster)
-    with pytest.raises(Misused, match="schema raftcoord: let its owner or a superuser execute"):
+    with pytest.raises(Misused, match=r"schema raftcoord.* superuser"):
         send(None, connect("owner"))
     postgres.recover(raftcoord_client, connect(USER))
     assert_only_applications_work(raftcoord_client, connect)

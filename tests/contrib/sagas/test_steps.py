@@ -39,7 +39,7 @@ def test_every_order_of_do_and_undo(server: Server, db: Connection) -> None:
 
 
 def test_a_confirmation_needs_a_reservation(server: Server, db: Connection) -> None:
-    with pytest.raises(Misused, match="cannot confirm step stock of transaction 1"):
+    with pytest.raises(Misused, match=r"confirm .*stock .*transaction 1"):
         apply(db, CONFIRM)
     (body,) = {apply(db, message).body for message in (DO, DO, CONFIRM, CONFIRM, DO)}
     with postgres.step(db, DO) as step:

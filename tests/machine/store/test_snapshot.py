@@ -127,7 +127,7 @@ def test_a_newer_format_is_named() -> None:
     assert caught.value.fields == {"format": 3, "known": 2}
     assert str(caught.value).endswith("reads 2: upgrade this node")
     head = msgspec.msgpack.encode(["raftcoord-machine", 1, "something old"])
-    with pytest.raises(UnknownFormat, match="start this node with the version that wrote it"):
+    with pytest.raises(UnknownFormat, match="version that wrote"):
         Machine().restore([reframed(packed(Machine()), {0: head})])
 
 

@@ -65,7 +65,7 @@ async def test_a_client_that_disconnects_gets_no_response() -> None:
     await run_until_idle(server, callers[1])
     assert not callers[0].written
     assert callers[1].written
-    assert not server.http_server.app._active
+    assert not server.active_requests
 
 
 @in_loop

@@ -307,7 +307,7 @@ async def test_the_number_of_connections_is_bounded(monkeypatch) -> None:
             await rejected.request("GET", "/livez")
         rejected.close()
         kept.pop().close()
-        await until(lambda: server.http_server._open == 2)
+        await until(lambda: server.open_connections == 2)
         assert (await server.get("/livez")).status == 200
         for connection in kept:
             connection.close()

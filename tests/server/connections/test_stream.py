@@ -98,7 +98,7 @@ async def test_a_release_takes_effect_even_if_it_is_given_up_at_once(end: str) -
         await until(lambda: len(sent(server.node.entries)) == 4)  # with the acquire's cancellation
         assert not held(server, "a")
         assert not held(server, "b")
-        assert not server.http_server.app._active
+        assert not server.active_requests
         assert [one.status for one in server.context.requests.counted()] == [200, 499, 499]
 
 
@@ -120,7 +120,7 @@ async def test_an_unencodable_response_does_not_affect_others(
         replies = await asyncio.gather(*requests)
         assert [reply.status for reply in replies] == [200, 500, 200]
         assert replies[1].value["incident"] == "i1"
-        await until(lambda: not server.http_server.app._active)
+        await until(lambda: not server.active_requests)
 
 
 @in_loop
@@ -189,7 +189,7 @@ async def test_an_abandoned_grouped_grant_is_released(closing: bool) -> None:
         await until(
             lambda: server.node.proposed > 1 and set(server.machine.locks.table.rows) == left
         )
-        assert not server.http_server.app._active
+        assert not server.active_requests
         responses = [
             msgspec.msgpack.decode(frame[2 if frame[1] < 126 else 4 :]) for frame in wire.written
         ]
@@ -210,7 +210,7 @@ async def test_closing_the_stream_cancels_its_requests(action: str) -> None:
                 await until(lambda: server.machine.locks.get("a").queue == 1)
             await until(lambda: server.machine.locks.get("a").queue == 0)
             assert held(server, "a")
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
 
 
 @in_loop
@@ -276,8 +276,8 @@ async def test_an_invalid_frame_closes_the_stream_with_a_reason(frame: bytes, co
         await client.socket.send_bytes(frame)
         await client.closed.wait()
         assert client.socket.close_code == code
-        await until(lambda: server.http_server._open == 0)
-        assert not server.http_server.app._active
+        await until(lambda: server.open_connections == 0)
+        assert not server.active_requests
 
 
 @in_loop
@@ -302,7 +302,7 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
         [transport] = [handler.transport for handler in server.http_server.connections]
         assert transport is not None
         number, most = 1_000, 0
-        while server.http_server._open:
+        while server.open_connections:
             unread = transport.get_write_buffer_size()
             most = max(most, unread)
             if not unread:  # the socket buffers absorbed everything
@@ -312,7 +312,7 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
             await asyncio.sleep(0.01)
         assert stream.MAX_UNREAD < most < 10_000_000
         # Losing the connection cancels its handler, which ends the requests in a later iteration.
-        await until(lambda: not server.http_server.app._active)
+        await until(lambda: not server.active_requests)
 
 
 class _Wire:

@@ -264,7 +264,7 @@ async def test_a_command_completes_after_its_client_disconnects() -> None:
         connection.send("POST", "/v1/sessions", {"ttl": 10})
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         server.node.resume()
         assert len(server.gateway.submissions) == 0
         assert (await server.get("/v1/sessions/1")).status == 200

@@ -120,7 +120,7 @@ async def test_a_disconnected_waiter_leaves_the_queue() -> None:
     async with served() as server:
         await server.acquire("a", "w1")
         connection = await leaving(server, "w2", wait=60)
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         connection.close()
         await until(lambda: len(cancels(server)) == 1)
         assert (await server.get("/v1/locks/a")).json()["queue"] == 0
@@ -137,7 +137,7 @@ async def test_a_grant_after_a_disconnect_is_released(wait: int) -> None:
         connection = await leaving(server, "w", wait=wait)
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         assert cancels(server) == []  # a cancel that overtook its acquire would cancel nothing
         server.node.resume()
         await until(lambda: len(cancels(server)) == 1)
@@ -152,7 +152,7 @@ async def test_a_rejected_cancel_is_retried(monkeypatch, refusal) -> None:
     async with served() as server:
         await server.acquire("a", "w1")
         connection = await leaving(server, "w2", wait=60)
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         server.node.faults.extend([refusal, refusal])
         connection.close()
         await until(lambda: len(cancels(server)) == 1)
@@ -167,7 +167,7 @@ async def test_a_cancel_is_retried_if_the_reply_store_is_full(monkeypatch) -> No
     async with served() as server:
         await server.acquire("a", "w1")
         connection = await leaving(server, "w2", wait=60)
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         # Simulate a full reply store for this gateway.
         monkeypatch.setattr("raftcoord.commands.bounds.STORED_ANSWER_BYTES", -1)
         connection.close()
@@ -200,7 +200,7 @@ async def test_a_disconnect_before_an_unknown_outcome_cancels_the_acquire() -> N
         connection = await leaving(server, "w")
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         server.node.resume()
         await until(lambda: len(cancels(server)) == 1)
         assert (await server.get("/v1/locks/a")).json()["holders"] == []
@@ -216,7 +216,7 @@ async def test_a_rejected_acquire_needs_no_cancel_after_a_disconnect() -> None:
         connection = await leaving(server, "w2")
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         server.node.resume()
         await until(lambda: server.node.applied == 2)
         assert cancels(server) == []
@@ -231,7 +231,7 @@ async def test_a_simple_lock_is_released_after_a_disconnect() -> None:
         connection.send("GET", "/lock?key=a&expire=60&value=v")
         await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         server.node.resume()
         await until(lambda: len(cancels(server)) == 1)
         assert (await server.get("/lock?key=a&expire=60&value=u")).status == 200
@@ -242,7 +242,7 @@ async def test_a_waiter_that_joined_stays_when_the_other_goes() -> None:
     async with served() as server:
         await server.acquire("a", "w1")
         connection = await leaving(server, "w2", wait=60)
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         task = await waiting(server, "w2")
         connection.close()
         await until(lambda: len(cancels(server)) == 1)
@@ -377,7 +377,7 @@ async def test_a_grant_skipped_by_a_snapshot_reports_its_remaining_lease() -> No
     async with served() as server:
         await server.acquire("a", "w1")
         task = asyncio.create_task(server.acquire("a", "w2", ttl=10, wait=60))
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         server.node.on_applied = lambda index, applied: None
         server.node.time += 5_000
         server.node.append(_release())

@@ -97,7 +97,7 @@ async def test_membership_changes_are_authorized_when_executed() -> None:
         connection = await server.connect()
         connection.send("POST", "/v1/cluster/transfer", None, {"Content-Length": "2"})
         async with asyncio.timeout(TIMEOUT):
-            while not server.http_server.app._active:
+            while not server.active_requests:
                 await asyncio.sleep(0.001)
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
         connection.writer.write(b"{}")

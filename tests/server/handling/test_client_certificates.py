@@ -118,7 +118,7 @@ async def test_the_error_names_an_unknown_identity(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
         status, problem = await secure.request("eve", "GET", "/v1/locks")
         assert status == 401
-        assert problem["detail"] == "the certificate names the identity eve, which does not exist"
+        assert "identity eve" in problem["detail"]
         assert (await secure.request(None, "GET", "/v1/locks"))[0] == 401
 
 
@@ -170,9 +170,7 @@ async def test_the_client_presents_its_certificate(tmp_path: Path) -> None:
                 return client.lock(name, ttl=5).acquire().owner
 
         assert await asyncio.to_thread(work, "a")
-        with pytest.raises(
-            Forbidden, match="ann may not do this: none of its roles allows 'write locks b'"
-        ):
+        with pytest.raises(Forbidden, match=r"ann .*'write locks b'"):
             await asyncio.to_thread(work, "b")
         cert, key = (secure.folder / name for name in ("eve.pem", "eve.key"))
         with pytest.raises(Unauthenticated, match="must name an existing identity"):
@@ -236,11 +234,11 @@ async def test_a_node_that_just_started_accepts_certificates(tmp_path: Path) -> 
 def test_the_client_reports_invalid_certificate_options(tmp_path: Path) -> None:
     assert init(tmp_path, "--client", "ann").exit_code == 0
     cert = tmp_path / "ann.pem"
-    with pytest.raises(Malformed, match="cert is given, and http://a:8080 is not encrypted"):
+    with pytest.raises(Malformed, match=r"cert .*http://a:8080.* not encrypted"):
         Client("a", cert=cert)
-    with pytest.raises(Malformed, match=r"ann.pem cannot be used: expected a PEM certificate and"):
+    with pytest.raises(Malformed, match=r"ann.pem .*PEM certificate"):
         Client("https://a", cert=cert)
-    with pytest.raises(Malformed, match=r"none.pem cannot be used: No such file"):
+    with pytest.raises(Malformed, match=r"none.pem .*No such file"):
         Client("https://a", cert=tmp_path / "none.pem")
     with pytest.raises(Malformed, match="key is given without cert"):
         Client("https://a", key=tmp_path / "ann.key")

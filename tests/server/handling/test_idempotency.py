@@ -198,11 +198,11 @@ async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPa
         connection = await server.connect()
         await queued(server, connection, "k")
         connection.close()
-        await until(lambda: bool(server.gateway.acquires._lingering))
+        await until(lambda: server.lingering_acquires > 0)
         # The client retries in time and keeps its place in the queue.
         another = await server.connect()
         await queued(server, another, "k")
-        await until(lambda: not server.gateway.acquires._lingering)
+        await until(lambda: server.lingering_acquires == 0)
         await until(lambda: len(server.gateway.submissions) == 0)
         assert (await server.get("/v1/locks/a")).json()["queue"] == 1
         # This time it does not retry, so both its place and its key are dropped.
@@ -221,7 +221,7 @@ async def test_a_grant_fetched_by_a_retry_is_not_released(
         connection = await server.connect()
         await queued(server, connection, "k")
         connection.close()
-        await until(lambda: bool(server.gateway.acquires._lingering))
+        await until(lambda: server.lingering_acquires > 0)
         await server.post("/v1/locks/a/release", {"owner": "w", "token": 1})
         fetched = await keyed(server, "k", "POST", ACQUIRE, BODY)
         assert (fetched.json()["token"], is_replayed(fetched)) == (2, True)
@@ -238,7 +238,7 @@ async def test_a_stopping_node_releases_abandoned_grants() -> None:
         connection.send("POST", ACQUIRE, BODY, key("k"))
         await until(lambda: server.node.proposed == 1)
         connection.close()
-        await until(lambda: bool(server.gateway.acquires._lingering))
+        await until(lambda: server.lingering_acquires > 0)
         server.node.resume()
         assert server.machine.locks.table.rows
         server.gateway.close()

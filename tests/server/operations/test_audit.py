@@ -173,7 +173,7 @@ async def test_disconnecting_does_not_evade_the_audit(tmp_path: Path) -> None:
         while not server.node.held and time.monotonic() < until:
             await admin("GET", "/v1/locks")
         going.close()
-        while server.http_server.app._active and time.monotonic() < until:
+        while server.active_requests and time.monotonic() < until:
             await asyncio.sleep(0.001)
         server.node.resume()
     (line,) = log.lines()

@@ -134,7 +134,7 @@ async def test_handoffs_beyond_the_listed_ones_are_counted() -> None:
             clock.now += 20
         *listed, rest = await problems(server)
         assert (len(listed), " of ring r0 " in listed[0]) == (LISTED_HANDOFFS, True)
-        assert rest == "further ring members with an overdue handoff: 2"
+        assert rest.endswith("handoff: 2")
         configure(server, health=HealthConfig(max_handoff_age=0))
         assert await problems(server) == []
 

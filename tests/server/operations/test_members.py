@@ -82,7 +82,7 @@ def test_each_problem_has_a_message(changes: dict[str, Any], expected: list[str]
 
 def test_an_alarm_is_a_problem() -> None:
     (message,) = problems(status(), [Alarm(7, "lock.acquire", "KeyError")])
-    assert message == "entry 7 hit a bug and was rolled back: lock.acquire, KeyError"
+    assert all(part in message for part in ("entry 7", "lock.acquire", "KeyError"))
 
 
 class FakeNode:

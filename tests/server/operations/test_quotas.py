@@ -237,12 +237,12 @@ async def test_connections_per_address_are_limited() -> None:
         assert refused.status == 429
         assert refused.json()["field"] == "connections_per_address"
         kept.pop().close()
-        await until(lambda: server.http_server._open == 1)
+        await until(lambda: server.open_connections == 1)
         again = await server.connect()
         assert (await _answer(again)).status == 200
         for one in (again, *kept):
             one.close()
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         assert not server.http_server._by_network
 
 

@@ -142,7 +142,7 @@ async def test_a_requested_wait_does_not_count_as_slow(caplog: pytest.LogCapture
         began = now()
         token = (await server.acquire("x", "a")).json()["token"]
         wait = asyncio.create_task(server.acquire("x", "b", wait=60))
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         asked = await server.post("/v1/transactions", {"participants": ["db"], "timeout": 9})
         target = f"/v1/transactions/{asked.json()['id']}?wait=3"
         look = asyncio.create_task(server.get(target))

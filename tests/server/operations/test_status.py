@@ -104,7 +104,7 @@ async def test_a_stale_read_says_how_old_it_may_be() -> None:
 async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
     async with served() as server:
         waiting = asyncio.create_task(server.get("/v1/locks/a?consistency=stale&min_revision=2"))
-        await until(lambda: bool(server.gateway.reads._reaching))
+        await until(lambda: server.awaited_revisions > 0)
         await server.acquire("a", "w1")
         assert not waiting.done()
         await server.acquire("b", "w2")
@@ -116,7 +116,7 @@ async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
         late = await server.get("/v1/locks/a?min_revision=99")
         assert (late.status, late.json()["type"]) == (504, "revision-not-reached")
         assert (late.json()["revision"], late.json()["wanted"]) == (2, 99)
-        assert not server.gateway.reads._reaching
+        assert server.awaited_revisions == 0
 
 
 @in_loop
@@ -124,7 +124,7 @@ async def test_a_snapshot_wakes_reads_that_wait_for_a_revision() -> None:
     async with served() as server:
         reads = [server.get(f"/v1/locks/a?consistency=stale&min_revision={at}") for at in (2, 3, 9)]
         waiting = [asyncio.create_task(read) for read in reads]
-        await until(lambda: len(server.gateway.reads._reaching) == 3)
+        await until(lambda: server.awaited_revisions == 3)
         server.node.applied = 5
         server.gateway.resync()
         revisions = [(await read).headers["raftcoord-revision"] for read in waiting[:2]]

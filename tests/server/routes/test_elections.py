@@ -111,7 +111,7 @@ async def test_the_next_connected_candidate_leads() -> None:
         await server.post(f"{PATH}/campaign", {"owner": "w1", "session": 1, "value": "one"})
         gone = await server.connect()
         gone.send("POST", f"{PATH}/campaign", {"owner": "w2", "ttl": 30, "wait": 60})
-        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        await until(server.has_queued_acquire)
         third = await campaigning(server, "w3")
         assert (await server.get(PATH)).json()["queue"] == 2
         gone.close()

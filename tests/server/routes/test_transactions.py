@@ -63,7 +63,7 @@ async def test_a_decision_is_waited_for() -> None:
         number = await begin(server, decide="auto")
         path = f"/v1/transactions/{number}"
         waiting = asyncio.create_task(server.get(f"{path}?wait=30"))
-        await until(lambda: bool(server.gateway.decisions._waits))
+        await until(lambda: len(server.gateway.decisions) > 0)
         await server.post(f"{path}/votes", {"votes": {"db": "commit", "mail": "commit"}})
         reply = await waiting
         assert reply.json()["decision"] == "commit"
@@ -76,7 +76,7 @@ async def test_a_wait_for_a_decision_sees_the_timeout_of_the_transaction() -> No
     async with served() as server:
         number = await begin(server, timeout=5)
         waiting = asyncio.create_task(server.get(f"/v1/transactions/{number}?wait=30"))
-        await until(lambda: bool(server.gateway.decisions._waits))
+        await until(lambda: len(server.gateway.decisions) > 0)
         server.node.advance(5_000)
         assert (await waiting).json()["reason"] == "timeout"
 
@@ -95,13 +95,13 @@ async def test_waits_for_decisions_are_bounded() -> None:
     async with served(max_waiting=2) as server:
         path = f"/v1/transactions/{await begin(server)}"
         waiting = [asyncio.create_task(server.get(f"{path}?wait=30")) for _ in range(2)]
-        await until(lambda: server.gateway.decisions._waiting == 2)
+        await until(lambda: len(server.gateway.decisions) == 2)
         rejected = await server.get(f"{path}?wait=30")
         assert (rejected.status, rejected.json()["type"]) == (503, "overloaded")
         assert (await server.get(path)).status == 200
         await server.post(f"{path}/rollback")
         assert [(await read).json()["decision"] for read in waiting] == ["abort", "abort"]
-        assert not server.gateway.decisions._waiting
+        assert len(server.gateway.decisions) == 0
 
 
 @in_loop

@@ -185,7 +185,7 @@ async def test_a_node_that_is_behind_waits(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(watch, "SUBMIT_TIMEOUT", 0.2)
     async with served() as server:
         late = asyncio.create_task(watching(server, "?since=2"))
-        await until(lambda: bool(server.gateway.reads._reaching))
+        await until(lambda: server.awaited_revisions > 0)
         await cycle(server, "a")
         watcher = await late
         await cycle(server, "b")
@@ -260,7 +260,7 @@ async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) ->
                     await server.gateway.submit(AcquireLock(name, "w" * 200, ttl=60_000))
                     sent += 1
         assert sent > 100
-        await until(lambda: server.http_server._open == 0)
+        await until(lambda: server.open_connections == 0)
         watcher.connection.close()
 
 
