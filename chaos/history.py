@@ -288,7 +288,7 @@ def _pair(lines: list[tuple[str, int, Line]]) -> History:
                 raise Unreadable(file, number, f"operation {line.id} was never invoked")
             if line.at < invoke.at:
                 raise Unreadable(file, number, f"operation {line.id} ends before it begins")
-    operations = [_join(invoke, results.get(invoke.id)) for invoke in invokes.values()]
+    operations = [join(invoke, results.get(invoke.id)) for invoke in invokes.values()]
     return History(
         tuple(sorted(operations, key=lambda item: (item.begin, item.id))),
         tuple(sorted(faults, key=lambda item: item.at)),
@@ -297,7 +297,8 @@ def _pair(lines: list[tuple[str, int, Line]]) -> History:
     )
 
 
-def _join(invoke: Invoke, result: Result | None) -> Operation:
+def join(invoke: Invoke, result: Result | None) -> Operation:
+    """Pair an invocation with its result; without one, the outcome is unknown."""
     head = (invoke.id, invoke.client, invoke.node, invoke.kind, invoke.arguments, invoke.at)
     if result is None:
         return Operation(*head, FOREVER, "unknown", why="the history ends before its outcome")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from chaos.workloads.driver.caller import Caller
+from chaos.workloads.locks import granted_token
 from chaos.workloads.workload import Workload
 
 NAMES = ("led/1", "led/2")
@@ -70,10 +71,9 @@ class Elections(Workload):
         )
         if result.slug == "session-gone":
             self._session = None
-        term = result.answer if result.ok else result.answer.get("grant")
-        if not term:
+        token = granted_token(result)
+        if token is None:
             return
-        token = int(term["token"])
         for _ in range(agent.random.randint(0, 3)):
             await self._proclaim(name, token, session)
         if agent.chance(0.3):

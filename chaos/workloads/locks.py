@@ -40,7 +40,7 @@ class Locks(Workload):
             ttl=agent.random.choice(TTLS),
             wait=agent.random.choice(WAITS),
         )
-        token = _token(result)
+        token = granted_token(result)
         if token is not None:
             await self._hold(name, token)
         elif result.slug == "lock-held":
@@ -84,12 +84,12 @@ class OwnLock(Locks):
         """Acquire the lock without waiting, and hold it for a moment."""
         agent, name = self.agent, f"lock/{self.agent.name}"
         ttl = agent.random.choice(TTLS)
-        token = _token(await agent.ask("lock.acquire", name=name, owner=agent.name, ttl=ttl))
+        token = granted_token(await agent.ask("lock.acquire", name=name, owner=agent.name, ttl=ttl))
         if token is not None:
             await self._hold(name, token)
 
 
-def _token(result: Operation) -> int | None:
+def granted_token(result: Operation) -> int | None:
     """Return the token granted to this request or to an earlier, unacknowledged one."""
     if result.ok:
         return int(result.answer["token"])
@@ -153,10 +153,9 @@ class Disconnects(Workload):
         result = await agent.ask(
             "lock.acquire", name=name, owner=agent.name, ttl=1.0, wait=LONG_WAIT
         )
-        grant = result.answer if result.ok else result.answer.get("grant")
-        if grant:
+        token = granted_token(result)
+        if token is not None:
             await agent.pause(agent.random.uniform(0, CONTENDED_HOLD))
-            token = int(grant["token"])
             await agent.ask("lock.release", name=name, owner=agent.name, token=token)
 
     def _soon(self) -> float:
@@ -177,9 +176,9 @@ class Probe(Workload):
         agent = self.agent
         lock = f"probe/{agent.name}"
         taken = await agent.ask("lock.acquire", name=lock, owner=agent.name, ttl=PROBE_LEASE)
-        grant = taken.answer if taken.ok else taken.answer.get("grant")
-        if grant:
-            await agent.ask("lock.release", name=lock, owner=agent.name, token=int(grant["token"]))
+        token = granted_token(taken)
+        if token is not None:
+            await agent.ask("lock.release", name=lock, owner=agent.name, token=token)
         elif taken.outcome == "never-sent":
             await agent.pause(PROBE_BACKOFF)
 

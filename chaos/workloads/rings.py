@@ -6,6 +6,7 @@ from typing import Any
 
 from chaos.history import Operation
 from chaos.workloads.driver.caller import Caller
+from chaos.workloads.sessions import SessionWorkload
 from chaos.workloads.workload import Workload
 
 RINGS = ("ring/1", "ring/2")
@@ -118,7 +119,7 @@ KEYS = tuple(f"part-{number}" for number in range(5))
 TTL = 3.0
 
 
-class Handoff(Workload):
+class Handoff(SessionWorkload):
     """One member of a ring with handoff, in which a key moves only after its owner releases it.
 
     It looks up keys, acknowledges versions, leaves and rejoins, or abandons its session and returns
@@ -129,18 +130,18 @@ class Handoff(Workload):
 
     def __init__(self, agent: Caller) -> None:
         super().__init__(agent)
-        self._session: int | None = None
-        self._renewed_at = 0.0
         self._joined = False
         self._read = 0
 
     async def step(self) -> None:
-        agent = self.agent
-        if self._session is None:
-            await self._open_session()
+        agent, session = self.agent, self._session
+        if session is None:
+            await agent.ask(
+                "ring.put", ring=HANDOFF_RING, virtual_nodes=HANDOFF_POINTS, handoff=True
+            )
+            await self._open(TTL)
             return
-        session = self._session
-        if agent.seconds() - self._renewed_at > TTL / 5 and not await self._keep_alive(session):
+        if not await self._keep_alive():
             return
         draw = agent.random.random()
         if not self._joined:
@@ -157,14 +158,6 @@ class Handoff(Workload):
             self._forget()
         else:
             self._forget()
-
-    async def _open_session(self) -> None:
-        agent = self.agent
-        await agent.ask("ring.put", ring=HANDOFF_RING, virtual_nodes=HANDOFF_POINTS, handoff=True)
-        opened = await agent.ask("session.open", ttl=TTL)
-        if opened.ok:
-            self._session = int(opened.answer["id"])
-            self._renewed_at = opened.begin / 1e9
 
     async def _join(self, session: int) -> None:
         agent = self.agent
@@ -183,14 +176,6 @@ class Handoff(Workload):
         read = await agent.ask("ring.read", ring=HANDOFF_RING)
         self._read = int(read.answer["version"]) if read.ok else 0
 
-    async def _keep_alive(self, session: int) -> bool:
-        kept = await self.agent.ask("session.keepalive", id=session)
-        if kept.ok:
-            self._renewed_at = kept.begin / 1e9
-        elif kept.slug == "unknown-session":
-            self._forget()
-        return self._session is not None
-
     def _forget(self) -> None:
-        self._session = None
+        super()._forget()
         self._joined = False

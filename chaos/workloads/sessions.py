@@ -10,27 +10,51 @@ RING = "living"
 TTLS = (2.0, 3.0)
 
 
-class Sessions(Workload):
+class SessionWorkload(Workload):
+    """A workload that keeps one session at a time alive."""
+
+    def __init__(self, agent: Caller) -> None:
+        super().__init__(agent)
+        self._session: int | None = None
+        self._ttl = 0.0
+        self._renewed_at = 0.0
+
+    async def _open(self, ttl: float) -> None:
+        opened = await self.agent.ask("session.open", ttl=ttl)
+        if opened.ok:
+            self._session, self._ttl = int(opened.answer["id"]), ttl
+            self._renewed_at = opened.begin / 1e9
+
+    async def _keep_alive(self) -> bool:
+        """Renew the session if that is due; return False if it has ended."""
+        if self.agent.seconds() - self._renewed_at > self._ttl / 5:
+            kept = await self.agent.ask("session.keepalive", id=self._session)
+            if kept.ok:
+                self._renewed_at = kept.begin / 1e9
+            elif kept.slug == "unknown-session":
+                self._forget()
+        return self._session is not None
+
+    def _forget(self) -> None:
+        """Give up the session and everything that it holds."""
+        self._session = None
+
+
+class Sessions(SessionWorkload):
     """A session that holds resources and is then closed or expires, sometimes during a wait."""
 
     name = "sessions"
 
     def __init__(self, agent: Caller) -> None:
         super().__init__(agent)
-        self._id: int | None = None
-        self._ttl = 0.0
-        self._renewed_at = 0.0
         self._tokens: dict[str, int] = {}
 
     async def step(self) -> None:
-        agent = self.agent
-        if self._id is None:
-            await self._open()
+        agent, session = self.agent, self._session
+        if session is None:
+            await self._open(agent.random.choice(TTLS))
             return
-        session = self._id
-        if agent.seconds() - self._renewed_at > self._ttl / 5 and not await self._keep_alive(
-            session
-        ):
+        if not await self._keep_alive():
             return
         draw = agent.random.random()
         if draw < 0.45:
@@ -60,21 +84,6 @@ class Sessions(Workload):
             if agent.chance(0.5):
                 await self._outwait(session)
             self._forget()
-
-    async def _open(self) -> None:
-        self._ttl = self.agent.random.choice(TTLS)
-        opened = await self.agent.ask("session.open", ttl=self._ttl)
-        if opened.ok:
-            self._id = int(opened.answer["id"])
-            self._renewed_at = opened.begin / 1e9
-
-    async def _keep_alive(self, session: int) -> bool:
-        kept = await self.agent.ask("session.keepalive", id=session)
-        if kept.ok:
-            self._renewed_at = kept.begin / 1e9
-        elif kept.slug == "unknown-session":
-            self._forget()
-        return self._id is not None
 
     async def _acquire(self, session: int) -> None:
         agent = self.agent
@@ -106,5 +115,5 @@ class Sessions(Workload):
         await self.agent.ask("lock.release", name=name, owner=owner, token=token, session=session)
 
     def _forget(self) -> None:
-        self._id = None
+        super()._forget()
         self._tokens.clear()

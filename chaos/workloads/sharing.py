@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from chaos.workloads.locks import granted_token
 from chaos.workloads.workload import Workload
 
 SHARED = ("sharing/1", "sharing/2")
@@ -72,11 +73,7 @@ class Sharing(Workload):
         result = await agent.ask(
             "sharing.acquire", name=name, owner=agent.name, ttl=ttl, wait=wait, **options
         )
-        if result.ok:
-            return int(result.answer["token"])
-        if result.slug == "already-held":
-            return int(result.answer["grant"]["token"])
-        return None
+        return granted_token(result)
 
     async def _release(self, name: str, token: int) -> None:
         """Release until the reentrancy count reaches zero."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any, Protocol
 
-from chaos.history import Invoke, Operation, Result
+from chaos.history import Invoke, Operation, Result, join
 from chaos.workloads.driver.requests import Request, request_for
 from chaos.workloads.driver.responses import ObservedResult
 
@@ -87,21 +87,7 @@ class Caller(ABC):
             response.why,
         )
         self._write(result)
-        return Operation(
-            line.id,
-            self.name,
-            target,
-            kind,
-            arguments,
-            line.at,
-            result.at,
-            result.outcome,
-            result.status,
-            result.slug,
-            result.revision,
-            result.answer,
-            result.why,
-        )
+        return join(line, result)
 
     async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
         """Acquire a lock through the client library; return None on timeout or failure."""
