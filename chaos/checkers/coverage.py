@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 
 from chaos.checkers.common.responses import is_write
 from chaos.checkers.violation import Violation, evidence
-from chaos.history import History
+from chaos.history import History, Operation
 from raftcoord.errors import ERRORS
 
-ENOUGH = 50
-"""Attempts without success after which an operation kind counts as untested."""
+ENOUGH_REJECTIONS = 50
+"""Rejections that the cluster is not to blame for, after which a kind without a success fails."""
+ENOUGH_ATTEMPTS = 500
+"""The same limit for attempts with any outcome. It is higher because a short run can be unavailable
+or overloaded for most of its time, and clients retry quickly then.
+"""
 ALLOWED = frozenset(("unknown-participant",))
 """Expected client errors: workloads vote in transactions of which they only know the id."""
 RIGHTS = "rights."
@@ -42,8 +45,15 @@ def check_coverage(history: History) -> Iterator[Violation]:
         yield Violation("nothing acknowledged", "no write was acknowledged in this history")
         return
     for kind, outcomes in counts.items():
-        if outcomes["ok"] == 0 and sum(outcomes.values()) >= ENOUGH:
-            tried = sum(outcomes.values())
-            examples = list(islice(history.of(kind), 3))
-            text = f"{kind} was tried {tried} times and never acknowledged"
-            yield Violation("nothing acknowledged", text, evidence(*examples))
+        if outcomes["ok"]:
+            continue
+        attempts = list(history.of(kind))
+        rejections = sum(map(_is_rejected_on_merit, attempts))
+        if rejections >= ENOUGH_REJECTIONS or len(attempts) >= ENOUGH_ATTEMPTS:
+            text = f"{kind} was tried {len(attempts)} times and never acknowledged"
+            yield Violation("nothing acknowledged", text, evidence(*attempts[:3]))
+
+
+def _is_rejected_on_merit(item: Operation) -> bool:
+    error = ERRORS.get(item.slug or "")
+    return error is not None and error.blame in ("caller", "state")
