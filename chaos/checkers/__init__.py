@@ -1,7 +1,7 @@
 """Checkers: functions from a history to the violations of one set of rules.
 
-- `linear`: the linearizability search, with models of locks, rings and transactions.
-- `resources`: rules about one kind of resource that the search does not cover.
+- `resources`: the model of each resource, and the rules that a model cannot state.
+- `linear`: the base class of models, and the search that checks a history against them.
 - `counters`, `idempotency`, `revisions`, `recovery`, `coverage`: rules about the whole history.
 - `common`: response parsing and reasoning about time, shared by the checkers.
 
@@ -14,47 +14,38 @@ search that reaches its limit is reported as undecided.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from chaos.checkers import counters, coverage, idempotency, linear, recovery, revisions
+from chaos.checkers import counters, coverage, idempotency, recovery, revisions
+from chaos.checkers.linear import linearizable
 from chaos.checkers.recovery import Recovery, Window, windows
-from chaos.checkers.resources import (
-    elections,
-    expiry,
-    guards,
-    handoff,
-    locks,
-    members,
-    queues,
-    rings,
-    sessions,
-    shared_locks,
-    transactions,
-    watches,
-)
-from chaos.checkers.violation import Undecided, Violation
+from chaos.checkers.resources import leases, sessions, watches
+from chaos.checkers.resources.locks import elections, library, queues, sharing
+from chaos.checkers.resources.locks.model import locks
+from chaos.checkers.resources.rings import handoff, members
+from chaos.checkers.resources.rings.model import rings
+from chaos.checkers.resources.transactions import guards
+from chaos.checkers.resources.transactions.model import transactions
+from chaos.checkers.resources.transactions.simple import simple_transactions
+from chaos.checkers.violation import Checker, Undecided, Violation
 from chaos.history import History, Outcome
 
-Checker = Callable[[History], Iterable[Violation | Undecided]]
-
 CHECKERS: dict[str, Checker] = {
-    "locks": locks.check,
+    "locks": linearizable(locks),
     "sessions": sessions.check,
-    "rings": rings.check,
-    "remade rings": rings.check_recreated,
+    "rings": linearizable(rings),
     "handoff": handoff.check,
-    "transactions": transactions.check,
+    "transactions": linearizable(transactions),
+    "simple transactions": linearizable(simple_transactions),
     "guards": guards.check,
-    "lateness": expiry.check,
+    "lateness": leases.check,
     "queues": queues.check,
     "elections": elections.check,
     "watches": watches.check,
     "keys": idempotency.check,
-    "sharing": shared_locks.check,
-    "native": locks.check_client_library,
+    "sharing": sharing.check,
+    "native": library.check,
     "members": members.check,
-    **linear.CHECKERS,
     "counters": counters.check,
     "reads": revisions.check,
     "recovery": recovery.check,
@@ -106,10 +97,16 @@ def check_history(history: History) -> Verdict:
             if isinstance(finding, Undecided):
                 undecided.setdefault(name, []).append(finding)
             else:
-                found[name].append(finding)
+                found[name].append(_as_recorded(finding, history))
             if len(found[name]) >= MAX_VIOLATIONS:
                 break
     return Verdict(found, history.counts(), recovery.recoveries(history), undecided)
+
+
+def _as_recorded(violation: Violation, history: History) -> Violation:
+    """Replace the operations that a checker has translated by those in the history."""
+    ids = {item.id for item in violation.operations}
+    return replace(violation, operations=tuple(it for it in history.operations if it.id in ids))
 
 
 __all__ = [

@@ -1,4 +1,4 @@
-"""Detects requests that were executed twice, from gaps in ids and tokens.
+"""Checks that ids increase, and that their gaps reveal no request that was executed twice.
 
 The cluster has one counter each for grants, transactions (including prepares of the simple
 protocol) and sessions. A number that appears in no response must belong to a request with an
@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 
+from chaos.checkers.common.order import Observation, check_increasing
 from chaos.checkers.common.responses import may_have_held
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
@@ -43,9 +44,17 @@ COUNTERS = {
 
 
 def check(history: History) -> Iterator[Violation]:
+    for what, kind in (("session id", "session.open"), ("transaction id", "transaction.begin")):
+        created = [
+            Observation(item, item.answer["id"], True) for item in history.of(kind) if item.ok
+        ]
+        yield from check_increasing(what, created)
+    if history.run.get(FRESH):
+        yield from _gaps(history)
+
+
+def _gaps(history: History) -> Iterator[Violation]:
     """Check that an unacknowledged request can account for every missing number."""
-    if not history.run.get(FRESH):
-        return
     for counter, kinds in COUNTERS.items():
         created: dict[int, Operation] = {}
         unacked: list[Operation] = []

@@ -22,6 +22,8 @@ AFTERMATH = 5 * SECOND
 """Nanoseconds after a fault that are attributed to it, because delayed messages arrive then."""
 ENDS = {"begin": "end", "kill": "recovered"}
 """The closing event for each event that starts a fault."""
+CLIENT_PAUSE = "pause-client"
+"""The fault during which clients neither renew their leases nor read their responses."""
 
 
 @dataclass(frozen=True)
@@ -112,6 +114,11 @@ def windows(history: History) -> list[Window]:
         )
         found.append(window)
     return found
+
+
+def client_pauses(history: History) -> list[Window]:
+    """Return the windows in which a client process was paused."""
+    return [window for window in windows(history) if window.kind == CLIENT_PAUSE]
 
 
 def _seconds(begin: int, end: int | None) -> float | None:

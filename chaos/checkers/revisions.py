@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from chaos.checkers.common.order import Observation, decreases, repeats
+from chaos.checkers.common.order import Observation, check_increasing
 from chaos.checkers.common.responses import READS, STALE_READS
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
@@ -65,15 +65,7 @@ def _revisions(history: History) -> Iterator[Violation]:
         for item in history.operations
         if item.revision is not None and item.kind not in STALE_READS and _evaluated(item)
     ]
-    for earlier, later in decreases(seen):
-        text = (
-            f"a response at revision {earlier.number} was followed by one at {later.number}, which"
-            " began after it"
-        )
-        yield Violation("revisions decrease", text, evidence(earlier.operation, later.operation))
-    for first, second in repeats(seen):
-        text = f"two writes share revision {first.number}"
-        yield Violation("revision repeated", text, evidence(first.operation, second.operation))
+    return check_increasing("revision", seen)
 
 
 def _reached(history: History) -> Iterator[Violation]:

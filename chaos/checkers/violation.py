@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from chaos.history import Fault, Operation
+from chaos.history import Fault, History, Operation
 
 
 @dataclass(frozen=True)
@@ -38,12 +38,10 @@ class Undecided:
     text: str
 
 
+Checker = Callable[[History], Iterable[Violation | Undecided]]
+
+
 def evidence(*operations: Operation | None) -> tuple[Operation, ...]:
     """Return the distinct operations in invocation order, skipping None."""
     there: dict[str, Operation] = {item.id: item for item in operations if item is not None}
     return tuple(sorted(there.values(), key=lambda item: item.begin))
-
-
-def first_of(operations: Iterable[Operation]) -> Operation | None:
-    """Return the operation that ended first."""
-    return min(operations, key=lambda item: item.end, default=None)

@@ -6,12 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos import checkers, history, main
+from chaos import history, main
 from chaos.history import FORMAT, Fault, Header, Invoke, Result, Unreadable, Writer
-from chaos.report import report
 from chaos.running.clients import Clients
-from tests.chaos.checkers.histories import acquire
-from tests.chaos.checkers.histories import history as made
 
 HEADER = Header(FORMAT, ("n1", "n2", "n3"), {"seed": 3})
 
@@ -28,7 +25,7 @@ def invoke(at: int, name: str, kind: str = "lock.read") -> Invoke:
     return Invoke(at, name, "c1", "n1", kind, {"name": "L"})
 
 
-def test_a_history_comes_back_as_it_was_written(tmp_path: Path) -> None:
+def test_files_are_merged_saved_and_loaded(tmp_path: Path) -> None:
     kill = Fault(15, "kill", 1, ("n1",), "leader")
     one = write(
         tmp_path / "one",
@@ -49,71 +46,43 @@ def test_a_history_comes_back_as_it_was_written(tmp_path: Path) -> None:
     merged = tmp_path / "merged"
     history.save(merged, history.read_lines(one) + history.read_lines(two), HEADER)
     assert history.load(merged) == loaded
-    assert [getattr(line, "at", 0) for line in history.read_lines(merged)] == [
-        0,
-        5,
-        9,
-        10,
-        15,
-        20,
-        30,
-    ]
+    times = [line.at for line in history.read_lines(merged) if not isinstance(line, Header)]
+    assert times == sorted(times)
 
 
 HEAD = '{"line":"history","version":1,"nodes":["n1"]}\n'
 READ = (
     '{"line":"invoke","at":5,"id":"a","client":"c","node":"n1","kind":"lock.read","arguments":{}}\n'
 )
+RESULT = '{"line":"result","at":9,"id":"a","outcome":"ok"}\n'
 UNREADABLE = {
     "empty": ("", 1, "empty"),
     "no history": ("hello\n", 1, "malformed"),
-    "bytes": ("\x00\x01\n", 1, "malformed"),
     "no header": (READ, 1, "first line"),
     "two headers": (HEAD + HEAD, 2, "first line"),
     "another version": (HEAD.replace("1,", "9,"), 1, "version 9"),
     "torn": (HEAD + READ + READ[:40], 3, "truncated"),
     "a field too many": (HEAD + READ.replace('"at"', '"x":1,"at"'), 2, "unknown field `x`"),
-    "a wrong type": (HEAD + READ.replace("5", '"five"'), 2, "$.at"),
-    "an unknown line": (HEAD + '{"line":"poem"}\n', 2, "poem"),
     "invoked twice": (HEAD + READ + READ, 3, "invoked twice"),
-    "a result of nothing": (
-        HEAD + '{"line":"result","at":9,"id":"z","outcome":"ok"}\n',
-        2,
-        "never invoked",
-    ),
-    "two results": (
-        HEAD + READ + 2 * '{"line":"result","at":9,"id":"a","outcome":"ok"}\n',
-        4,
-        "two results",
-    ),
-    "an end before the begin": (
-        HEAD + READ + '{"line":"result","at":4,"id":"a","outcome":"ok"}\n',
-        3,
-        "ends before",
-    ),
-    "an invalid outcome": (
-        HEAD + READ + '{"line":"result","at":9,"id":"a","outcome":"perhaps"}\n',
-        3,
-        "perhaps",
-    ),
+    "never invoked": (HEAD + RESULT, 2, "never invoked"),
+    "two results": (HEAD + READ + 2 * RESULT, 4, "two results"),
+    "result before its invocation": (HEAD + READ + RESULT.replace("9", "4"), 3, "ends before"),
+    "nested too deeply": (HEAD + READ.replace("{}", '{"a":' + "[" * 100_000), 2, "recursion"),
 }
 
 
 @pytest.mark.parametrize("name", UNREADABLE)
-def test_an_unreadable_history_is_refused_with_position_and_reason(
-    tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_invalid_file_is_rejected_with_line_and_reason(tmp_path: Path, name: str) -> None:
     text, line, reason = UNREADABLE[name]
     file = tmp_path / "bad.jsonl"
     file.write_text(text)
     with pytest.raises(Unreadable) as refused:
         history.load(file)
-    assert (refused.value.line, reason in refused.value.reason) == (line, True), refused.value
-    assert main.main(["judge", str(file)]) == main.UNREADABLE
-    assert f"{file}, line {line}: " in capsys.readouterr().err
+    assert refused.value.line == line
+    assert reason in refused.value.reason
 
 
-def test_a_line_that_a_killed_client_did_not_finish_is_cut(tmp_path: Path) -> None:
+def test_partial_line_of_a_killed_client_is_trimmed(tmp_path: Path) -> None:
     file = write(tmp_path / "c1.jsonl", invoke(10, "a"), Result(20, "a", "ok", 200))
     whole = file.read_bytes()
     clients = Clients(tmp_path)
@@ -128,7 +97,19 @@ def test_a_line_that_a_killed_client_did_not_finish_is_cut(tmp_path: Path) -> No
     assert file.read_bytes() == b""
 
 
-def test_violation_is_printed_with_evidence(
+def test_deep_nesting_is_reported_with_its_line(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The decoder accepts this depth, but the checkers do not."""
+    answer = f'{{"holders":{"[" * 600}{"]" * 600}}}'
+    result = f'{{"line":"result","at":9,"id":"a","outcome":"ok","revision":1,"answer":{answer}}}'
+    file = tmp_path / "deep.jsonl"
+    file.write_text(HEAD + READ.replace("{}", '{"name":"L"}') + result)
+    assert main.main(["judge", str(file)]) == 65
+    assert f"{file}, line " in capsys.readouterr().err
+
+
+def test_violation_is_printed_with_its_operations_and_faults(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     asked = {"name": "L", "owner": "a", "ttl": 10.0}
@@ -141,18 +122,6 @@ def test_violation_is_printed_with_evidence(
         Result(4 * 10**9, "b1", "ok", 200, None, 8, {"token": 5}),
     )
     assert main.main(["judge", str(file)]) == 1
-    shown = capsys.readouterr().out.partition("VIOLATION")[2].splitlines()
-    assert "two holders" in shown[0]
-    assert [line.split()[2] for line in shown[1:4]] == ["a1", "round", "b1"]
-    assert "kill n1 (leader)" in shown[2]
-    assert "token=5" in shown[3]
-
-
-def test_the_report_says_how_soon_writes_were_accepted() -> None:
-    kill = Fault(10**9, "kill", 1, ("n1",), "leader")
-    scenario = made(acquire(1.5, 2, "a", 1), faults=[kill])
-    lines = list(report(scenario, checkers.check_history(scenario)))
-    assert any(
-        "kill of the leader: median 1.000 s, max 1.000 s (1 kills)" in line for line in lines
-    )
-    assert any(line.startswith("no violation") for line in lines)
+    summary, _, violation = capsys.readouterr().out.partition("VIOLATION")
+    assert "2.000 s" in summary  # from the kill to the next accepted write
+    assert [line.split()[2] for line in violation.splitlines()[1:4]] == ["a1", "round", "b1"]

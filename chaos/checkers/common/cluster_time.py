@@ -28,6 +28,8 @@ LOST_FRACTION = 0.05
 """Fraction of the time that may be lost outside gaps."""
 SLACK = 5.0
 """Additional seconds that may be lost."""
+ROUNDING = 0.002
+"""Tolerance for the rounded durations in responses, in seconds."""
 COLLECTED = 1.0
 """Seconds of cluster time within which an expired object is collected."""
 WRITES = frozenset(
@@ -124,12 +126,13 @@ def cluster_time(history: History) -> ElapsedTime:
 @per_history
 def fault_free_time(history: History) -> ElapsedTime:
     """Return the same as `cluster_time`, excluding the time from each fault to its recovery."""
-    troubled = _merged(_fault_periods(history))
-    begins = [begin for begin, _ in troubled]
+    periods = _fault_periods(history)
+    begins = [begin for begin, _ in periods]
+    ends = list(accumulate((end for _, end in periods), max))  # periods may overlap
 
     def is_calm(moment: int) -> bool:
         number = bisect_right(begins, moment) - 1
-        return number < 0 or moment > troubled[number][1]
+        return number < 0 or moment > ends[number]
 
     writes = (item for item in history.operations if item.ok and item.kind in WRITES)
     return ElapsedTime(item for item in writes if is_calm(item.end))
@@ -143,13 +146,3 @@ def _fault_periods(history: History) -> list[tuple[int, int]]:
         rounds[fault.round] = (begin, FOREVER if fault.what == "no-recovery" else fault.at)
     rounds.pop(0, None)  # events outside rounds are instantaneous
     return sorted(rounds.values())
-
-
-def _merged(spans: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    merged: list[tuple[int, int]] = []
-    for begin, end in spans:
-        if merged and begin <= merged[-1][1]:
-            merged[-1] = (merged[-1][0], max(end, merged[-1][1]))
-        else:
-            merged.append((begin, end))
-    return merged

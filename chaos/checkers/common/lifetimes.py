@@ -1,4 +1,4 @@
-"""Bounds on the lifetime of objects that begin and end once: grants, sessions, memberships.
+"""Bounds on the lifetime of objects that begin and end once: sessions, shared grants, ownerships.
 
 A lifetime has no gaps, so an object is certainly alive
 
@@ -14,11 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from chaos.checkers.common.cache import per_history
-from chaos.checkers.common.clocks import ACCURATE_CLOCKS, Clocks, clocks_of
-from chaos.checkers.common.responses import session_of
-from chaos.checkers.violation import first_of
-from chaos.history import FOREVER, History, Operation
+from chaos.checkers.common.clocks import ACCURATE_CLOCKS, Clocks
+from chaos.history import FOREVER, Operation
 
 
 @dataclass(slots=True)
@@ -72,7 +69,8 @@ class Lifetime:
     def witness(self) -> tuple[Operation | None, Operation | None]:
         """Return the operations that determine `first` and `last`."""
         proofs = list(self.alive) + [request for request, _ in self.leases if request.ok]
-        return first_of(self.alive), max(proofs, key=lambda item: item.begin, default=None)
+        first = min(self.alive, key=lambda item: item.end, default=None)
+        return first, max(proofs, key=lambda item: item.begin, default=None)
 
 
 def lost(lifetime: Lifetime) -> Iterator[Operation]:
@@ -81,82 +79,3 @@ def lost(lifetime: Lifetime) -> Iterator[Operation]:
     for item in lifetime.gone:
         if first <= item.begin and item.end <= last:
             yield item
-
-
-def overlaps(lifetimes: list[Lifetime]) -> Iterator[tuple[Lifetime, Lifetime]]:
-    """Yield pairs of lifetimes that certainly overlap."""
-    longest: Lifetime | None = None
-    until = 0
-    for lifetime in sorted(lifetimes, key=Lifetime.first):
-        if longest is not None and lifetime.first() < min(until, lifetime.last()):
-            yield longest, lifetime
-        if lifetime.alive and lifetime.last() > until:
-            longest, until = lifetime, lifetime.last()
-
-
-@per_history
-def session_lifetimes(history: History) -> dict[int, Lifetime]:
-    """Return the lifetime of each session with an acknowledged open.
-
-    Any successful request that names a session proves it alive; `session-gone` proves it ended.
-    """
-    lifetimes: dict[int, Lifetime] = {}
-    lengths: dict[int, float] = {}
-    clocks = clocks_of(history)
-    for item in history.of("session.open"):
-        session = session_of(item)
-        if item.ok and session is not None:
-            lifetime = lifetimes.setdefault(session, Lifetime(f"session {session}", clocks=clocks))
-            lifetime.alive.append(item)
-            lengths[session] = float(item.arguments["ttl"])
-            lifetime.leases.append((item, lengths[session]))
-    for item in history.operations:
-        session = session_of(item)
-        if session in lifetimes and item.kind != "session.open":
-            _record_session_use(lifetimes[session], item, lengths[session])
-    return lifetimes
-
-
-def _record_session_use(lifetime: Lifetime, item: Operation, length: float) -> None:
-    if item.ok:
-        lifetime.alive.append(item)
-    elif item.slug in ("unknown-session", "session-gone"):
-        lifetime.gone.append(item)
-    if item.kind == "session.keepalive":
-        lifetime.leases.append((item, length))
-    if item.kind == "session.close":
-        if item.ok:
-            lifetime.gone.append(item)
-        if item.may_have_run:
-            lifetime.enders.append(item)
-
-
-class SessionEnds:
-    """Earliest and latest end of each session, and thus of everything it holds."""
-
-    def __init__(self, history: History) -> None:
-        self._earliest: dict[int, int] = {}
-        self._gone: dict[int, int] = {}
-        self._closed: dict[int, int] = {}
-        for session, lifetime in session_lifetimes(history).items():
-            self._earliest[session] = lifetime.last()
-            self._gone[session] = min((item.end for item in lifetime.gone), default=FOREVER)
-            closes = (
-                item.end for item in lifetime.gone if item.kind == "session.close" and item.ok
-            )
-            self._closed[session] = min(closes, default=FOREVER)
-
-    def earliest(self, session: int | None) -> int:
-        """Return the session's earliest end; `FOREVER` for None."""
-        return FOREVER if session is None else self._earliest.get(session, 0)
-
-    def gone(self, session: int | None) -> int:
-        """Return the time by which the session had certainly ended."""
-        return FOREVER if session is None else self._gone.get(session, FOREVER)
-
-    def closed(self, session: int | None) -> int:
-        """Return the time by which it had been closed and its resources released."""
-        return FOREVER if session is None else self._closed.get(session, FOREVER)
-
-
-session_ends = per_history(SessionEnds)

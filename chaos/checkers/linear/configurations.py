@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Generic
 
-from chaos.checkers.linear.steps import S
+from chaos.checkers.linear.model import S
 
 MERGE_THRESHOLD = 6
 """Maximum number of configurations with the same state before they are merged."""
@@ -23,7 +23,7 @@ class Configurations(Generic[S]):
         passive: for each required step, whether it never changes the state.
     """
 
-    passive: bytes | bytearray
+    passive: bytes
     by_state: dict[S, list[tuple[Ahead, Trail]]] = field(default_factory=dict)
     count: int = 0
 
@@ -37,9 +37,30 @@ class Configurations(Generic[S]):
         for other, _ in there:
             if other == ahead or self._dominates(other, ahead):
                 return False
-        there.append((ahead, trail))
-        self.count += 1
+        kept = [other for other in there if not self._dominates(ahead, other[0])]
+        self.by_state[state] = [*kept, (ahead, trail)]
+        self.count += len(kept) + 1 - len(there)
         return True
+
+    def narrowed(self, most: int) -> Configurations[S]:
+        """Return the `most` configurations that are likeliest to lead to a linearization.
+
+        Later responses can rule out any state, so each state gets a place before one gets a second.
+        Among equals, the configuration that has used fewer optional steps has more ways left.
+        """
+        ranked = []
+        for state, there in self.by_state.items():
+            by_use = sorted((self._used(ahead), at) for at, (ahead, _) in enumerate(there))
+            ranked += [(rank, used, state, there[at]) for rank, (used, at) in enumerate(by_use)]
+        ranked.sort(key=lambda item: item[:2])
+        few: Configurations[S] = Configurations(self.passive)
+        for _, _, state, (ahead, trail) in ranked[:most]:
+            few.add(state, ahead, trail)
+        return few
+
+    def _used(self, ahead: Ahead) -> int:
+        """Return the number of optional steps that have taken effect."""
+        return sum(number >= len(self.passive) for number in ahead)
 
     def merge(self) -> bool:
         """Merge configurations of one state that differ only in optional and passive steps.

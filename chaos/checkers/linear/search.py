@@ -24,66 +24,84 @@ Three reductions shrink the search without losing a linearization:
 - States from which the current operation cannot succeed are pruned.
 
 If many configurations remain, those with the same state are merged into an over-approximation. A
-failure is then conclusive but a success is not, so the search is repeated without merging, this
-time dropping excess configurations. Its success is conclusive. A verdict that would depend on
-dropped configurations or exceed the limits is `undecided`.
+failure is then conclusive but a success is not, so the search is repeated without merging. It now
+follows only a few configurations, and more each time that it fails. Its success is conclusive. A
+verdict that would depend on dropped configurations or exceed the limits is `undecided`.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
 from typing import Generic, Literal
 
 from chaos.checkers.linear.configurations import NONE, Ahead, Configurations, Trail
-from chaos.checkers.linear.steps import (
-    Model,
-    S,
-    SearchResult,
-    Step,
-    Validity,
-    position_by_revision,
-    position_by_time,
-)
-from chaos.history import FOREVER
+from chaos.checkers.linear.model import Model, S, Step
+from chaos.history import FOREVER, Operation
 
 By = Literal["time", "revision"]
+Validity = Literal["linearizable", "not linearizable", "undecided"]
 
 VISITS = 400_000
 """Maximum configurations visited per object, in addition to one per operation."""
 VISITS_PER_STEP = 20_000
-"""Maximum configurations visited per operation."""
+"""Maximum configurations visited from one configuration to apply one operation."""
 KEPT = 128
 """Maximum configurations kept after an operation."""
-KEPT_UNMERGED = 8
-"""The same limit without merging: following a few to the end finds a linearization fastest."""
-REPEAT_FACTOR = 4
-"""The repeated search may visit this multiple of the first one's count, plus `VISITS_PER_STEP`."""
+KEPT_UNMERGED = (8, 64, 512)
+"""The same limit in each search without merging. The narrowest is fastest and nearly always
+succeeds.
+"""
 TRAIL = 3
 PRUNE_INTERVAL = 64
 
 
-class _Exhausted(Exception):
-    """Raised when the search reaches its limit."""
+@dataclass(frozen=True)
+class SearchResult(Generic[S]):
+    """Result of a search.
+
+    Args:
+        at: the operation that could not be linearized, if any.
+        states: the states reached before it.
+        before: the last few operations leading to the first of these states.
+    """
+
+    validity: Validity
+    at: Operation | None = None
+    states: tuple[S, ...] = ()
+    before: tuple[Operation, ...] = ()
 
 
-def find_order(
-    model: Model[S], steps: Iterable[Step[S]], by: By = "time", visits: int = VISITS
-) -> SearchResult[S]:
+def find_order(model: Model[S], steps: Iterable[Step[S]], by: By = "time") -> SearchResult[S]:
     """Search for a linearization. With `by="revision"`, every required step needs a revision."""
     given = list(steps)
-    quick = _Search(model, given, by, visits)
-    found = quick.run()
-    if found.validity == "linearizable" and quick.merged:
-        again = min(visits, REPEAT_FACTOR * found.visited + VISITS_PER_STEP)
-        return _Search(model, given, by, again, merging=False).run()
+    merging = _Search(model, given, by, KEPT, merging=True)
+    found = merging.run()
+    if found.validity == "linearizable" and merging.merged:
+        found = SearchResult("undecided")
+    for width in KEPT_UNMERGED:
+        if found.validity == "undecided":
+            found = _Search(model, given, by, width, merging=False).run()
     return found
+
+
+def _position_by_time(step: Step[S]) -> tuple[int, ...]:
+    return step.operation.end, step.operation.begin
+
+
+def _position_by_revision(step: Step[S]) -> tuple[int, ...]:
+    """Return the sort key for revision order; within a revision the write comes first."""
+    item = step.operation
+    assert item.revision is not None
+    return item.revision, step.read or not item.ok, item.end
 
 
 class _Search(Generic[S]):
     """One run of the search.
 
     Args:
+        width: maximum configurations kept after an operation.
         merging: whether configurations may be merged.
 
     Attributes:
@@ -91,21 +109,23 @@ class _Search(Generic[S]):
     """
 
     def __init__(
-        self, model: Model[S], given: list[Step[S]], by: By, visits: int, *, merging: bool = True
+        self, model: Model[S], given: list[Step[S]], by: By, width: int, *, merging: bool
     ) -> None:
-        position = position_by_time if by == "time" else position_by_revision
+        position = _position_by_time if by == "time" else _position_by_revision
         required = sorted((step for step in given if not step.optional), key=position)
-        unacked = sorted((step for step in given if step.optional), key=lambda step: step.begin)
+        unacked = sorted(
+            (step for step in given if step.optional), key=lambda step: step.operation.begin
+        )
         self._model = model
         self._count = len(required)
         self._steps = required + unacked
-        self._begins = [step.begin for step in self._steps]
-        self._ends = [step.end for step in required]
+        self._begins = [step.operation.begin for step in self._steps]
+        self._ends = [step.operation.end for step in required]
         self._by_end = sorted(range(len(required)), key=self._ends.__getitem__)
         floating = (at for at, step in enumerate(required) if by == "time" or not step.read)
         self._by_begin = sorted(floating, key=self._begins.__getitem__)
-        self._left = visits + len(given)
-        self._visits = self._left
+        self._left = VISITS + len(given)
+        self._width = width
         self._passive = bytes(step.read or not step.operation.ok for step in required)
         self._passed = bytearray(len(required))
         self._first_end = 0
@@ -115,7 +135,7 @@ class _Search(Generic[S]):
         self._unacked: list[int] = []
         self._spent: set[int] = set()
         self._older = self._equivalents()
-        self._goals = [at for at, step in enumerate(required) if step.reachable is not None]
+        self._goals = [at for at, step in enumerate(required) if step.goal is not None]
         self._next_goal = 0
         self._latest = 0
         self._narrowed = False
@@ -138,10 +158,7 @@ class _Search(Generic[S]):
         kept: Configurations[S] = Configurations(self._passive)
         kept.add(self._model.initial, NONE, ())
         for number in range(self._count):
-            try:
-                following = self._advance(kept, number)
-            except _Exhausted:
-                return self._found("undecided", number, kept)
+            following = self._advance(kept, number)
             if not following.count:
                 validity: Validity = "undecided" if self._narrowed else "not linearizable"
                 return self._found(validity, number, kept)
@@ -152,14 +169,13 @@ class _Search(Generic[S]):
             if number % PRUNE_INTERVAL == 0:
                 following = self._pruned(following)
             kept = following
-        return SearchResult("linearizable", visited=self._visits - self._left)
+        return SearchResult("linearizable")
 
     def _found(self, validity: Validity, number: int, kept: Configurations[S]) -> SearchResult[S]:
         states = tuple(kept.by_state)
         trail = kept.by_state[states[0]][0][1]
         before = tuple(self._steps[at].operation for at in trail)
-        visited = self._visits - self._left
-        return SearchResult(validity, self._steps[number].operation, states, before, visited)
+        return SearchResult(validity, self._steps[number].operation, states, before)
 
     def _advance(self, kept: Configurations[S], number: int) -> Configurations[S]:
         """Return the configurations in which step `number`, the next by position, has taken
@@ -181,20 +197,10 @@ class _Search(Generic[S]):
                     self._explore(state, ahead, trail, number, following)
         if self._merging and following.merge():
             self.merged = True
-        most = KEPT if self._merging else min(KEPT, KEPT_UNMERGED)
-        if following.count > most:
+        if following.count > self._width:
             self._narrowed = True
-            return self._first(following, most)
+            return following.narrowed(self._width)
         return following
-
-    def _first(self, kept: Configurations[S], most: int) -> Configurations[S]:
-        """Return the `most` configurations that used the fewest optional steps."""
-        every = [(state, *rest) for state, several in kept.by_state.items() for rest in several]
-        every.sort(key=lambda item: sum(number >= self._count for number in item[1]))
-        few: Configurations[S] = Configurations(self._passive)
-        for state, ahead, trail in every[:most]:
-            few.add(state, ahead, trail)
-        return few
 
     def _bound(self, ahead: Ahead) -> int:
         """Return the earliest end of a pending step; steps invoked later cannot be next."""
@@ -214,12 +220,14 @@ class _Search(Generic[S]):
         seen: Configurations[S] = Configurations(self._passive)
         seen.add(state, ahead, trail)
         waiting = deque([(state, ahead, trail)])
-        least = self._left - VISITS_PER_STEP
+        least = max(self._left - VISITS_PER_STEP, 0)
         while waiting:
-            state, ahead, trail = waiting.popleft()
+            if self._left <= least:
+                # The ways found so far are the shortest, and one of them usually leads on.
+                self._narrowed = True
+                return
             self._left -= 1
-            if self._left < 0 or self._left < least:
-                raise _Exhausted
+            state, ahead, trail = waiting.popleft()
             ahead, bound, moves = self._apply_passive(state, ahead, number)
             if self._begins[number] <= bound:
                 reached = step.transition(state)
@@ -247,7 +255,7 @@ class _Search(Generic[S]):
         if self._next_goal == len(self._goals):
             return True
         goal = self._goals[self._next_goal]
-        reachable = self._steps[goal].reachable
+        reachable = self._steps[goal].goal
         return goal == number or goal in ahead or reachable is None or reachable(state)
 
     def _apply_passive(

@@ -1,1 +1,1 @@
-"""Checkers for the rules of each resource that the linearizability search does not cover."""
+"""The model of each resource, and beside it the rules that a model cannot state."""

@@ -12,7 +12,6 @@ from itertools import pairwise
 from random import Random
 from typing import Any
 
-from chaos.checkers.common.responses import lock_states
 from chaos.history import History, Operation
 
 Corruption = Callable[[History, Random], History | None]
@@ -81,7 +80,7 @@ def second_holder(history: History, random: Random) -> History | None:
     refused = (
         item
         for item in history.of("lock.acquire")
-        if item.slug == "lock-held" and any(holders for _, holders in lock_states(item))
+        if item.slug == "lock-held" and item.answer["holders"]
     )
     item = _one(random, refused)
     if item is None:

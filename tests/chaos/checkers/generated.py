@@ -12,9 +12,8 @@ from itertools import count
 from random import Random
 from typing import Any
 
-from chaos.checkers.counters import FRESH
 from chaos.history import FOREVER, SECOND, History, Operation, Outcome
-from tests.chaos.sequential_model import Cluster, ModelResponse
+from tests.chaos.checkers.sequential_model import Cluster, ModelResponse
 
 MS = SECOND // 1000
 NODES = ("n1", "n2", "n3")
@@ -49,7 +48,7 @@ class _Play:
             self.cluster.now = moment
             do()
         ordered = sorted(self._operations, key=lambda item: (item.begin, item.id))
-        return History(tuple(ordered), (), NODES, {FRESH: False})
+        return History(tuple(ordered), (), NODES)
 
     def _next(self, caller: _Caller, moment: int) -> None:
         if self._begun < self._wanted:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import count
 from typing import Any
 
 from chaos import checkers
-from chaos.checkers import Undecided, Violation, linear
-from chaos.checkers.counters import FRESH
+from chaos.checkers import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation, Outcome
 
 NODES = ("n1", "n2", "n3")
@@ -49,30 +48,21 @@ def op(
     )
 
 
-def history(*operations: Operation, faults: Iterable[Fault] = (), fresh: bool = False) -> History:
-    """Build a history; `fresh` means that the cluster was new."""
+def history(*operations: Operation, faults: Iterable[Fault] = (), **run: Any) -> History:
+    """Build a history; `run` holds the parameters of the run."""
     ordered = sorted(operations, key=lambda item: (item.begin, item.id))
-    return History(tuple(ordered), tuple(faults), NODES, {FRESH: fresh})
+    return History(tuple(ordered), tuple(faults), NODES, run)
 
 
-def found(*operations: Operation, faults: Iterable[Fault] = ()) -> list[Violation]:
-    """Return the violations from all checkers."""
-    verdict = checkers.check_history(history(*operations, faults=faults))
-    return [violation for violations in verdict.violations.values() for violation in violations]
+def fault(at: float, what: str, name: str, *nodes: str, number: int = 1) -> Fault:
+    return Fault(int(at * SECOND), what, number, nodes, name)
 
 
-def rules(*operations: Operation, faults: Iterable[Fault] = ()) -> set[str]:
-    """Return the names of all violated rules."""
-    return {violation.rule for violation in found(*operations, faults=faults)}
-
-
-def linearizability_findings(*operations: Operation) -> list[Violation | Undecided]:
-    """Return the findings of the linearizability checkers."""
-    checked = history(*operations)
-    return [finding for ask in linear.CHECKERS.values() for finding in ask(checked)]
-
-
-Scenario = Callable[[], list[Operation]]
+def violations(checked: History) -> list[Violation]:
+    """Return the violations from all checkers, which must decide every object."""
+    verdict = checkers.check_history(checked)
+    assert verdict.undecided == {}
+    return [violation for found in verdict.violations.values() for violation in found]
 
 
 def holder(owner: str, token: int | None = None, session: int | None = None) -> dict[str, Any]:
@@ -120,3 +110,22 @@ def read(
 ) -> Operation:
     answer = {"holders": list(holders), "queue": 0}
     return op(begin, end, "lock.read", by="z", name=lock, answer=answer, **more)
+
+
+def refused(begin: float, end: float, owner: str, *holders: Any, **more: Any) -> Operation:
+    """Build an acquire that is rejected because of these holders."""
+    return acquire(begin, end, owner, slug="lock-held", answer={"holders": list(holders)}, **more)
+
+
+def opened(begin: float, end: float, session: int, ttl: float = 10.0) -> Operation:
+    return op(begin, end, "session.open", ttl=ttl, answer={"id": session})
+
+
+def closed(begin: float, end: float | None, session: int, **more: Any) -> Operation:
+    return op(begin, end, "session.close", id=session, **more)
+
+
+def writes(since: float = 0, until: float = 30) -> list[Operation]:
+    """Build a steady stream of accepted writes, which proves that cluster time advances."""
+    times = [since + number / 5 for number in range(int((until - since) * 5))]
+    return [acquire(at, at + 0.01, "w", 1, lock=f"W{at}", ttl=1_000.0) for at in times]

@@ -35,7 +35,7 @@ def test_lost_locks_are_detected(tmp_path: Path) -> None:
     ended = run(tmp_path, *scheduled(tmp_path), fault="amnesia")
     assert ended.returncode == 1, ended.stdout + ended.stderr
     shown = [line for line in ended.stdout.splitlines() if "VIOLATION" in line]
-    assert any("two holders" in line or "(linear locks)" in line for line in shown), ended.stdout
+    assert any("(locks)" in line for line in shown), ended.stdout
     assert "lock.acquire(" in ended.stdout.partition("VIOLATION")[2]
     assert "logs, history and schedule are in" in ended.stdout
     assert processes_of(tmp_path) == []

@@ -1,0 +1,1 @@
+"""Checkers for locks, elections, run-once slots, shared locks and semaphores."""

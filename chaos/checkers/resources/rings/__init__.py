@@ -1,0 +1,1 @@
+"""Checkers for rings and their handoff."""

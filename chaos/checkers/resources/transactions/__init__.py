@@ -1,0 +1,1 @@
+"""Checkers for transactions, including those of the simple protocol."""
