@@ -7,11 +7,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from chaos.simulation.judges.models.log import Models
 from raftcoord.machine import Machine, execution
 from raftcoord.machine.store.tables import Store
 from raftcoord.steps import as_steps, finish
 from tests.machine.helpers import check_indexes, copy_of, packed
-from tests.machine.judge import Judge
 from tests.machine.logs import Entry, LogMaker, make
 
 LOGS = st.randoms(use_true_random=True)
@@ -20,16 +20,15 @@ LENGTH = 120
 
 
 def check_log(random: Random, length: int, expiries: int) -> None:
+    """Check a log that goes from feature level 1 to the highest one halfway."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(execution, "EXPIRIES_PER_ENTRY", expiries)
-        machine, judge = Machine(), Judge()
+        machine = Machine()
+        models = Models(backlog_events=0) if expiries == 1 else Models()
         maker = LogMaker(random, machine)
-        for _ in range(length):
-            entry = maker.entry()
-            judge.check(machine.apply(*entry), entry[2], machine.clock)
-            due = machine.next_deadline()
-            if due is None or due > machine.clock:
-                judge.check_nothing_overdue()
+        for number in range(length):
+            entry = maker.raised() if number == length // 2 else maker.entry()
+            models.check(*entry, machine.apply(*entry), machine)
         check_indexes(machine)
 
 

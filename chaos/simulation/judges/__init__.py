@@ -1,13 +1,11 @@
 """Judges: invariant checkers that inspect the simulated nodes during a run.
 
-Each judge builds its own model from the events of `chaos.simulation.observer` and raises
-`Violation` if the nodes contradict it. The checkers in `chaos.checkers`, by contrast, see only the
-client history, after the run.
+Each judge follows the events of `chaos.simulation.observer` and raises `Violation` if the nodes
+contradict its model. The checkers in `chaos.checkers`, by contrast, see only the client history,
+after the run.
 
-- `applied_log`: checks that all members apply the same entries, and feeds them to the models.
-- `dedup`, `idempotency`: check that each request is executed once.
+- `models`: the reference model of the state machine, which reads the applied log.
 - `safety`: Raft's safety properties and other invariants of the consensus layer.
-- `models`: reference models of the state machine.
 - `service`: liveness, resource bounds and the other guarantees of a node.
 - `assembly`: creates and connects all judges.
 """

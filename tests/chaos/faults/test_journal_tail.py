@@ -8,10 +8,10 @@ from chaos.simulation.cluster.members import Member
 from chaos.simulation.faults.corruption import JOURNAL
 from chaos.simulation.faults.data_loss import may_lose
 from chaos.simulation.faults.journal_tail import tail_ranges
-from chaos.simulation.judges.applied_log import AppliedLog
-from chaos.simulation.judges.dedup import DedupModel
+from chaos.simulation.judges.models.log import Models
+from chaos.simulation.judges.safety.applied_log import AppliedLog
+from chaos.simulation.judges.safety.durability import Durability
 from chaos.simulation.judges.safety.logs import Logs
-from chaos.simulation.judges.safety.quorums import DurableJournals
 from chaos.simulation.outcome import Step
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.schedule import Nemesis
@@ -151,7 +151,7 @@ def test_bit_flip_is_reported_before_it_happens(fault: str) -> None:
 
 def test_journals_are_read_before_a_bit_flip(monkeypatch: pytest.MonkeyPatch) -> None:
     calls = list[bool]()
-    disks = DurableJournals(Logs(AppliedLog(DedupModel(), ())))
-    monkeypatch.setattr(disks, "refresh", lambda: calls.append(True))
+    disks = Durability(Logs(AppliedLog(Models())))
+    monkeypatch.setattr(disks, "_refresh", lambda: calls.append(True))
     disks.fault(1.0, "flip_entry", "n1, bit 2 of byte 3 of data/journal/journal-00000001.log")
     assert calls

@@ -1,167 +1,100 @@
-"""Harness that feeds hand-made events to the judges.
+"""Scripts of commands for the judges' tests.
 
-`Log` applies commands to a real state machine. A `tamper` function can alter a result before the
-judges see it, which imitates a bug in the machine.
+A script runs on a real state machine. Its last step forges a result, as a bug in the machine would.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
 
 import pytest
 from msgspec import structs
 
-from chaos.simulation.cluster.sizes import Sizes
-from chaos.simulation.judges.assembly import all_judges
-from chaos.simulation.observer import Observers
-from chaos.simulation.profiles import PROFILES
-from chaos.simulation.violation import JUDGES, Violation
-from raftcoord.commands import AdvanceClock, Envelope, Part, encode, encode_batch, encode_part
-from raftcoord.machine.machine import Applied, Machine
-
-T = TypeVar("T")
-Tamper = Callable[[Applied], Applied]
+from chaos.simulation.judges.models.log import Models
+from chaos.simulation.violation import Violation
+from raftcoord.commands import Envelope, Part, encode, encode_batch, encode_part, keyed
+from raftcoord.machine.events import Event
+from raftcoord.machine.machine import Machine
 
 
-class Host:
-    """Stub of a simulated host."""
+@dataclass
+class Step:
+    """One entry of a script.
 
-    def __init__(self) -> None:
-        self.disk = Disk()
-        self.paused = False
-        self.stopping = False
-        self.node: Any = None
+    Args:
+        command: a command, a list of them for a batch, or None for an entry without one.
+        reply, events: replace those of the result.
+        drop: leave out the events of this kind.
+        damage: changes the machine after the entry.
+        after: ms of cluster time since the previous entry.
+        seq: request number; by default the entry's index.
+        caller: identity, which is also the public part of its credential.
+        key: idempotency key.
+        version: of the command; a saga needs 2.
+    """
 
+    command: Any
+    reply: Any = None
+    events: Sequence[Event] | None = None
+    drop: str = ""
+    damage: Callable[[Machine], object] | None = None
+    after: int = 1
+    seq: int = 0
+    caller: str = ""
+    key: str = ""
+    version: int = 1
 
-class Disk:
-    """Stub of an empty disk."""
-
-    def __init__(self) -> None:
-        self.capacity: int | None = None
-        self._durable_names: dict[str, Any] = {}
-
-
-class World:
-    """Stub of a simulated world."""
-
-    def __init__(self, *names: str) -> None:
-        self.hosts = {name: Host() for name in names}
-        self.members = self.hosts
-        self.clocks_honest = True
-        self.profile = PROFILES["three"]
-        self.sizes = Sizes()
-
-
-class Log:
-    """A state machine that reports every applied entry to all judges."""
-
-    def __init__(self) -> None:
-        self.machine = Machine()
-        self.all = all_judges()
-        self.judges = Observers(self.all)
-        self.judges.began(World())  # type: ignore[arg-type]
-        self.index = 0
-        self.term = 1
-        self.time = 0
-        self.seq = 0
-
-    def apply(
-        self,
-        command: Any,
-        *,
-        after: int = 1,
-        seq: int | None = None,
-        gateway: str = "n1",
-        caller: tuple[str, str] = ("", ""),
-        tamper: Tamper = lambda applied: applied,
-    ) -> Applied:
-        """Apply a command.
-
-        Args:
-            after: ms of cluster time since the previous entry.
-            seq: request number; by default a new one.
-            caller: identity and public part of the credential.
-            tamper: alters the result before the judges see it.
-        """
-        if seq is None:
-            self.seq += 1
-            seq = self.seq
-        self.time += after
-        self.index += 1
-        payload = encode(Envelope(gateway, 1, seq, 1, caller[0], command, credential=caller[1]))
-        applied = tamper(self.machine.apply(self.index, self.term, self.time, payload))
-        self.report(payload, applied, self.machine)
-        return applied
-
-    def apply_batch(
-        self,
-        *commands: Any,
-        after: int = 1,
-        seq: int | None = None,
-        tamper: Tamper = lambda applied: applied,
-    ) -> Applied:
-        """Apply several commands as one entry.
-
-        Args:
-            after, tamper: see `apply`.
-            seq: request number of the first command; the batch's own follows the last command's.
-        """
-        if seq is None:
-            seq = self.seq + 1
-            self.seq += len(commands) + 1
-        self.time += after
-        self.index += 1
-        payload = batch_of(*commands, seq=seq)
-        applied = tamper(self.machine.apply(self.index, self.term, self.time, payload))
-        self.report(payload, applied, self.machine)
-        return applied
-
-    def idle(self, time: int) -> None:
-        """Advance cluster time by `time` ms with two entries per second, as a leader would."""
-        while time > 0:
-            step = min(time, 500)
-            self.apply(AdvanceClock(self.term), after=step, seq=0, gateway="")
-            time -= step
-
-    def judge(self, kind: type[T]) -> T:
-        """Return the judge of this type."""
-        return next(item for item in self.all if isinstance(item, kind))
-
-    def report(self, payload: bytes, applied: Applied, machine: Any, member: str = "n1") -> None:
-        """Report an applied entry to the judges."""
-        self.judges.applied(
-            self.time / 1000,
-            member,
-            self.index,
-            self.term,
-            self.time,
-            payload,
-            applied,
-            machine,
+    def payload(self, index: int) -> bytes:
+        command, seq = self.command, self.seq or index
+        if command is None:
+            return b""
+        if isinstance(command, list):
+            parts = [encode_part(Part(seq + at, part)) for at, part in enumerate(command)]
+            return encode_batch("n1", 1, seq + len(parts), 1, parts)
+        key = keyed(self.key, command) if self.key else None
+        return encode(
+            Envelope("n1", 1, seq, 1, self.caller, command, self.version, key, self.caller)
         )
 
 
-def batch_of(*commands: Any, seq: int) -> bytes:
-    """Encode a batch from n1 as `Log.apply_batch` does."""
-    parts = [encode_part(Part(seq + place, command)) for place, command in enumerate(commands)]
-    return encode_batch("n1", 1, seq + len(commands), 1, parts)
+class Log:
+    """A state machine with the models that check it."""
+
+    def __init__(self) -> None:
+        self.machine, self.models = Machine(), Models()
+        self.stamp = 0
+
+    def play(self, *script: Any) -> None:
+        """Apply steps, or bare commands, and pass each result to the models."""
+        for item in script:
+            step = item if isinstance(item, Step) else Step(item)
+            self.stamp += step.after
+            index = self.machine.applied + 1
+            entry = (index, 1, self.stamp, step.payload(index))
+            real = self.machine.apply(*entry)
+            events = real.events if step.events is None else step.events
+            events = tuple(event for event in events if event.kind != step.drop)
+            forged = structs.replace(real, reply=step.reply or real.reply, events=events)
+            if step.damage is not None:
+                step.damage(self.machine)
+            self.models.check(*entry, forged, self.machine, time=self.stamp / 1000)
 
 
 def expect_violation(judge: str, words: str) -> Any:
-    """Expect a violation from this judge that matches the pattern `words`."""
-    assert judge in JUDGES
+    """Expect a violation from this judge. `words` tell its rules apart."""
     return pytest.raises(Violation, match=f"^{judge}: .*{words}")
 
 
-def with_events(applied: Applied, *events: Any) -> Applied:
-    return structs.replace(applied, events=events)
+def check_script(script: Sequence[Any], judge: str, words: str) -> None:
+    """Check that the last step of a script, and no earlier one, is a violation."""
+    log = Log()
+    log.play(*script[:-1])
+    with expect_violation(judge, words):
+        log.play(script[-1])
 
 
-def with_reply(applied: Applied, reply: Any) -> Applied:
-    return structs.replace(applied, reply=reply)
-
-
-def with_result(applied: Applied, reply: Any, *events: Any) -> Applied:
-    """Return a copy with this reply and these events."""
-    return structs.replace(applied, reply=reply, events=events)
+def cases(table: dict[str, Any]) -> Any:
+    """Run a test once for each value of the table, as its argument `case`."""
+    return pytest.mark.parametrize("case", table.values(), ids=table)

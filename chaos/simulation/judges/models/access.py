@@ -10,15 +10,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from chaos.history import Invoke, Result
-from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import ACCESS
+from chaos.simulation.judges.models.model import Entry, Model, completed_requests, request_of
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcquireLock,
     AcquireLocks,
     AdvanceClock,
     AnyCommand,
-    Batch,
     CancelAcquire,
     CancelWait,
     FoundCluster,
@@ -44,7 +43,6 @@ from raftcoord.commands.access import (
 from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
 from raftcoord.machine.events import RequestId
 
-ACCESS = "access"
 _RANK = {"read": 1, "write": 2, "admin": 3}
 _ALL = Rule("admin", "*")
 _BY_NODES = (AdvanceClock, FoundCluster, RaiseLevel, NoteCallbacks, CancelAcquire)
@@ -98,7 +96,7 @@ class _Tables(NamedTuple):
         return _Tables(revision, roles, identities, credentials)
 
 
-class AccessModel(Observer):
+class AccessModel(Model):
     """Model of roles, identities and credentials."""
 
     def __init__(self) -> None:
@@ -107,57 +105,34 @@ class AccessModel(Observer):
         self._pending: dict[str, Invoke] = {}
 
     def read(self, entry: Entry) -> None:
-        self._judge_waits(entry)
-        envelope = entry.envelope
-        if envelope is None or not entry.fresh or isinstance(entry.reply, RaftcoordError):
+        tables, command = self._history[-1], entry.command
+        if entry.events and self._waiting:
+            self._check_waits(entry, tables)
+        if command is None or isinstance(entry.reply, RaftcoordError):
             return
-        tables, command = self._history[-1], envelope.command
-        assert not isinstance(command, Batch), "AppliedLog splits batches"
+        identity = entry.envelope.identity
         if tables.credentials and not isinstance(command, _BY_NODES):
-            self._judge(entry, tables, envelope.identity, envelope.credential, command)
+            _check_command(tables, identity, entry.envelope.credential, command)
         if isinstance(entry.reply, Queued):
-            request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
-            self._waiting[request] = envelope.identity
+            self._waiting[request_of(entry.envelope)] = identity
         after = tables.changed(entry.revision, command)
         if after is not None:
             self._history.append(after)
-            if after.credentials and not any(
-                after.allows(owner, "admin", "") for owner in after.credentials.values()
-            ):
-                text = f"after entry {entry.number} no administrator is left"
-                raise Violation(ACCESS, text)
+            owners = after.credentials.values()
+            if owners and not any(after.allows(owner, "admin", "") for owner in owners):
+                raise Violation(ACCESS, "no administrator is left")
 
-    def _judge(
-        self, entry: Entry, tables: _Tables, identity: str, credential: str, command: AnyCommand
-    ) -> None:
-        if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
-            return
-        text = f"entry {entry.number} runs {type(command).__name__} as {identity or 'anonymous'}"
-        if tables.credentials.get(credential) != identity:
-            raise Violation(ACCESS, f"{text} with an invalid credential")
-        for name in _names(command):
-            if not tables.allows(identity, "write", name):
-                raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
-
-    def _judge_waits(self, entry: Entry) -> None:
+    def _check_waits(self, entry: Entry, tables: _Tables) -> None:
         """Check ended waits against the old tables: deadlines fire before the entry's command."""
-        tables = self._history[-1]
-        for event in entry.events:
-            if event.kind not in ("lock.granted", "lock.wait-ended"):
+        for request, name, outcome in completed_requests(entry.events):
+            identity = self._waiting.pop(request, None)
+            if identity is None or identity == OPERATOR or not tables.credentials:
                 continue
-            error = getattr(event.data, "error", None)
-            forbidden = isinstance(error, Forbidden | Unauthenticated)
-            for request in event.data.requests:
-                identity = self._waiting.pop(request, None)
-                if identity is None or identity == OPERATOR or not tables.credentials:
-                    continue
-                may = tables.allows(identity, "write", event.key)
-                if forbidden and may:
-                    text = f"entry {entry.number} ends {identity}'s wait for {event.key}"
-                    raise Violation(ACCESS, f"{text} as forbidden, although it is permitted")
-                if error is None and not may:
-                    text = f"entry {entry.number} grants {event.key} to the waiter {identity}"
-                    raise Violation(ACCESS, f"{text} after its permission was revoked")
+            may = tables.allows(identity, "write", name)
+            if may and isinstance(outcome, Forbidden | Unauthenticated):
+                raise Violation(ACCESS, f"{identity} may wait for {name}, but is forbidden")
+            if not may and not isinstance(outcome, RaftcoordError):
+                raise Violation(ACCESS, f"the waiter {identity} gets {name} without permission")
 
     # Responses to clients.
 
@@ -183,6 +158,17 @@ class AccessModel(Observer):
                 return
         text = f"{request.node} answers {request.kind} of {name} with {line.status} at revision"
         raise Violation(ACCESS, f"{text} {line.revision}, but the caller lacks permission")
+
+
+def _check_command(tables: _Tables, identity: str, credential: str, command: AnyCommand) -> None:
+    if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
+        return
+    text = f"{identity or 'anonymous'} runs {type(command).__name__}"
+    if tables.credentials.get(credential) != identity:
+        raise Violation(ACCESS, f"{text} with an invalid credential")
+    for name in _names(command):
+        if not tables.allows(identity, "write", name):
+            raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
 
 
 def _names(command: AnyCommand) -> tuple[str, ...]:

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.judges.applied_log import PRIORITY_COMMANDS, Entry
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import BUDGET
+from chaos.simulation.judges.models.deadlines import PRIORITY_COMMANDS
+from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     BUDGETED,
@@ -27,10 +28,8 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import LimitReached
-from raftcoord.machine.budget import Usage
 from raftcoord.machine.machine import Machine
 
-BUDGET = "budget"
 ESSENTIAL = PRIORITY_COMMANDS | {
     DeleteRing,
     ForgetTransaction,
@@ -52,7 +51,7 @@ LARGEST_COMMAND = 6_000
 """Upper bound on the bytes that one command of the workloads adds."""
 
 
-class BudgetModel(Observer):
+class BudgetModel(Model):
     """Model of the limits.
 
     Attributes:
@@ -69,9 +68,7 @@ class BudgetModel(Observer):
         self._used[entry.number] = entry.machine.budget.used
         if self._shrinks:
             self.shrinking_until = entry.revision
-        if entry.envelope is None or not entry.fresh:
-            return
-        command, reply = entry.envelope.command, entry.reply
+        command, reply = entry.command, entry.reply
         if isinstance(reply, ClusterFounded):
             self._limits["memory"] = bounds.MEMORY_LIMITS["memory"]
         elif isinstance(command, SetBudget) and isinstance(reply, BudgetSet):
@@ -80,19 +77,16 @@ class BudgetModel(Observer):
             self._shrinks = self._shrinks if command.shrink is None else command.shrink
         elif isinstance(reply, LimitReached) and reply.fields.get("reason") in ("memory", "share"):
             if type(command) in ESSENTIAL:
-                raise Violation(BUDGET, f"entry {entry.number} rejects {command} for space")
+                raise Violation(BUDGET, f"{command} is rejected for space")
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature = reply.fields["field"]
             if entry.last and not self._shrinks and self._room(entry, feature) > LARGEST_COMMAND:
-                raise Violation(
-                    BUDGET, f"entry {entry.number} rejects {feature} despite free space"
-                )
-        elif entry.last and entry.machine.level >= BUDGETED:
+                raise Violation(BUDGET, f"new {feature} are rejected despite free space")
+        elif command is not None and entry.last and entry.machine.level >= BUDGETED:
             for event in entry.events:
                 feature = CREATIONS.get(event.kind)
                 if feature and (room := self._room(entry, feature)) < 0:
-                    text = f"entry {entry.number} accepts {feature} {-room:.0f} bytes over a limit"
-                    raise Violation(BUDGET, text)
+                    raise Violation(BUDGET, f"new {feature} exceed a limit by {-room:.0f} bytes")
 
     def is_exceeded(self, entry: Entry) -> bool:
         """Return whether the state was larger than the budget before or after a log entry."""
@@ -101,8 +95,8 @@ class BudgetModel(Observer):
 
     def _room(self, entry: Entry, feature: str) -> float:
         """Return the bytes that the sender of the entry's command may still add to a feature."""
-        assert entry.envelope is not None
-        command, usage = entry.envelope.command, _usage(entry.machine)[feature]
+        command = entry.command
+        usage = next(usage for usage in entry.machine.budget.usage() if usage.name == feature)
         defaults = bounds.MEMORY_LIMITS if "memory" in self._limits else {}
         budget = self._limits.get("memory") or float("inf")
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
@@ -125,7 +119,3 @@ class BudgetModel(Observer):
         for counted, recounted in zip(machine.budget.usage(), copy.budget.usage(), strict=True):
             if counted != recounted:
                 raise Violation(BUDGET, f"the leader counts {counted}, but has {recounted}")
-
-
-def _usage(machine: Machine) -> dict[str, Usage]:
-    return {usage.name: usage for usage in machine.budget.usage()}

@@ -1,118 +1,92 @@
 """Reference model of deadlines, in cluster time.
 
-Nothing expires before its deadline, and nothing survives an entry with a later timestamp. Such an
-entry must be appended within a second of the deadline.
+Nothing expires before its deadline, and nothing survives an entry with a later clock, unless the
+machine has a backlog of expiries. `service.expiry` checks that the leader appends such an entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from heapq import heappop, heappush
-from typing import Any
+from itertools import count
 
-from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import LEASES
+from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
+from raftcoord import commands
 
-LEASES = "leases"
-LATE = 1_600
-"""Maximum ms between a deadline and the entry that fires it: the guaranteed second (which covers a
-leadership transfer), one clock step of a paused leader, and a heartbeat.
-"""
-PER_TERM = 1_000
-"""Extra ms per leader change, because the old leader's last entry may be lost."""
-AT_ONCE = 200
-"""Number of events in one entry at which further expiries may be left to the next entry."""
-ROOM_AGAIN = 2.0
-"""Virtual seconds allowed for catching up after a full disk."""
+PRIORITY_COMMANDS: frozenset[type] = frozenset(
+    (
+        commands.KeepAlive,
+        commands.CloseSession,
+        commands.ReleaseLock,
+        commands.ReleaseLocks,
+        commands.ForceRelease,
+        commands.AcknowledgeRing,
+        commands.RefreshLock,
+        commands.CancelAcquire,
+        commands.CancelWait,
+        commands.VoteTransaction,
+        commands.CommitTransaction,
+        commands.RollbackTransaction,
+        commands.AcknowledgeTransaction,
+        commands.SimpleUnlock,
+        commands.SimpleCommit,
+        commands.SimpleRollback,
+    )
+)
+"""Commands that renew, release or decide. A client that was on time must not lose to an expiry."""
+PRIORITY_LAG = 1_000
+"""Milliseconds by which a priority command may overtake an expiry."""
 
 
-class DeadlineModel(Observer):
-    """All pending deadlines. Must read each entry after the models that set them."""
+class DeadlineModel(Model):
+    """All pending deadlines, by a name such as "session 7".
+
+    Attributes:
+        clock: cluster time at the command that the models are reading; `Models` sets it.
+        fired: (name, time) of the deadlines that fired with the last command.
+    """
 
     def __init__(self) -> None:
-        self._ends: dict[Hashable, int] = {}
-        self._heap: list[tuple[int, int, Hashable]] = []
-        self._count = 0
-        self._term = 0
-        self._world: Any = None
-        self._full_at = float("-inf")
-        self._read_at = float("-inf")
-        self._appended: dict[int, float] = {}
+        self.clock = 0
+        self.fired: list[tuple[str, int]] = []
+        self._firing: list[tuple[str, int]] = []
+        self._ends: dict[str, int] = {}
+        self._heap: list[tuple[int, int, str]] = []
+        self._order = count()
 
-    def set(self, key: Hashable, deadline: int) -> None:
+    def set(self, name: str, deadline: int) -> None:
         """Set or move a deadline."""
-        self._ends[key] = deadline
-        self._count += 1
-        heappush(self._heap, (deadline, self._count, key))
+        self._ends[name] = deadline
+        heappush(self._heap, (deadline, next(self._order), name))
 
-    def drop(self, key: Hashable) -> None:
+    def drop(self, name: str) -> None:
         """Cancel a deadline."""
-        self._ends.pop(key, None)
+        self._ends.pop(name, None)
 
-    def over(self, entry: Entry, key: Hashable) -> None:
-        """Record an expiry. Raises Violation if it is too early or too late."""
-        deadline = self._ends.pop(key, None)
+    def fire(self, name: str) -> None:
+        """Record an expiry. Raises Violation if it is too early."""
+        deadline, clock = self._ends.pop(name, None), self.clock
         if deadline is None:
-            raise Violation(
-                LEASES, f"{_name(key)} ends in entry {entry.number} but had no deadline"
-            )
-        if deadline > entry.clock:
-            text = f"{_name(key)} ends in entry {entry.number}, at {entry.clock} ms,"
-            raise Violation(LEASES, f"{text} {deadline - entry.clock} ms too early")
-        terms = entry.term - self._term
-        if entry.clock - deadline > LATE + PER_TERM * terms and not self._was_full(entry):
-            text = (
-                f"{_name(key)} was due at {deadline} ms; the first entry after that,"
-                f" {entry.number}, says {entry.clock} ms"
-            )
-            raise Violation(LEASES, text)
+            raise Violation(LEASES, f"{name} ends but had no deadline")
+        if deadline > clock:
+            raise Violation(LEASES, f"{name} ends at {clock} ms, {deadline - clock} ms too early")
+        self._firing.append((name, deadline))
 
-    def deadline(self, key: Hashable) -> int | None:
-        """Return the key's pending deadline, if any."""
-        return self._ends.get(key)
+    def is_pending(self, name: str) -> bool:
+        """Return whether the deadline is set and lies in the future."""
+        return self._ends.get(name, 0) > self.clock
 
-    def first(self) -> tuple[Hashable, int] | None:
-        """Return the key and time of the earliest deadline."""
+    def first(self) -> tuple[str, int] | None:
+        """Return the name and time of the earliest deadline."""
         heap = self._heap
         while heap and self._ends.get(heap[0][2]) != heap[0][0]:
             heappop(heap)
         return (heap[0][2], heap[0][0]) if heap else None
 
-    def began(self, world: Any) -> None:
-        self._world = world
-
-    def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
-        self._appended.setdefault(index, time)
-
-    def tick(self, time: float, world: Any) -> None:
-        if self._is_full():
-            self._full_at = time
-
     def read(self, entry: Entry) -> None:
-        """Check that every deadline up to the entry's clock has fired."""
-        self._term, self._read_at = entry.term, entry.time
-        self._appended.pop(entry.number, None)
-        heap, clock = self._heap, entry.clock
-        while heap and heap[0][0] <= clock:
-            deadline, _, key = heap[0]
-            if self._ends.get(key) == deadline:
-                if len(entry.events) >= AT_ONCE:
-                    return
-                text = f"{_name(key)} ends at {deadline} ms but survives entry {entry.number}"
-                raise Violation(LEASES, f"{text}, at {clock} ms")
-            heappop(heap)
-
-    def _was_full(self, entry: Entry) -> bool:
-        """Return whether a disk was full shortly before this entry or since the previous one."""
-        written = self._appended.get(entry.number, entry.time)
-        since = min(written - ROOM_AGAIN, self._read_at)
-        return self._full_at > since or self._is_full()
-
-    def _is_full(self) -> bool:
-        members = getattr(self._world, "members", {})
-        return any(member.disk.capacity is not None for member in members.values())
-
-
-def _name(key: Hashable) -> str:
-    return " ".join(map(str, key)) if isinstance(key, tuple) else str(key)
+        self.fired, self._firing = self._firing, []
+        first = self.first()
+        if first is not None and first[1] <= entry.clock and not entry.backlog:
+            text = f"{first[0]} ends at {first[1]} ms but survives until {entry.clock} ms"
+            raise Violation(LEASES, text)

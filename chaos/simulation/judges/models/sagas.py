@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.judges.base import BOUNDS, LEVELS, SAGAS
 from chaos.simulation.judges.models.budget import BudgetModel
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     BUDGETED,
@@ -29,7 +29,6 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.machine import Machine
 
-SAGAS = "sagas"
 LEVEL = 3
 
 
@@ -120,7 +119,7 @@ class Saga:
         return replace(self, decision=decision, acked=frozenset(acked), attempts={})
 
 
-class SagaModel(Observer):
+class SagaModel(Model):
     """All tracked transactions of the run.
 
     Attributes:
@@ -143,7 +142,7 @@ class SagaModel(Observer):
 
     def read(self, entry: Entry) -> None:
         self.changed = {}
-        command = entry.envelope.command if entry.envelope and entry.fresh else None
+        command = entry.command
         number = entry.reply.id if isinstance(entry.reply, TransactionAnswer) else 0
         if isinstance(command, BeginTransaction) and number:
             self._begin(entry, number, command)
@@ -159,11 +158,8 @@ class SagaModel(Observer):
             self._put(entry, number, replace(saga, acked=saga.acked | {command.participant}))
         elif isinstance(command, ForgetTransaction) and saga:
             shrunk = saga.finished and entry.machine.level >= BUDGETED
-            self._put(
-                entry,
-                number,
-                replace(saga, given_up=bool(saga.given_up or saga.awaited), shrunk=shrunk),
-            )
+            given_up = bool(saga.given_up or saga.awaited)
+            self._put(entry, number, replace(saga, given_up=given_up, shrunk=shrunk))
         elif isinstance(command, NoteCallbacks) and not isinstance(entry.reply, Exception):
             self._note(entry, command)
         if entry.last:
@@ -174,12 +170,11 @@ class SagaModel(Observer):
         self._history.setdefault(number, []).append((entry.revision, saga))
 
     def _begin(self, entry: Entry, number: int, command: BeginTransaction) -> None:
-        assert entry.envelope is not None
         if command.ask is None and not (command.callbacks and entry.envelope.v > 1):
             return
         if entry.machine.level < LEVEL:
-            text = f"entry {entry.number} begins tracked transaction {number} at level"
-            raise Violation("feature levels", f"{text} {entry.machine.level}")
+            text = f"transaction {number} is tracked at level {entry.machine.level}"
+            raise Violation(LEVELS, text)
         self.stored.add(number)
         self._put(entry, number, Saga(command, entry.machine.level, dict(command.votes)))
 
@@ -211,25 +206,22 @@ class SagaModel(Observer):
 
         From level 4 on, a transaction is packed as it finishes, and `BudgetModel` checks the bytes.
         """
-        rows, packs = (
-            entry.machine.transactions.progress.table.rows,
-            entry.machine.level >= BUDGETED,
-        )
+        rows = entry.machine.transactions.progress.table.rows
+        packs = entry.machine.level >= BUDGETED
         wrong = rows.keys() - self.stored if packs else rows.keys() ^ self.stored
         for number, saga in self.changed.items():
             if saga.level >= BUDGETED and (number in rows) == saga.finished:
                 wrong.add(number)
             results = sum(map(len, saga.results.values()))
             if results > (bounds.STEP_RESULTS_BYTES if packs else bounds.RESULTS_BYTES):
-                raise Violation("bounds", f"transaction {number} has {results} bytes of results")
+                raise Violation(BOUNDS, f"transaction {number} has {results} bytes of results")
             if saga.awaited and number in rows and not packs:
                 data = results + len(msgspec.json.encode([saga.begin.meta, saga.begin.callbacks]))
                 if rows[number].size < data:
                     text = f"transaction {number} holds {data} bytes but is charged"
-                    raise Violation("bounds", f"{text} {rows[number].size}")
+                    raise Violation(BOUNDS, f"{text} {rows[number].size}")
         if wrong:
-            text = f"after entry {entry.number} the progress rows are wrong for transactions"
-            raise Violation("bounds", f"{text} {sorted(wrong)}")
+            raise Violation(BOUNDS, f"the progress rows are wrong for transactions {sorted(wrong)}")
         _check_total(entry.member, entry.machine)
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
@@ -241,4 +233,4 @@ def _check_total(member: str, machine: Machine) -> None:
     total = sum([row.size for row in progress.table.rows.values()])
     if not progress.bytes == total <= bounds.TRACKED_BYTES:
         text = f"{member} counts {progress.bytes} bytes for tracked transactions that have {total};"
-        raise Violation("bounds", f"{text} the limit is {bounds.TRACKED_BYTES}")
+        raise Violation(BOUNDS, f"{text} the limit is {bounds.TRACKED_BYTES}")

@@ -2,90 +2,71 @@
 
 from __future__ import annotations
 
-from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.deadlines import LEASES, DeadlineModel
+from chaos.simulation.judges.base import LEASES
+from chaos.simulation.judges.models.deadlines import DeadlineModel
+from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import CloseSession, KeepAlive, KeptAlive, OpenSession, SessionOpened
 from raftcoord.errors import SessionGone, UnknownSession
 
 
-class SessionModel:
-    """Model of all sessions. `ended` holds the ids of those that ended in the last entry read."""
+class SessionModel(Model):
+    """All sessions.
 
-    def __init__(self, due: DeadlineModel) -> None:
-        self.ended: set[int] = set()
-        self._due = due
+    Attributes:
+        expires: id → expiry in cluster time, for the sessions that have not ended.
+        just_ended: ids of those that ended with the last command.
+    """
+
+    def __init__(self, deadlines: DeadlineModel) -> None:
+        self._deadlines = deadlines
+        self.expires: dict[int, int] = {}
+        self.just_ended: set[int] = set()
         self._ttl: dict[int, int] = {}
-        self._expires: dict[int, int] = {}
         self._newest = 0
 
-    def lives(self, number: int, clock: int) -> bool:
-        """Return whether the session is open at this cluster time."""
-        return self._expires.get(number, 0) > clock
-
-    def expires(self, number: int) -> int:
-        """Return the session's expiry time, or 0 if it has ended."""
-        return self._expires.get(number, 0)
+    def is_gone(self, number: int | None) -> bool:
+        """Return whether the session has ended or expired. None stands for no session."""
+        return number is not None and self.expires.get(number, 0) <= self._deadlines.clock
 
     def read(self, entry: Entry) -> None:
-        if self.ended:
-            self.ended = set()
+        command, reply = entry.command, entry.reply
+        self.just_ended.clear()
         for event in entry.events:
             if event.kind == "session.ended":
                 self._end(entry, int(event.key), event.data.reason)
-        if not entry.fresh or entry.envelope is None:
-            return
-        command, reply = entry.envelope.command, entry.reply
-        if type(command) is KeepAlive:
-            if isinstance(reply, KeptAlive):
-                for number, left in zip(command.ids, reply.expires_in, strict=True):
-                    self._kept(entry, number, left)
-        elif type(command) is OpenSession:
-            if isinstance(reply, SessionOpened):
-                self._open(entry, reply.id, command.ttl)
+        if isinstance(reply, KeptAlive) and isinstance(command, KeepAlive):
+            for number, left in zip(command.ids, reply.expires_in, strict=True):
+                self._keep(entry, number, left)
+        elif isinstance(reply, SessionOpened) and isinstance(command, OpenSession):
+            if reply.id <= self._newest:
+                raise Violation(LEASES, f"session {reply.id} is opened again")
+            self._newest, self._ttl[reply.id] = reply.id, command.ttl
+            self._renew(entry, reply.id)
         elif isinstance(reply, SessionGone | UnknownSession):
             gone = reply.fields.get("session", reply.fields.get("id"))
-            if isinstance(gone, int) and self.lives(gone, entry.clock):
-                text = f"entry {entry.number} reports session {gone} as gone, but it ends at"
-                raise Violation(LEASES, f"{text} {self._expires[gone]} ms: {entry.clock} ms now")
+            if isinstance(gone, int) and not self.is_gone(gone):
+                text = f"session {gone} is reported as gone at {entry.clock} ms"
+                raise Violation(LEASES, f"{text}, but ends at {self.expires[gone]} ms")
 
-    def _open(self, entry: Entry, number: int, ttl: int) -> None:
-        if number <= self._newest:
-            raise Violation(LEASES, f"entry {entry.number} opens session {number} again")
-        self._newest = number
-        self._ttl[number] = ttl
-        self._renew(number, entry.now + ttl)
+    def _keep(self, entry: Entry, number: int | str, left: int | None) -> None:
+        expected = None
+        if isinstance(number, int) and not self.is_gone(number):
+            expected = self._ttl[number]
+            self._renew(entry, number)
+        if left != expected:
+            raise Violation(LEASES, f"session {number} is renewed for {left} ms, not {expected}")
 
-    def _kept(self, entry: Entry, number: int | str, left: int | None) -> None:
-        lives = isinstance(number, int) and self.lives(number, entry.clock)
-        if lives != (left is not None):
-            state = "is open" if lives else "has ended"
-            text = f"entry {entry.number} answers {left} for session {number}, which {state}"
-            raise Violation(LEASES, text)
-        if not lives or not isinstance(number, int):
-            return
-        if left != self._ttl[number]:
-            text = f"entry {entry.number} renews session {number} for {left} ms of"
-            raise Violation(LEASES, f"{text} {self._ttl[number]} ms")
-        self._renew(number, max(self._expires[number], entry.now + self._ttl[number]))
-
-    def _renew(self, number: int, expires: int) -> None:
-        self._expires[number] = expires
-        self._due.set(("session", number), expires)
+    def _renew(self, entry: Entry, number: int) -> None:
+        self.expires[number] = max(self.expires.get(number, 0), entry.now + self._ttl[number])
+        self._deadlines.set(f"session {number}", self.expires[number])
 
     def _end(self, entry: Entry, number: int, reason: str) -> None:
-        if number not in self._expires:
-            raise Violation(
-                LEASES, f"entry {entry.number} ends session {number}, which is not open"
-            )
+        if self.expires.pop(number, None) is None:
+            raise Violation(LEASES, f"session {number} ends but is not open")
         if reason == "expired":
-            self._due.over(entry, ("session", number))
-        else:
-            command = None if entry.envelope is None else entry.envelope.command
-            asked = isinstance(command, CloseSession) and command.id == number
-            if not asked or not entry.fresh:
-                text = f"entry {entry.number} ends session {number} ({reason}) without a request"
-                raise Violation(LEASES, text)
-            self._due.drop(("session", number))
-        del self._expires[number]
-        self.ended.add(number)
+            self._deadlines.fire(f"session {number}")
+        elif not isinstance(entry.command, CloseSession) or entry.command.id != number:
+            raise Violation(LEASES, f"session {number} ends ({reason}) without a request")
+        self._deadlines.drop(f"session {number}")
+        self.just_ended.add(number)

@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.deadlines import LEASES
+from chaos.simulation.judges.base import LEASES
+from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import ClaimSlot, SlotClaimed
 from raftcoord.errors import SlotTaken
 
 
-class SlotModel:
-    """Owner and end (cluster time in ms) of each slot."""
+class SlotModel(Model):
+    """Claimant (identity and owner) and end (cluster time in ms) of each slot."""
 
     def __init__(self) -> None:
-        self._claims: dict[tuple[str, str], tuple[str, int]] = {}
+        self._claims: dict[tuple[str, str], tuple[tuple[str, str], int]] = {}
 
     def read(self, entry: Entry) -> None:
-        command = entry.envelope.command if entry.envelope and entry.fresh else None
+        command = entry.command
         if not isinstance(command, ClaimSlot):
             return
-        key = (command.name, command.slot)
-        owner, ends = self._claims.get(key, ("", 0))
-        is_taken = ends > entry.clock and owner != command.owner
-        if isinstance(entry.reply, SlotTaken if not is_taken else SlotClaimed):
-            text = f"entry {entry.number} answers {entry.reply!r} at {entry.clock} ms"
+        key, claimant = (command.name, command.slot), (entry.envelope.identity, command.owner)
+        owner, ends = self._claims.get(key, (None, 0))
+        is_taken = ends > entry.clock and owner != claimant
+        if isinstance(entry.reply, SlotClaimed if is_taken else SlotTaken):
+            text = f"the reply at {entry.clock} ms is {entry.reply!r}"
             raise Violation(LEASES, f"{text}; the claim of {owner!r} ends at {ends} ms")
         if isinstance(entry.reply, SlotClaimed) and ends <= entry.clock:
-            self._claims[key] = (command.owner, entry.now + command.retention)
+            self._claims[key] = (claimant, entry.now + command.retention)

@@ -2,20 +2,30 @@
 
 A transaction commits only if every participant voted commit while it was open and every guard holds
 at the deciding entry. An abort needs a valid cause. A decision never changes.
+
+A decided transaction is kept for its retention period. That starts at the decision for an abort,
+and at the last acknowledgement for a commit. For a tracked transaction, it starts when `SagaModel`
+awaits no more acknowledgements. Until it ends, no other transaction gets the same key, even if the
+first has shrunk.
 """
 
 from __future__ import annotations
 
-from chaos.simulation.judges.applied_log import Entry
+from dataclasses import dataclass, field
+
+from chaos.simulation.judges.base import DECISIONS
 from chaos.simulation.judges.models.deadlines import DeadlineModel
 from chaos.simulation.judges.models.locks import LockModel
+from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.rings import RingModel
+from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcknowledgeTransaction,
     BeginTransaction,
     CommitTransaction,
+    ForgetTransaction,
     Guard,
     NoteCallbacks,
     RollbackTransaction,
@@ -25,262 +35,250 @@ from raftcoord.commands import (
     SimpleRollback,
     TransactionAnswer,
     VoteTransaction,
+    bounds,
 )
-from raftcoord.errors import TransactionDecided, TransactionExists
-from raftcoord.machine.events import TransactionEvent
+from raftcoord.errors import Forgotten, TransactionDecided, TransactionExists
 
-DECISIONS = "decisions"
+_SIMPLE_DECISIONS = {"committed": "commit", "aborted": "abort", "prepared": None}
 
 
-class _Transaction:
-    __slots__ = (
-        "attempts",
-        "auto",
-        "deadline",
-        "decision",
-        "guards",
-        "named",
-        "rolled_back",
-        "session",
-        "votes",
-    )
+@dataclass
+class Transaction:
+    """One transaction.
+
+    Attributes:
+        votes: participant → its vote so far.
+        prepared: key and value, for a transaction of the simple protocol.
+        rolled_back: participants that have acknowledged an abort.
+        awaited: participants that have not acknowledged.
+        retained: cluster time at which its retention began, or None.
+        is_kept: whether it is subject to retention and not deleted yet.
+    """
+
+    id: int
+    begin: BeginTransaction
+    votes: dict[str, str | None]
+    awaited: set[str]
+    prepared: tuple[str, str] | None = None
+    decision: str | None = None
+    rolled_back: set[str] = field(default_factory=set)
+    retained: int | None = None
+    is_kept: bool = True
+
+
+class TransactionModel(Model):
+    """All transactions of the run. `by_id` includes the deleted ones."""
 
     def __init__(
         self,
-        votes: dict[str, str | None],
-        deadline: int,
-        *,
-        auto: bool = False,
-        session: int | None = None,
-        named: tuple[str, str] | None = None,
-        guards: tuple[Guard, ...] = (),
-        attempts: int = 0,
+        deadlines: DeadlineModel,
+        sessions: SessionModel,
+        locks: LockModel,
+        rings: RingModel,
+        sagas: SagaModel,
     ) -> None:
-        self.attempts = attempts
-        self.guards = guards
-        self.votes = votes
-        self.deadline = deadline
-        self.auto = auto
-        self.session = session
-        self.named = named
-        self.decision: str | None = None
-        self.rolled_back: set[str] = set()
-
-
-class TransactionModel:
-    """Model of all transactions of the run."""
-
-    def __init__(
-        self, due: DeadlineModel, sessions: SessionModel, locks: LockModel, rings: RingModel
-    ) -> None:
-        self._due = due
+        self._deadlines = deadlines
         self._sessions = sessions
         self._locks = locks
         self._rings = rings
-        self._all: dict[int, _Transaction] = {}
+        self._sagas = sagas
+        self.by_id: dict[int, Transaction] = {}
+        self._by_key: dict[str, Transaction] = {}
         self._newest = 0
 
-    def decided(self, number: int) -> str | None:
-        """Return the transaction's decision, or None."""
-        known = self._all.get(number)
-        return None if known is None else known.decision
-
     def read(self, entry: Entry) -> None:
-        command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
-        reply = entry.reply
-        if type(command) is BeginTransaction and isinstance(reply, TransactionAnswer):
-            votes: dict[str, str | None] = {
-                name: command.votes.get(name) for name in command.participants
-            }
-            auto = command.decide == "auto"
-            deadline = entry.now + command.timeout
-            begun = _Transaction(
-                votes,
-                deadline,
-                auto=auto,
-                session=command.session,
-                guards=command.guards,
-                attempts=0 if command.options is None else command.options.vote_attempts,
-            )
-            self._begin(entry, reply.id, begun)
-        elif type(command) is SimplePrepare and isinstance(reply, SimpleAnswer):
-            named = (command.key, command.value)
-            begun = _Transaction({}, entry.now + command.expire, named=named)
-            self._begin(entry, reply.transaction, begun)
-        elif type(command) is VoteTransaction and isinstance(reply, TransactionAnswer):
-            self._vote(entry, command)
+        command, reply = entry.command, entry.reply
+        accepted = command if isinstance(reply, TransactionAnswer) else None
+        if isinstance(command, BeginTransaction) and isinstance(reply, TransactionAnswer):
+            self._begin(entry, reply.id, command)
+        elif isinstance(command, SimplePrepare) and isinstance(reply, SimpleAnswer):
+            begun = self._begin(entry, reply.transaction, BeginTransaction((), command.expire))
+            begun.prepared, begun.is_kept = (command.key, command.value), False
+        elif isinstance(accepted, VoteTransaction):
+            self._vote(self._get(accepted.id), accepted)
+        by_operator = command.id if isinstance(command, ForgetTransaction) else None
         for event in entry.events:
             if event.kind == "transaction.decided":
-                self._decided(entry, int(event.key), event.data)
-        if type(command) is AcknowledgeTransaction and isinstance(reply, TransactionAnswer):
-            known = self._known(entry, command.id)
-            if known.decision == "abort":
-                known.rolled_back.add(command.participant)
+                data = event.data
+                self._decide(entry, self._get(int(event.key)), data.decision, data.reason)
+            elif event.kind == "transaction.forgotten" and int(event.key) != by_operator:
+                self._forget(int(event.key))
+        if isinstance(accepted, AcknowledgeTransaction):
+            self._acknowledge(self._get(accepted.id), accepted.participant)
+        for number, saga in self._sagas.changed.items():
+            self._await(self.by_id[number], set(saga.awaited))
         if command is not None:
             self._check_reply(entry)
-        if self._sessions.ended:
-            self._none_open(entry)
+        for known in self.by_id.values() if self._sessions.just_ended else ():
+            if known.decision is None and known.begin.session in self._sessions.just_ended:
+                raise Violation(DECISIONS, f"transaction {known.id} is open; its session is gone")
 
-    def _begin(self, entry: Entry, number: int, begun: _Transaction) -> None:
+    def _get(self, number: int) -> Transaction:
+        if number not in self.by_id:
+            raise Violation(DECISIONS, f"transaction {number} was never begun")
+        return self.by_id[number]
+
+    def _is_open(self, known: Transaction) -> bool:
+        is_in_time = self._deadlines.is_pending(f"transaction {known.id}")
+        return is_in_time and not self._sessions.is_gone(known.begin.session)
+
+    def _begin(self, entry: Entry, number: int, command: BeginTransaction) -> Transaction:
         if number <= self._newest:
-            raise Violation(DECISIONS, f"entry {entry.number} begins transaction {number} again")
-        if begun.session is not None and not self._sessions.lives(begun.session, entry.clock):
-            text = f"entry {entry.number} begins transaction {number} for a session that is gone"
-            raise Violation(DECISIONS, text)
+            raise Violation(DECISIONS, f"transaction {number} is begun again")
+        if self._sessions.is_gone(command.session):
+            raise Violation(DECISIONS, f"transaction {number} begins for a session that is gone")
+        votes: dict[str, str | None] = {one: command.votes.get(one) for one in command.participants}
         self._newest = number
-        self._all[number] = begun
-        self._due.set(("transaction", number), begun.deadline)
+        self.by_id[number] = Transaction(number, command, votes, set(votes))
+        self._deadlines.set(f"transaction {number}", entry.now + command.timeout)
+        return self.by_id[number]
 
-    def _is_open(self, entry: Entry, known: _Transaction) -> bool:
-        gone = known.session is not None and not self._sessions.lives(known.session, entry.clock)
-        return known.decision is None and known.deadline > entry.clock and not gone
-
-    def _vote(self, entry: Entry, command: VoteTransaction) -> None:
-        known = self._known(entry, command.id)
-        for name in command.votes:
-            if name in known.rolled_back:
-                text = f"entry {entry.number} accepts a vote of {name} in transaction {command.id},"
-                raise Violation(DECISIONS, f"{text} which it has rolled back")
-        if all(known.votes.get(name, "") == vote for name, vote in command.votes.items()):
-            return
-        if not self._is_open(entry, known):
-            text = (
-                f"entry {entry.number} accepts a vote of transaction {command.id}, which has ended"
-            )
-            raise Violation(DECISIONS, text)
+    def _vote(self, known: Transaction, command: VoteTransaction) -> None:
         for name, vote in command.votes.items():
-            if known.votes.get(name, "") not in (None, vote):
-                text = f"entry {entry.number} accepts the vote {vote} of {name} in transaction"
-                raise Violation(
-                    DECISIONS, f"{text} {command.id}: conflicting vote or unknown voter"
-                )
+            text = f"transaction {known.id} accepts the vote {vote} of {name}"
+            if name in known.rolled_back:
+                raise Violation(DECISIONS, f"{text}, which has rolled back")
+            # A commit that has shrunk to its decision confirms a commit vote under any name.
+            if known.votes.get(name) == vote or vote == known.decision == "commit":
+                continue
+            if not self._is_open(known):
+                raise Violation(DECISIONS, f"{text} after its end")
+            if known.votes.get(name, "") is not None:
+                raise Violation(DECISIONS, f"{text}: conflicting vote or unknown voter")
             known.votes[name] = vote
-
-    def _known(self, entry: Entry, number: int) -> _Transaction:
-        known = self._all.get(number)
-        if known is None:
-            text = f"entry {entry.number} refers to transaction {number}, which was never begun"
-            raise Violation(DECISIONS, text)
-        return known
-
-    def _decided(self, entry: Entry, number: int, event: TransactionEvent) -> None:
-        known = self._known(entry, number)
-        if known.decision is not None:
-            text = f"entry {entry.number} decides transaction {number} again: {event.decision},"
-            raise Violation(DECISIONS, f"{text} after {known.decision}")
-        if event.decision == "commit":
-            why = self._why_not_commit(entry, number, known)
-        else:
-            why = self._why_not_abort(entry, number, known, event.reason)
-        if why is not None:
-            text = f"entry {entry.number} decides {event.decision} of transaction {number}"
-            raise Violation(DECISIONS, f"{text} ({event.reason}): {why}")
-        known.decision = event.decision
-        self._due.drop(("transaction", number))
-
-    def _why_not_commit(self, entry: Entry, number: int, known: _Transaction) -> str | None:
-        missing = [name for name, vote in known.votes.items() if vote != "commit"]
-        if missing:
-            return f"without the votes of {', '.join(missing)}"
-        if not self._is_open(entry, known):
-            return f"it timed out at {known.deadline} ms, or its session ended"
-        failed = self._failed(entry, known, unsure=True)
-        if failed is not None:
-            return f"the guard on {failed.words()} did not hold"
-        command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
-        if isinstance(command, CommitTransaction) and command.id == number:
-            return None
-        if isinstance(command, SimpleCommit) and (command.key, command.value) == known.named:
-            return None
-        if isinstance(command, VoteTransaction) and command.id == number and known.auto:
-            return None
-        if isinstance(command, BeginTransaction) and number == self._newest and known.auto:
-            return None
-        return "no command requested it"
-
-    def _failed(self, entry: Entry, known: _Transaction, *, unsure: bool) -> Guard | None:
-        """Return the first guard that fails in the model after this entry's events.
-
-        Args:
-            unsure: the result to assume for a guard that `_holds` cannot evaluate.
-        """
-        return next(
-            (guard for guard in known.guards if not self._holds(guard, entry, unsure=unsure)), None
-        )
-
-    def _holds(self, guard: Guard, entry: Entry, *, unsure: bool) -> bool:
-        clock = entry.clock
-        if guard.lock is not None and guard.token is not None:
-            return self._locks.guards(guard.lock, guard.token, clock)
-        if guard.ring is not None and guard.key is not None:
-            # The ring checkers verify key ownership; here we only need the current owner. It is
-            # unknown mid-batch, because later commands may have changed the machine's ring.
-            if not entry.last:
-                return unsure
-            return entry.machine.rings.settled(guard.ring, guard.key) == guard.member
-        if guard.ring is not None:
-            return self._rings.version(guard.ring) == guard.version
-        return guard.session is not None and self._sessions.lives(guard.session, clock)
-
-    def _why_not_abort(
-        self, entry: Entry, number: int, known: _Transaction, reason: str | None
-    ) -> str | None:
-        command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
-        if reason == "timeout":
-            self._due.over(entry, ("transaction", number))
-            return None
-        if reason == "session-gone":
-            session = known.session
-            gone = session is not None and not self._sessions.lives(session, entry.clock)
-            return None if gone else "its session is open"
-        if reason == "guard":
-            if any(vote != "commit" for vote in known.votes.values()):
-                return "not all participants have voted commit"
-            failed = self._failed(entry, known, unsure=False)
-            return None if failed is not None else "all guards held"
-        if reason == "vote":
-            return None if "abort" in known.votes.values() else "no participant voted abort"
-        if reason == "attempts":
-            notes = command.notes if isinstance(command, NoteCallbacks) else ()
-            exhausted = any(
-                0 < known.attempts <= note.attempts and known.votes[note.participant] is None
-                for note in notes
-                if note.id == number and note.voting
-            )
-            return None if exhausted else "every missing vote has an attempt left"
-        if reason == "rollback":
-            if isinstance(command, RollbackTransaction) and command.id == number:
-                return None
-            named = known.named or ("", "")
-            if isinstance(command, SimpleRollback) and command.key == named[0]:
-                return None if command.prepared in (None, named[1]) else "the value differs"
-            return "no command requested it"
-        return "no cause"
 
     def _check_reply(self, entry: Entry) -> None:
         reply = entry.reply
         if isinstance(reply, TransactionAnswer):
-            self._check_decision(entry, reply.id, reply.decision)
+            self._check_decision(reply.id, reply.decision)
+            if isinstance(entry.command, BeginTransaction) and entry.command.key is not None:
+                self._take_key(entry.command.key, self.by_id[reply.id])
         elif isinstance(reply, SimpleAnswer):
-            words = {"committed": "commit", "aborted": "abort", "prepared": None}
-            self._check_decision(entry, reply.transaction, words[reply.state])
+            self._check_decision(reply.transaction, _SIMPLE_DECISIONS[reply.state])
         elif isinstance(reply, TransactionDecided | TransactionExists):
             number = reply.fields.get("id", reply.fields.get("transaction"))
             if isinstance(number, int):
-                self._check_decision(entry, number, reply.fields.get("decision"))
+                self._check_decision(number, reply.fields.get("decision"))
+        if isinstance(reply, Forgotten):
+            self._forget(reply.fields["id"])
 
-    def _check_decision(self, entry: Entry, number: int, decision: str | None) -> None:
-        known = self._known(entry, number)
-        expected = known.decision
-        if expected is None and not self._is_open(entry, known):
-            expected = "abort"
+    def _check_decision(self, number: int, decision: str | None) -> None:
+        known = self._get(number)
+        expected = known.decision or (None if self._is_open(known) else "abort")
         if decision != expected:
-            text = f"entry {entry.number} answers {decision} for transaction {number}; it is"
-            raise Violation(DECISIONS, f"{text} {expected or 'open'}")
+            text = f"the reply is {decision} for transaction {number}; it is {expected or 'open'}"
+            raise Violation(DECISIONS, text)
 
-    def _none_open(self, entry: Entry) -> None:
-        ended = self._sessions.ended
-        for number, known in self._all.items():
-            if known.decision is None and known.session in ended:
-                text = f"after entry {entry.number} transaction {number} is open; its session is"
-                raise Violation(DECISIONS, f"{text} gone")
+    # Decisions.
+
+    def _decide(self, entry: Entry, known: Transaction, decision: str, reason: str | None) -> None:
+        if known.decision is not None:
+            why: str | None = f"it is already decided: {known.decision}"
+        elif decision == "commit":
+            why = self._why_not_commit(entry, known)
+        else:
+            why = self._why_not_abort(entry, known, reason)
+        if why is not None:
+            text = f"transaction {known.id} is decided {decision} ({reason}), but {why}"
+            raise Violation(DECISIONS, text)
+        known.decision = decision
+        known.retained = None if decision == "commit" else entry.clock
+        self._deadlines.drop(f"transaction {known.id}")
+
+    def _why_not_commit(self, entry: Entry, known: Transaction) -> str | None:
+        if missing := [name for name, vote in known.votes.items() if vote != "commit"]:
+            return f"it lacks the votes of {', '.join(missing)}"
+        if not self._is_open(known):
+            return "it timed out, or its session ended"
+        for guard in known.begin.guards:
+            if self._holds(entry, guard) is False:
+                return f"the guard on {guard.words()} did not hold"
+        command, is_auto = entry.command, known.begin.decide == "auto"
+        is_requested = False
+        if isinstance(command, CommitTransaction):
+            is_requested = command.id == known.id
+        elif isinstance(command, VoteTransaction):
+            is_requested = command.id == known.id and is_auto
+        elif isinstance(command, BeginTransaction):
+            is_requested = known.id == self._newest and is_auto
+        elif isinstance(command, SimpleCommit):
+            is_requested = (command.key, command.value) == known.prepared
+        return None if is_requested else "no command requested it"
+
+    def _why_not_abort(self, entry: Entry, known: Transaction, reason: str | None) -> str | None:
+        command, begin = entry.command, known.begin
+        if reason == "timeout":
+            self._deadlines.fire(f"transaction {known.id}")
+            return None
+        if reason == "session-gone":
+            return None if self._sessions.is_gone(begin.session) else "its session is open"
+        if reason == "guard":
+            if any(vote != "commit" for vote in known.votes.values()):
+                return "not all participants have voted commit"
+            all_hold = all(self._holds(entry, guard) for guard in begin.guards)
+            return "all guards held" if all_hold else None
+        if reason == "vote":
+            return None if "abort" in known.votes.values() else "no participant voted abort"
+        if reason == "attempts":
+            attempts = 0 if begin.options is None else begin.options.vote_attempts
+            exhausted = any(
+                0 < attempts <= note.attempts and known.votes[note.participant] is None
+                for note in (command.notes if isinstance(command, NoteCallbacks) else ())
+                if note.id == known.id and note.voting
+            )
+            return None if exhausted else "every missing vote has an attempt left"
+        if reason == "rollback":
+            if isinstance(command, RollbackTransaction) and command.id == known.id:
+                return None
+            key, value = known.prepared or (None, None)
+            if isinstance(command, SimpleRollback) and command.key == key:
+                return None if command.prepared in (None, value) else "the value differs"
+            return "no command requested it"
+        return "there is no such cause"
+
+    def _holds(self, entry: Entry, guard: Guard) -> bool | None:
+        """Return whether a guard holds after the entry's events, or None if that is unknown."""
+        if guard.lock is not None and guard.token is not None:
+            return self._locks.valid(guard.lock, guard.token) is not None
+        if guard.ring is not None and guard.key is not None:
+            # The ring checkers verify key ownership; here we only need the current owner. It is
+            # unknown mid-batch, because later commands may have changed the machine's ring.
+            if not entry.last:
+                return None
+            return entry.machine.rings.settled(guard.ring, guard.key) == guard.member
+        if guard.ring is not None:
+            return self._rings.versions.get(guard.ring) == guard.version
+        return guard.session is not None and not self._sessions.is_gone(guard.session)
+
+    # Retention.
+
+    def _acknowledge(self, known: Transaction, name: str) -> None:
+        if known.decision == "abort":
+            known.rolled_back.add(name)
+        elif name in known.awaited:
+            self._await(known, known.awaited - {name})
+
+    def _await(self, known: Transaction, names: set[str]) -> None:
+        """Set the missing acknowledgements. The retention begins when there are none."""
+        known.awaited = names
+        if names:
+            known.retained = None
+        elif known.retained is None:
+            known.retained = self._deadlines.clock
+
+    def _take_key(self, key: str, begun: Transaction) -> None:
+        former = self._by_key.get(key)
+        if former is not None and former.is_kept:
+            raise Violation(DECISIONS, f"the key {key} of transaction {former.id} runs again")
+        self._by_key[key] = begun
+
+    def _forget(self, number: int) -> None:
+        known = self.by_id.get(number)
+        if known is None or not known.is_kept:
+            return
+        known.is_kept, text = False, f"transaction {number} is forgotten"
+        if known.retained is None:
+            raise Violation(DECISIONS, f"{text}, but {sorted(known.awaited)} did not acknowledge")
+        retention = bounds.RETENTION if known.begin.retention is None else known.begin.retention
+        if (early := known.retained + retention - self._deadlines.clock) > 0:
+            raise Violation(DECISIONS, f"{text} {early} ms too early")

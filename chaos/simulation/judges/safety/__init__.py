@@ -1,4 +1,1 @@
-"""Judges of the consensus layer: elections, logs, membership, durability, reads and time.
-
-`durable_journal` and `quorums` read the simulated disks for the durability and vote checks.
-"""
+"""Judges of the consensus layer: leaders, logs, membership, durability, reads and time."""

@@ -7,17 +7,17 @@ leader that was not paused, it also advances no less. A pause adds at most one c
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec import msgpack
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import LEASES, Judge
 from chaos.simulation.violation import Violation
 from raftcoord.commands import FoundCluster
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 from raftcoord.consensus.rules.clock import MAX_STEP
 
-LEASES = "leases"
 RATE_ERROR = 0.01
 SLACK = 15.0
 """Allowance in ms for rounding and for time learned from a heartbeat."""
@@ -28,6 +28,7 @@ TICK = 0.5
 _FOUNDING = msgpack.encode(FoundCluster.__struct_config__.tag)
 
 
+@dataclass
 class _Leadership:
     """Timestamps of one leader in one term.
 
@@ -38,28 +39,21 @@ class _Leadership:
         stretches: number of separate pauses since `newest`.
     """
 
-    __slots__ = ("base", "newest", "stopped", "stretches", "term")
-
-    def __init__(self, term: int) -> None:
-        self.term = term
-        self.base: tuple[float, int] | None = None
-        self.newest: tuple[float, int] | None = None
-        self.stopped = 0
-        self.stretches = 0
+    term: int
+    base: tuple[float, int] | None = None
+    newest: tuple[float, int] | None = None
+    stopped: int = 0
+    stretches: int = 0
 
 
-class ClusterTime(Observer):
+class ClusterTime(Judge):
     """Comparison of each entry's timestamp with the time of its first append."""
 
     def __init__(self) -> None:
-        self._world: Any = None
         self._last = (0, 0)
         self._lowest = float("inf")
         self._leaderships: dict[str, _Leadership] = {}
         self._was_stopped: set[str] = set()
-
-    def began(self, world: Any) -> None:
-        self._world = world
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
         leadership = self._leaderships.get(member)
@@ -86,7 +80,7 @@ class ClusterTime(Observer):
         leadership = self._leaderships.get(member)
         leads = leadership is not None and leadership.term == term
         copied = (term, index) <= self._last and not leads
-        if copied or command[:1] != REGULAR or not getattr(self._world, "clocks_honest", True):
+        if copied or command[:1] != REGULAR or not self.world.clocks_honest:
             return
         stamp = int.from_bytes(command[1:HEADER], "big")
         if (term, index) > self._last:

@@ -1,47 +1,111 @@
-"""Every applied entry, and so every acknowledged one, is durable on a majority of voters.
+"""Every applied entry, and the votes for every leader, are durable on a majority of voters.
 
 The leader applies an entry first, in the loop iteration in which it commits it. At that moment the
-entry must be durable on the members that the leader counted.
+entry must be durable on the members that the leader counted. A vote is on stable storage before it
+is sent (Raft paper, figure 2).
+
+Journals of earlier processes count too: an acknowledgement was correct even if a wipe or corruption
+later destroyed the data.
 """
 
 from __future__ import annotations
 
-from chaos.simulation.judges.applied_log import Entry
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import Any
+
+from chaos.simulation.judges.base import DURABILITY, ELECTIONS, SAFETY, Judge
+from chaos.simulation.judges.models.model import Entry
+from chaos.simulation.judges.safety.durable_journal import DurableJournal, Votes
 from chaos.simulation.judges.safety.logs import Logs
-from chaos.simulation.judges.safety.quorums import DurableJournals
 from chaos.simulation.violation import Violation
 
-DURABILITY = "durability"
-SAFETY = "state machine safety"
+PROCESSES_KEPT = 4
+"""Number of processes per member for which journals are kept."""
+ENTRIES_KEPT = 256
+"""Number of entries kept before the newest applied one; older ones are never queried."""
 
 
-class Durability:
-    """Reader that checks each entry when it is first applied."""
+class Durability(Judge):
+    """The durable journals of all members. `logs` must receive each event before this judge."""
 
-    def __init__(self, logs: Logs, journals: DurableJournals) -> None:
+    def __init__(self, logs: Logs) -> None:
         self._logs = logs
-        self._journals = journals
+        self._all: dict[str, deque[DurableJournal]] = {}
+        self._running: dict[str, DurableJournal] = {}
+        self._votes = defaultdict[str, Votes](dict)
+
+    def started(self, time: float, member: str, life: int) -> None:
+        journal = DurableJournal(self.world.hosts[member].disk, self._votes[member])
+        self._running[member] = journal
+        self._all.setdefault(member, deque(maxlen=PROCESSES_KEPT)).appendleft(journal)
+
+    def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
+        if member in self._running:
+            self._running[member].changed(operation)
+
+    def stopped(self, time: float, member: str, life: int, why: str) -> None:
+        """Read the process's journal once more; a power cut may have persisted more records."""
+        if journal := self._running.pop(member, None):
+            journal.changed("sync_dir")
+            journal.refresh()
+
+    def fault(self, time: float, name: str, detail: str) -> None:
+        """Read the durable records before the fault can corrupt them."""
+        self._refresh()
+
+    def tick(self, time: float, world: Any) -> None:
+        self._refresh()
+
+    def _refresh(self) -> None:
+        for journal in self._running.values():
+            journal.refresh()
+
+    def role(self, time: float, member: str, role: str, term: int) -> None:
+        if role != "leader":
+            return
+        if few := self._minority(self._logs.last(member), lambda it: it.voted(term, member)):
+            raise Violation(ELECTIONS, f"{member} leads term {term} by the durable votes of {few}")
 
     def read(self, entry: Entry) -> None:
+        """Check an entry when it is first applied."""
         index, term = entry.number, entry.term
-        if not entry.last or not self._journals.refresh():
+        if not entry.last:
             return
-        lacking = self._journals.lacking(index, lambda durable: durable.holds(index, term))
-        if lacking is not None:
-            text = f"entry {index} of term {term} is applied but durable on {lacking} only"
-            raise Violation(DURABILITY, text)
+        if few := self._minority(index, lambda journal: journal.holds(index, term)):
+            raise Violation(DURABILITY, f"it is applied in term {term}, but durable only on {few}")
+        # Older entries commit only with the leader's own first entry (Raft paper, §5.4.2).
         own = self._logs.first_led(entry.member)
-        if own is not None and own[1] > term:
-            self._check_own(entry, own)
-        self._journals.passed(index)
+        if own and own[1] > term and (few := self._minority(own[0], lambda it: it.holds(*own))):
+            text = f"{entry.member} leads term {own[1]} and applies an entry of term {term}, but"
+            raise Violation(SAFETY, f"{text} its own first one, {own[0]}, is durable only on {few}")
+        if index % ENTRIES_KEPT == 0:
+            for journals in self._all.values():
+                for journal in journals:
+                    journal.forget(index - ENTRIES_KEPT)
 
-    def _check_own(self, entry: Entry, own: tuple[int, int]) -> None:
-        """Check that older entries commit only with the leader's own first entry (Raft, §5.4.2)."""
-        lacking = self._journals.lacking(own[0], lambda durable: durable.holds(*own))
-        if lacking is not None:
-            text = (
-                f"{entry.member} leads term {own[1]} and applies entry {entry.number} of term"
-                f" {entry.term} before its own first entry, {own[0]}, is durable on more than"
-                f" {lacking}"
-            )
-            raise Violation(SAFETY, text)
+    def _minority(self, index: int, holds: Callable[[DurableJournal], bool]) -> str | None:
+        """Return None if a majority satisfies `holds`; otherwise describe the minority that does.
+
+        The majority may be that of the configuration applied up to `index`, or of any later one
+        (Ongaro's dissertation, §4.1).
+        """
+        self._refresh()
+        newest, minority = self._logs.applied_configuration(index) or (0, 0), None
+        for at, configuration in self._logs.configurations.items():
+            if at != newest and at[0] <= newest[0]:
+                continue
+            have = [
+                name
+                for name, member in configuration.members.items()
+                if member.voter
+                and any(
+                    # The incarnation is unknown if even the header is unreadable.
+                    journal.incarnation in (member.incarnation, None) and holds(journal)
+                    for journal in self._all.get(name, ())
+                )
+            ]
+            if 2 * len(have) > len(configuration.voters):
+                return None
+            minority = f"{sorted(have)} of the voters {sorted(configuration.voters)}"
+        return minority

@@ -8,11 +8,16 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from chaos.simulation.judges.base import ELECTIONS
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.records import Kind
 from raftcoord.consensus.storage.segments import Header
 
+Votes = dict[tuple[int | None, int], str]
+"""(incarnation, term) → the candidate in a member's durable vote record."""
+
+_FOLDER = "data"
 _SYNCED = b"\x0esynced\xf1"
 _HEAD = records.HEAD.size
 _BEGIN = 64
@@ -24,25 +29,23 @@ class DurableJournal:
 
     Args:
         disk: the member's disk.
-        folder: path of the data directory.
+        votes: shared by the member's processes, so that a restart cannot hide a second vote.
 
     Attributes:
         terms: index → term of each durable entry.
         covered: entries up to this index are in a durable snapshot, or may be in an unreadable
             segment.
         incarnation: the data directory's incarnation; None if there is no journal.
-        votes: term → candidate, according to the durable vote records.
     """
 
-    def __init__(self, disk: Any, folder: str = "data") -> None:
+    def __init__(self, disk: Any, votes: Votes) -> None:
         self.terms: dict[int, int] = {}
         self.covered = -1
         self.incarnation: int | None = None
-        self.votes: dict[int, str] = {}
+        self._votes = votes
         self._broken = False
         self._headless = False
         self._disk = disk
-        self._folder = folder
         self._files: dict[int, Any] = {}
         self._synced = self._listed = True
         self._number = 0
@@ -57,6 +60,10 @@ class DurableJournal:
     def holds(self, index: int, term: int) -> bool:
         """Return whether the entry is durable, assuming so if corruption may hide it."""
         return self.damaged or index <= self.covered or self.terms.get(index) == term
+
+    def voted(self, term: int, candidate: str) -> bool:
+        """Return whether the vote is durable, assuming so if corruption may hide it."""
+        return self.damaged or self._votes.get((self.incarnation, term)) == candidate
 
     def changed(self, operation: str) -> None:
         """Note a disk operation."""
@@ -93,7 +100,7 @@ class DurableJournal:
     def _list(self) -> None:
         """List the segments that have a durable directory entry."""
         names = self._disk._durable_names
-        prefix = f"{self._folder}/journal/"
+        prefix = f"{_FOLDER}/journal/"
         self._files = {
             number: inode.durable
             for path, inode in names.items()
@@ -181,7 +188,8 @@ class DurableJournal:
             index, term = records.ENTRY_FIELDS.unpack_from(payload)
             self.terms[index] = term
         elif kind == Kind.TRUNCATE:
-            self._cut(records.read_number(payload))
+            cut = records.read_number(payload)
+            self.terms = {index: term for index, term in self.terms.items() if index < cut}
         elif kind == Kind.VOTE:
             self._vote(*records.read_vote(payload))
         elif kind == Kind.SNAPSHOT:
@@ -191,26 +199,18 @@ class DurableJournal:
             if not keep or self.terms.get(index) != term:
                 self.terms.clear()
 
-    def _cut(self, index: int) -> None:
-        for behind in [known for known in self.terms if known >= index]:
-            del self.terms[behind]
-
     def _vote(self, term: int, vote: str | None) -> None:
-        if vote is None:
-            return
-        if self.votes.setdefault(term, vote) != vote:
-            text = f"{self.votes[term]} and {vote} have a durable vote of one node in term {term}"
-            raise Violation("election safety", text)
+        if vote and (first := self._votes.setdefault((self.incarnation, term), vote)) != vote:
+            raise Violation(ELECTIONS, f"a member votes for {first} and for {vote} in term {term}")
 
     def _note_snapshot(self, marker: Any) -> None:
         """Count a snapshot marker if its file is completely durable under its final name."""
         if marker is None:
             return
-        inode = self._disk._durable_names.get(f"{self._folder}/snapshots/{marker.name}")
+        inode = self._disk._durable_names.get(f"{_FOLDER}/snapshots/{marker.name}")
         if inode is not None and inode.durable.size == marker.size:
             self.covered = max(self.covered, marker.index)
 
     def forget(self, index: int) -> None:
         """Drop the entries up to `index`, which will not be queried again."""
-        for known in [known for known in self.terms if known <= index]:
-            del self.terms[known]
+        self.terms = {known: term for known, term in self.terms.items() if known > index}

@@ -6,28 +6,26 @@ Commands are compared by checksum.
 from __future__ import annotations
 
 from bisect import bisect_left
+from itertools import pairwise
+from typing import NamedTuple
 from zlib import crc32
 
-from chaos.simulation.judges.applied_log import AppliedLog
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import APPEND_ONLY, MATCHING, SAFETY, Judge
+from chaos.simulation.judges.safety.applied_log import AppliedLog
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import CONFIGURATION, HEADER
 from raftcoord.consensus.rules.membership import Configuration, decode_configuration
 from raftcoord.consensus.storage.contents import PLACEHOLDER
 
-APPEND_ONLY = "leader append-only"
-MATCHING = "log matching"
-SAFETY = "state machine safety"
+EntryId = tuple[int, int]
+"""Index and term of an entry."""
 
 
-class _Log:
+class _Log(NamedTuple):
     """The terms of one member's entries, starting at index `first`."""
 
-    __slots__ = ("first", "terms")
-
-    def __init__(self, first: int, terms: list[int]) -> None:
-        self.first = first
-        self.terms = terms
+    first: int
+    terms: list[int]
 
     @property
     def last(self) -> int:
@@ -38,7 +36,7 @@ class _Log:
         return self.terms[place] if 0 <= place < len(self.terms) else None
 
 
-class Logs(Observer):
+class Logs(Judge):
     """Model of every member's log, and of every (index, term) that any log has held.
 
     Attributes:
@@ -46,11 +44,11 @@ class Logs(Observer):
     """
 
     def __init__(self, applied_log: AppliedLog) -> None:
-        self.configurations: dict[tuple[int, int], Configuration] = {}
+        self.configurations: dict[EntryId, Configuration] = {}
         self._applied_log = applied_log
         self._logs: dict[str, _Log] = {}
         self._leads: dict[str, int] = {}
-        self._known: dict[tuple[int, int], tuple[int, int]] = {}
+        self._known: dict[EntryId, tuple[int, int]] = {}
 
     def opened(
         self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
@@ -58,15 +56,11 @@ class Logs(Observer):
         if not log:
             self._logs.pop(member, None)
             return
-        before: int | None = None
-        for place, (index, term, command) in enumerate(log):
-            if index != log[0][0] + place:
+        self._note_configuration(*log[0])
+        for (previous, before, _), (index, term, command) in pairwise(log):
+            if index != previous + 1:
                 raise Violation(MATCHING, f"{member} opens a log with {index} out of place")
-            if before is not None:
-                self._match(member, index, term, command, before)
-            elif command != PLACEHOLDER and command[:1] == CONFIGURATION:
-                self._configured(index, term, command)
-            before = term
+            self._match(member, index, term, command, before)
         self._logs[member] = _Log(log[0][0], [term for _, term, _ in log])
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
@@ -93,21 +87,18 @@ class Logs(Observer):
         log.terms.append(term)
 
     def _match(self, member: str, index: int, term: int, command: bytes, before: int) -> None:
-        key, mine = (index, term), (crc32(command), before)
-        known = self._known.get(key)
-        if known == mine:
-            return
+        mine, known = (crc32(command), before), self._known.get((index, term))
         if known is None:
-            self._known[key] = mine
-            if command[:1] == CONFIGURATION:
-                self._configured(index, term, command)
-            return
-        what = "command" if known[0] != mine[0] else "previous term"
-        text = f"entry {index} of term {term} has a different {what} in the log of {member}"
-        raise Violation(MATCHING, text)
+            self._known[index, term] = mine
+            self._note_configuration(index, term, command)
+        elif known != mine:
+            what = "command" if known[0] != mine[0] else "previous term"
+            text = f"entry {index} of term {term} has a different {what} in the log of {member}"
+            raise Violation(MATCHING, text)
 
-    def _configured(self, index: int, term: int, command: bytes) -> None:
-        self.configurations[index, term] = decode_configuration(command[HEADER:])
+    def _note_configuration(self, index: int, term: int, command: bytes) -> None:
+        if command != PLACEHOLDER and command[:1] == CONFIGURATION:
+            self.configurations[index, term] = decode_configuration(command[HEADER:])
 
     def cut(self, time: float, member: str, index: int) -> None:
         leads = self._leads.get(member)
@@ -131,15 +122,11 @@ class Logs(Observer):
             text = f"{member} resets its log to unapplied entry {index} of term {term}"
             raise Violation(SAFETY, text)
         log = self._logs.get(member)
-        held = log is not None and log.term_at(index) == term
-        if log is not None and held and not kept and log.last > index:
-            text = (
-                f"{member} has entry {index} of term {term} and loses the later ones, up to"
-                f" {log.last}, at a snapshot"
-            )
-            raise Violation(MATCHING, text)
-        if not held:
+        if log is None or log.term_at(index) != term:
             self._logs[member] = _Log(index, [term])
+        elif not kept and log.last > index:
+            text = f"{member} loses its entries up to {log.last} at a matching snapshot of {index}"
+            raise Violation(MATCHING, text)
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
         if role != "leader":
@@ -152,34 +139,35 @@ class Logs(Observer):
         if log is None:
             return
         applied = self._applied_log.terms
-        start = max(log.first, 0)
         # Check earlier terms only: delayed votes can elect a leader when a newer one exists.
-        end = max(start, bisect_left(applied, term))
-        wanted = applied[start:end]
-        held = log.terms[start - log.first : end - log.first]
-        if wanted != held:
-            lost = next(
-                (start + n for n, (a, b) in enumerate(zip(wanted, held, strict=False)) if a != b),
-                start + len(held),
-            )
-            text = (
-                f"{member} leads term {term} without entry {lost} of term {applied[lost]}, which"
-                " was applied (leader completeness)"
-            )
-            raise Violation(SAFETY, text)
+        for index in range(max(log.first, 0), bisect_left(applied, term)):
+            if log.term_at(index) != applied[index]:
+                text = f"{member} leads term {term} without entry {index} of term {applied[index]},"
+                raise Violation(SAFETY, f"{text} which was applied (leader completeness)")
 
     def last(self, member: str) -> int:
         """Return the last index of a member's log, or 0."""
         log = self._logs.get(member)
         return 0 if log is None else log.last
 
-    def first_led(self, member: str) -> tuple[int, int] | None:
+    def first_led(self, member: str) -> EntryId | None:
         """Return (index, term) of a leader's first entry in its current term."""
         term, log = self._leads.get(member), self._logs.get(member)
         if term is None or log is None:
             return None
         place = bisect_left(log.terms, term)
         return (log.first + place, term) if place < len(log.terms) else None
+
+    def applied_configuration(self, index: int) -> EntryId | None:
+        """Return the last applied configuration entry up to this index."""
+        applied = [at for at in self.configurations if at[0] <= index and self.is_applied(*at)]
+        return max(applied, default=None)
+
+    def configuration_before(self, member: str, index: int) -> EntryId | None:
+        """Return the last configuration entry before `index` in a member's log or snapshot."""
+        log = self._logs[member]
+        held = [at for at in self.configurations if at[0] < index and log.term_at(at[0]) == at[1]]
+        return max(held, default=None) or self.applied_configuration(log.first)
 
     def is_applied(self, index: int, term: int) -> bool:
         """Return whether any member has applied this entry."""

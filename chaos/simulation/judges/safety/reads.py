@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import READS, Judge
 from chaos.simulation.violation import Violation
 
-READS = "reads"
 
-
-class Reads(Observer):
+class Reads(Judge):
     """Record of when each index was acknowledged, by a write or a read."""
 
     def __init__(self) -> None:

@@ -1,3 +1,3 @@
-"""Judges of a node's service: liveness, responses, resource bounds, full disks, disconnects,
+"""Judges of a node's service: liveness, expiry, resource bounds, full disks, disconnects,
 callbacks, feature levels and peer authentication.
 """

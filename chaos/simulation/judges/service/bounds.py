@@ -1,7 +1,10 @@
 """No queue or table grows without bound, and nothing leaks.
 
-The limits assume the simulated load of some tens of operations per virtual second. They are far
-above any observed size. Queues must be empty once all operations have completed.
+Request queues never exceed their configured limits. With very low limits they fill quickly, so they
+are then checked at every proposal outcome, read barrier and applied entry, not only at every tick.
+
+The other limits assume the simulated load of some tens of operations per virtual second. They are
+far above any observed size. Queues must be empty once all operations have completed.
 """
 
 from __future__ import annotations
@@ -9,11 +12,10 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import BOUNDS, Judge
 from chaos.simulation.profiles import Profile
 from chaos.simulation.violation import Violation
 
-BOUNDS = "bounds"
 DEFAULT_PROFILE = Profile("usual")
 
 LIMITS = {
@@ -35,15 +37,7 @@ LIMITS = {
 `unsent` and `journal` are in bytes, the others are counts.
 """
 
-EMPTY = (
-    "queued",
-    "appended",
-    "forwarded",
-    "submissions",
-    "acquires",
-    "decisions",
-    "reads",
-)
+EMPTY = ("queued", "appended", "forwarded", "submissions", "acquires", "decisions", "reads")
 """Queues that must be empty at the end of a run."""
 
 AT_REST = {"held": 16, "timers": 40, "tasks": 40, "answers": 200}
@@ -53,40 +47,63 @@ request and that no later request has released.
 """
 
 
-class Bounds(Observer):
-    """Monitor of everything that can grow. `most` holds the largest sizes observed."""
+class Bounds(Judge):
+    """Monitor of everything that can grow. `met` names the limits that were reached."""
 
     def __init__(self) -> None:
-        self._scale = 1.0
-        self.most: dict[str, int] = dict.fromkeys(LIMITS, 0)
-
-    def began(self, world: Any) -> None:
-        profile = world.profile
-        self._scale = max(
-            1.0, profile.clients / DEFAULT_PROFILE.clients, profile.load / DEFAULT_PROFILE.load
-        )
+        self.met: set[str] = set()
 
     def tick(self, time: float, world: Any) -> None:
         for name, sizes in sizes_of(world).items():
             for what, size in sizes.items():
-                if size > self.most[what]:
-                    self.most[what] = size
-                    limit = round(LIMITS[what] * self._scale)
-                    if size > limit:
-                        text = f"{name} has {size} {what}; the limit is {limit}"
-                        raise Violation(BOUNDS, text)
+                self._check(name, what, size, round(LIMITS[what] * _scale(world.profile)))
+            self._check_queues(name)
+
+    def applied(self, time: float, member: str, *_: object) -> None:
+        if self.world.sizes.crowded:
+            self._check_queues(member)
+
+    def resolved(self, time: float, member: str, *_: object) -> None:
+        self.applied(time, member)
+
+    def barrier(self, time: float, member: str, *_: object) -> None:
+        self.applied(time, member)
+
+    def _check_queues(self, name: str) -> None:
+        member, sizes = self.world.hosts[name], self.world.sizes
+        gateway = member.gateway
+        if gateway is None or not gateway.is_open:
+            return
+        load = gateway.submissions._load
+        # Batches take numbers too, but those may lie beyond the window.
+        numbers = gateway.submissions._open
+        window = max(numbers) - min(numbers) + 1 if numbers else 0
+        short, long = member.node.raft.proposals.queue._queues
+        self._check(name, "pending commands", load[0], sizes.in_flight)
+        self._check(name, "pending priority commands", load[1], sizes.in_flight)
+        self._check(name, "request numbers in use", window, sizes.window)
+        self._check(name, "acquires", len(gateway.acquires), sizes.waiting)
+        self._check(name, "reads", gateway.reads._in_flight, sizes.waiting)
+        self._check(name, "waits for a revision", gateway.reads._waiting, sizes.waiting)
+        self._check(name, "proposals", len(long), sizes.queue)
+        self._check(name, "priority proposals", len(short), sizes.queue)
+
+    def _check(self, name: str, what: str, size: int, limit: int) -> None:
+        if size > limit:
+            raise Violation(BOUNDS, f"{name} has {size} {what}; the limit is {limit}")
+        if size == limit:
+            self.met.add(what)
 
     def ended(self, time: float, world: Any) -> None:
         for name, sizes in sizes_of(world).items():
-            left = {what: sizes[what] for what in EMPTY if sizes[what]}
-            left |= {
-                what: sizes[what]
-                for what, most in AT_REST.items()
-                if sizes[what] > most * self._scale
-            }
-            if left:
-                text = f"{name} is idle but still holds {left}"
-                raise Violation(BOUNDS, text)
+            for what, most in (dict.fromkeys(EMPTY, 0) | AT_REST).items():
+                if sizes[what] > most * _scale(world.profile):
+                    raise Violation(BOUNDS, f"{name} is idle but still has {sizes[what]} {what}")
+
+
+def _scale(profile: Profile) -> float:
+    """Return the factor by which a larger load may exceed the limits."""
+    return max(1.0, profile.clients / DEFAULT_PROFILE.clients, profile.load / DEFAULT_PROFILE.load)
 
 
 def sizes_of(world: Any) -> dict[str, dict[str, int]]:

@@ -12,15 +12,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from chaos.history import Invoke, Result
-from chaos.simulation.judges.service.liveness import is_reachable
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import ANSWERS, Judge
+from chaos.simulation.judges.service.health import is_reachable
 from chaos.simulation.violation import Violation
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.machine import Applied, Machine
 
-ANSWERS = "answers"
 NOTICE_DELAY = 2.0
 """Virtual seconds within which a reachable node notices a closed connection."""
 OUTCOME_TIMEOUT = 5.0
@@ -50,23 +49,14 @@ class _Abandoned:
     was_frozen: bool = False
 
 
-class Disconnects(Observer):
-    """Tracker of abandoned acquires.
-
-    Attributes:
-        left: number of abandoned acquires verified as cleaned up.
-    """
+class Disconnects(Judge):
+    """Tracker of abandoned acquires."""
 
     def __init__(self) -> None:
-        self.left = 0
         self._open: dict[str, tuple[float, Invoke]] = {}
         self._owners = Counter[str]()
-        self._lives: dict[str, int] = {}
         self._abandoned: list[_Abandoned] = []
         self._granted: dict[tuple[str, str], float] = {}
-
-    def started(self, time: float, member: str, life: int) -> None:
-        self._lives[member] = life
 
     def fault(self, time: float, name: str, detail: str) -> None:
         if name == "late_bytes":
@@ -81,7 +71,8 @@ class Disconnects(Observer):
         found = self._open.pop(line.id, None)
         if found is not None and (line.why or "").startswith("no answer within"):
             since, asked = found
-            self._abandoned.append(_Abandoned(since, time, asked, self._lives.get(asked.node, 0)))
+            if member := self.world.hosts.get(asked.node):
+                self._abandoned.append(_Abandoned(since, time, asked, member.life))
 
     def applied(
         self,
@@ -96,10 +87,7 @@ class Disconnects(Observer):
     ) -> None:
         for event in applied.events:
             if event.kind == "lock.granted":
-                reply = event.data.reply
-                owner = getattr(reply, "owner", None)
-                if owner is not None:
-                    self._granted.setdefault((reply.name, owner), time)
+                self._granted.setdefault((event.key, event.data.reply.owner), time)
 
     def tick(self, time: float, world: Any) -> None:
         for name, member in world.members.items():
@@ -130,11 +118,7 @@ class Disconnects(Observer):
         """Check an abandoned acquire. Return whether tracking it can stop."""
         line, member = abandoned.line, world.members.get(abandoned.line.node)
         owner = str(line.arguments["owner"])
-        if (
-            member is None
-            or self._lives.get(line.node) != abandoned.life
-            or self._owners[owner] > 1
-        ):
+        if member is None or member.life != abandoned.life or self._owners[owner] > 1:
             return True
         host = world.loop._hosts.get(line.node)
         abandoned.was_frozen |= host is not None and host.blocked
@@ -147,24 +131,13 @@ class Disconnects(Observer):
         if not gateway.is_open or len(gateway.submissions) or gateway.acquires.cancel_retries:
             return False
         name, session = str(line.arguments["name"]), line.arguments.get("session")
-        what = _has(member.machine, name, Holder(session, "", owner))
+        locks, holder = member.machine.locks, Holder(session, "", owner)
+        text = f"{name} at {line.node} after disconnecting at {abandoned.time:.3f}"
+        if locks.queues.place(name, holder) is not None:
+            raise Violation(ANSWERS, f"{owner} waits for {text}")
         granted = self._granted.get((name, owner), 0.0)
         at_once = not line.arguments.get("wait")
         is_late = abandoned.was_frozen and at_once and granted > abandoned.asked + OUTCOME_TIMEOUT
-        if what == "holds" and (granted < abandoned.known or is_late):
-            return True
-        if what is not None:
-            text = (
-                f"{owner} {what} {name} at {line.node} after disconnecting at {abandoned.time:.3f}"
-            )
-            raise Violation(ANSWERS, text)
-        self.left += 1
+        if locks.held_by(name, holder) is not None and granted >= abandoned.known and not is_late:
+            raise Violation(ANSWERS, f"{owner} holds {text}")
         return True
-
-
-def _has(machine: Machine, name: str, holder: Holder) -> str | None:
-    """Return "holds", "waits for" or None, for use in a violation message."""
-    locks = machine.locks
-    if locks.queues.place(name, holder) is not None:
-        return "waits for"
-    return "holds" if locks.held_by(name, holder) is not None else None

@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.judges.service.liveness import is_reachable
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import BOUNDS, LIVENESS, Judge
+from chaos.simulation.judges.service.health import is_working
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
 from raftcoord.consensus.transport.peers import peer_node
 
-BOUNDS = "bounds"
-LIVENESS = "liveness"
 TRANSFER_TIMEOUT = 2.0
 """Virtual seconds (twenty heartbeats) within which a full leader must transfer leadership."""
 REPORT_DELAY = 0.3
@@ -25,16 +23,12 @@ disk.
 """
 
 
-class FullDisks(Observer):
+class FullDisks(Judge):
     """Tracker of how long a leader's disk, or a majority of disks, has been full."""
 
     def __init__(self) -> None:
-        self._world: Any = None
         self._could: dict[tuple[str, int], float] = {}
         self._most: dict[str, float] = {}
-
-    def began(self, world: Any) -> None:
-        self._world = world
 
     def fault(self, time: float, name: str, detail: str) -> None:
         self._forget()
@@ -52,24 +46,20 @@ class FullDisks(Observer):
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         for name in list(self._most):
             # A follower that briefly had space fills it again by appending.
-            if not _full_majority(self._world, name):
+            if not _full_majority(self.world, name):
                 del self._most[name]
-        node = self._world.hosts[member].node
-        if node is None or command[:1] != REGULAR or node.core.role != LEADER:
+        if command[:1] != REGULAR or not self.leads(member, term):
             return
-        core = node.core
-        advance = core.settings.advance
-        if term != core.term or (advance is not None and command[HEADER:] == advance(term)):
+        core = self.world.hosts[member].node.core
+        if core.settings.advance is not None and command[HEADER:] == core.settings.advance(term):
             return
         if core.log.full:
             text = f"the disk of {member} is full, and as leader it appends entry {index}"
             raise Violation(BOUNDS, text)
         since = self._most.get(member)
-        if since is not None and _knows(self._world, member, time - since - REPORT_DELAY):
-            text = (
-                f"{member} leads, most disks have been full since {since:.3f}, and it appends entry"
-            )
-            raise Violation(BOUNDS, f"{text} {index}")
+        if since is not None and _knows(self.world, member, time - since - REPORT_DELAY):
+            text = f"most disks have been full since {since:.3f}, and {member} as leader appends"
+            raise Violation(BOUNDS, f"{text} entry {index}")
 
     def tick(self, time: float, world: Any) -> None:
         could, most = dict[tuple[str, int], float](), dict[str, float]()
@@ -123,10 +113,6 @@ def _can_transfer(world: Any, leader: str, core: Any) -> bool:
 
 
 def _is_healthy(world: Any, name: str) -> bool:
-    """Return whether the member is a running voter with healthy links and a fast disk."""
-    if not is_reachable(world, name):
-        return False
-    member = world.members[name]
-    core, env = member.node.core, member.env
-    fast = env.sync == world.sync and not env.is_stalled
-    return fast and core.is_voter() and not core.log.tail_cut and member.disk.hook is None
+    """Return whether the member is working, its disk is not stalled, and its log is whole."""
+    member = world.members.get(name)
+    return is_working(world, name) and not (member.env.is_stalled or member.node.core.log.tail_cut)

@@ -13,43 +13,36 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.simulation.cluster.builds import NEW
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import LEVELS, Judge
 from chaos.simulation.violation import Violation
 from raftcoord.commands import BATCHED, FoundCluster, RaiseLevel, decode, level_of
-from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
+from raftcoord.consensus.raft.core import HEADER, REGULAR
 
-SAFETY = "feature levels"
 TOO_OLD = "upgrade this node"
 """Part of the exit message of a node that does not support the log's level."""
 REPORT_LIFETIME = 1.5
 """Virtual seconds for which a leader may rely on a member's last reported level."""
 
 
-class FeatureLevels(Observer):
+class FeatureLevels(Judge):
     """Tracker of the level that each member supports now and supported recently."""
 
     def __init__(self) -> None:
-        self._world: Any = None
         self._ended: dict[str, tuple[float, int]] = {}
         self._risen = 0
         self._raises: dict[tuple[int, int], int] = {}
 
-    def began(self, world: Any) -> None:
-        self._world = world
-
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        known = self._world.hosts[member].runs.highest
+        known = self.world.hosts[member].runs.highest
         if TOO_OLD in why and known >= self._risen:
             text = f"{member} supports feature level {known}, which no log exceeds, but exits"
-            raise Violation(SAFETY, f"{text}: {why}")
+            raise Violation(LEVELS, f"{text}: {why}")
         at, before = self._ended.get(member, (0.0, 0))
         self._ended[member] = (time, max(known, before) if time - at < REPORT_LIFETIME else known)
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
-        node = self._world.hosts[member].node
-        if node is None or command[:1] != REGULAR or node.core.role != LEADER:
-            return
-        if term != node.core.term:
+        node = self.world.hosts[member].node
+        if command[:1] != REGULAR or not self.leads(member, term):
             return
         payload, level = command[HEADER:], self._level_of(node)
         needed = level_of(payload)
@@ -59,17 +52,16 @@ class FeatureLevels(Observer):
         kind = type(decode(payload, NEW).command)
         if kind is FoundCluster:
             if any(one[:1] == REGULAR and 0 < at < index for one, at, _ in node.core.entries):
-                raise Violation(SAFETY, f"{says}, which founds a cluster that has commands")
+                raise Violation(LEVELS, f"{says}, which founds a cluster that has commands")
             self._risen = max(self._risen, needed)
             self._raises[index, term] = BATCHED
             return
         if kind is not RaiseLevel:
-            raise Violation(SAFETY, f"{says}, which needs {needed}")
+            raise Violation(LEVELS, f"{says}, which needs {needed}")
         for name in sorted(node.core.history.current.members):
             if self._knew(time, name) < needed:
-                raise Violation(
-                    SAFETY, f"{says}, which raises it to {needed}: {name} lacks support"
-                )
+                text = f"{says}, which raises it to {needed}: {name} lacks support"
+                raise Violation(LEVELS, text)
         self._risen = max(self._risen, needed)
         self._raises[index, term] = needed
 
@@ -85,14 +77,14 @@ class FeatureLevels(Observer):
 
     def _knew(self, time: float, member: str) -> int:
         """Return the highest level of the member's current and recently stopped processes."""
-        host = self._world.hosts[member]
+        host = self.world.hosts[member]
         at, known = self._ended.get(member, (0.0, 0))
         recent = known if time - at < REPORT_LIFETIME else 0
-        return max(recent, host.runs.highest if self._world.loop.is_alive(member) else 0)
+        return max(recent, host.runs.highest if self.world.loop.is_alive(member) else 0)
 
     def ended(self, time: float, world: Any) -> None:
         known = min(member.runs.highest for member in world.members.values())
         for name, member in world.members.items():
             if member.machine.level != known:
                 text = f"every member supports feature level {known}, and {name} has a log of level"
-                raise Violation(SAFETY, f"{text} {member.machine.level}")
+                raise Violation(LEVELS, f"{text} {member.machine.level}")

@@ -1,8 +1,7 @@
-"""Liveness: a healthy cluster has a leader, commits and responds.
+"""Liveness: every operation completes, a healthy node responds, and a healthy cluster is prompt.
 
 A cluster is healthy if all members run and vote and no link or disk fault is active. After
-`SETTLED` seconds of health it must have a leader at every tick, respond promptly, and expire leases
-within the guaranteed second, measured in elapsed time as well as cluster time.
+`SETTLED` seconds of health it must have a leader at every tick, and respond promptly.
 """
 
 from __future__ import annotations
@@ -10,106 +9,97 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Invoke, Result
-from chaos.simulation.judges.applied_log import AppliedLog
-from chaos.simulation.judges.models.deadlines import LEASES, DeadlineModel
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import ANSWERS, LIVENESS, Judge
+from chaos.simulation.judges.service.health import is_healthy, is_reachable
 from chaos.simulation.violation import Violation
+from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 
-LIVENESS = "liveness"
 SETTLED = 6.0
 """Virtual seconds allowed for recovery: an election, five seconds for requests in flight, and node
 startup.
 """
 RESPONSE_TIME = 3.0
 """Virtual seconds within which a healthy cluster responds, excluding the request's `wait`."""
-EXPIRY_DELAY = 1.0
 MARGIN = 0.3
 """Allowance in virtual seconds for a heartbeat, a commit, and a second or two of clock drift."""
-RATE_ERROR = 0.01
+MIN_WAIT = 0.95 * REQUEST_TIMEOUT
+"""A client that disconnects sooner than this has not given the node enough time."""
+CONNECTING = 1.0
+"""Extra virtual seconds allowed for connecting."""
 
 
-class Liveness(Observer):
-    """Tracker of pending requests and of how long the cluster has been healthy."""
+class Liveness(Judge):
+    """Tracker of pending requests and of the cluster's health.
 
-    def __init__(self, applied_log: AppliedLog, due: DeadlineModel) -> None:
-        self._applied_log = applied_log
-        self._due = due
-        self.healthy_since: float | None = None
-        self._open: dict[str, tuple[float, Invoke]] = {}
-        self._entry: tuple[float, int] | None = None
+    Attributes:
+        settled_at: the time from which the cluster must be prompt; None while it is not healthy.
+    """
 
-    def read(self, entry: Any) -> None:
-        """Record the virtual time and cluster time of the newest entry."""
-        self._entry = (entry.time, entry.now)
+    def __init__(self) -> None:
+        self.settled_at: float | None = None
+        self._pending: dict[str, tuple[float, Invoke]] = {}
+        self._disturbed: set[str] = set()
 
     def invoked(self, time: float, line: Invoke) -> None:
-        self._open[line.id] = (time, line)
+        if line.id in self._pending:
+            raise Violation(ANSWERS, f"{line.id} is invoked twice")
+        self._pending[line.id] = (time, line)
 
     def completed(self, time: float, line: Result) -> None:
-        self._open.pop(line.id, None)
+        if line.id not in self._pending:
+            raise Violation(ANSWERS, f"{line.id} completes as {line.outcome} but is not pending")
+        begun, request = self._pending.pop(line.id)
+        took, wait = time - begun, _wait(request)
+        if took > (most := 2 * (REQUEST_TIMEOUT + wait) + CONNECTING):
+            raise Violation(ANSWERS, f"{_name(request)} took {took:.3f} s, more than {most:.3f}")
+        is_silent = line.outcome == "unknown" and line.status is None
+        if is_silent and not wait and line.id not in self._disturbed and took >= MIN_WAIT:
+            text = f"{_name(request)} is unanswered for {took:.3f} s, although the node is healthy"
+            raise Violation(ANSWERS, text)
 
     def started(self, time: float, member: str, life: int) -> None:
-        self.healthy_since = None
+        self._disturb(member)
+        self.settled_at = None
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        self.healthy_since = None
+        self.started(time, member, life)
 
     def fault(self, time: float, name: str, detail: str) -> None:
-        self.healthy_since = None
+        """Account for faults that start and end between two ticks."""
+        self.settled_at = None
+        for begun, request in self._pending.values():
+            if time - begun > REQUEST_TIMEOUT - 2.0:
+                self._disturbed.add(request.id)
+
+    def _disturb(self, member: str) -> None:
+        self._disturbed.update(line.id for _, line in self._pending.values() if line.node == member)
 
     def tick(self, time: float, world: Any) -> None:
+        for name in world.hosts:
+            if not is_reachable(world, name):
+                self._disturb(name)
         if not is_healthy(world):
-            self.healthy_since = None
-        elif self.healthy_since is None:
-            self.healthy_since = time
-        if self.healthy_since is None or time - self.healthy_since < SETTLED:
+            self.settled_at = None
+        elif self.settled_at is None:
+            self.settled_at = time + SETTLED
+        if self.settled_at is None or time < self.settled_at:
             return
-        calm = f"the cluster has been healthy since {self.healthy_since:.3f}"
-        leader = world.leader()
-        if leader is None:
-            raise Violation(LIVENESS, f"{calm} and has no leader; {world.describe()}")
-        for begun, line in self._open.values():
-            waits = time - max(begun, self.healthy_since + SETTLED)
-            if waits > RESPONSE_TIME + float(line.arguments.get("wait", 0)):
-                text = f"{calm}, and {line.kind} of {line.client} at {line.node} has waited since"
-                raise Violation(LIVENESS, f"{text} {begun:.3f}")
-        self._check_leases(time, self.healthy_since, world)
+        text = f"the cluster has been healthy since {self.settled_at - SETTLED:.3f}"
+        if world.leader() is None:
+            raise Violation(LIVENESS, f"{text} and has no leader; {world.describe()}")
+        for begun, line in self._pending.values():
+            if time - max(begun, self.settled_at) > RESPONSE_TIME + _wait(line):
+                raise Violation(LIVENESS, f"{text}, and {_name(line)} has waited since {begun:.3f}")
 
-    def _check_leases(self, time: float, since: float, world: Any) -> None:
-        """Check that deadlines fire on time under a stable leader."""
-        if self._entry is None or self._entry[0] < since + SETTLED or not world.clocks_honest:
-            return
-        passed = (time - self._entry[0]) * (1 - RATE_ERROR) - EXPIRY_DELAY - MARGIN
-        first = self._due.first()
-        if first is not None and first[1] < self._entry[1] + passed * 1000:
-            text = f"{first[0]} was due at {first[1]} ms, but no entry has fired it"
-            raise Violation(LEASES, f"{text} by {time:.3f}")
+    def ended(self, time: float, world: Any) -> None:
+        if self._pending:
+            names = ", ".join(sorted(self._pending)[:5])
+            raise Violation(ANSWERS, f"{len(self._pending)} requests have no response: {names}")
 
 
-def is_healthy(world: Any) -> bool:
-    """Return whether no member, link or disk has an active fault."""
-    net = world.loop.net
-    if net._cuts or net._slow or net._narrow or net._damage or net.loss or net.loss_reset:
-        return False
-    for member in world.members.values():
-        disk, env, node = member.disk, member.env, member.node
-        if node is None or member.paused or member.stopping or env is None:
-            return False
-        if not node.core.is_voter():
-            return False
-        if disk.capacity is not None or disk.hook is not None or disk.fail_next_sync:
-            return False
-        if disk.failing_reads or disk.fail_next or env.sync != world.sync:
-            return False
-    return True
+def _wait(request: Invoke) -> float:
+    return float(request.arguments.get("wait", 0))
 
 
-def is_reachable(world: Any, name: str) -> bool:
-    """Return whether a member is running and none of its links has an active fault."""
-    net = world.loop.net
-    if net.loss or net.loss_reset:
-        return False
-    member = world.members.get(name)
-    if member is None or member.node is None or member.paused or member.stopping:
-        return False
-    return not any(name in way for hurt in (net._cuts, net._slow, net._narrow) for way in hurt)
+def _name(request: Invoke) -> str:
+    return f"{request.kind} of {request.client} at {request.node}"

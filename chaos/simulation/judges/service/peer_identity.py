@@ -7,23 +7,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.base import STRANGERS, Judge
 from chaos.simulation.violation import Violation
 
-STRANGERS = "strangers"
 
-
-class PeerIdentity(Observer):
+class PeerIdentity(Judge):
     """Comparison of each peer link's claimed identity with its true remote host."""
 
-    def __init__(self) -> None:
-        self._world: Any = None
-
-    def began(self, world: Any) -> None:
-        self._world = world
-
     def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
-        hosts = self._world.hosts
+        hosts = self.world.hosts
         if source not in hosts and target in hosts:
             self._check(target)
 
@@ -32,7 +24,7 @@ class PeerIdentity(Observer):
             self._check(member)
 
     def _check(self, member: str) -> None:
-        node = self._world.hosts[member].node
+        node = self.world.hosts[member].node
         for name, link in ({} if node is None else node._net._links).items():
             if link.is_linked and (caller := link._transport.peer.host.name) != name:
                 raise Violation(STRANGERS, f"{member} authenticated {caller} as {name}")

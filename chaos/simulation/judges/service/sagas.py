@@ -19,11 +19,11 @@ from msgspec import DecodeError, json
 
 from chaos.history import Invoke, Result
 from chaos.simulation.cluster.services import HOST, RETRY_AFTER, THROTTLED
-from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.judges.base import LIVENESS, SAGAS, Judge
 from chaos.simulation.judges.models.budget import BudgetModel
-from chaos.simulation.judges.models.sagas import SAGAS, Saga, SagaModel
-from chaos.simulation.judges.service.liveness import LIVENESS, MARGIN, SETTLED, Liveness
-from chaos.simulation.observer import Observer
+from chaos.simulation.judges.models.model import Entry
+from chaos.simulation.judges.models.sagas import Saga, SagaModel
+from chaos.simulation.judges.service.liveness import MARGIN, Liveness
 from chaos.simulation.violation import Violation
 from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.commands import DROPPED_RESULT, STEP_DETAILS, RetryCallbacks, bounds
@@ -40,14 +40,13 @@ Request = tuple[int, str, str | None]
 """Transaction, participant and decision."""
 
 
-class SagaRequests(Observer):
+class SagaRequests(Judge):
     """Record of the requests to participants, and of the votes that they gave."""
 
     def __init__(self, model: SagaModel, budget: BudgetModel, liveness: Liveness) -> None:
         self._budget = budget
         self._model = model
         self._liveness = liveness
-        self._world: Any = None
         self._sent = Counter[Request]()
         self._not_failed = Counter[Request]()
         self._throttled: dict[Request, str] = {}
@@ -59,9 +58,6 @@ class SagaRequests(Observer):
         self._given: dict[Key, set[tuple[str, bytes | None]]] = defaultdict(set)
         self._client_votes: set[Key] = set()
         self._reads: dict[str, Invoke] = {}
-
-    def began(self, world: Any) -> None:
-        self._world = world
 
     # Requests.
 
@@ -78,7 +74,7 @@ class SagaRequests(Observer):
         if status is not None:
             self._responded(member, request, status, body)
             return
-        host = self._world.hosts[member]
+        host = self.world.hosts[member]
         saga = self._model.at(number, host.machine.revision)
         text = f"{member} sends {decision or 'the step'} of transaction {number} to {name}"
         if saga is None:
@@ -98,7 +94,7 @@ class SagaRequests(Observer):
         before, same_term = self._last_sent.get(request, (0.0, 0))
         throttled = self._throttled.pop(request, None) == member
         pause = (1 - JITTER) * (RETRY_AFTER if throttled else _first_interval(saga))
-        pause /= 1.0 if self._world.clocks_honest else FASTEST_CLOCK
+        pause /= 1.0 if self.world.clocks_honest else FASTEST_CLOCK
         if term == same_term and time - before < pause and number not in self._retried:
             raise Violation(SAGAS, f"{text} again after {time - before:.3f} s")
         self._sent[request] += 1
@@ -121,14 +117,14 @@ class SagaRequests(Observer):
         return {"ask": saga.begin.ask, "key": saga.begin.key, "meta": saga.begin.meta, "uid": uid}
 
     def tick(self, time: float, world: Any) -> None:
-        healthy = self._liveness.healthy_since
-        if healthy is None:
+        settled_at = self._liveness.settled_at
+        if settled_at is None:
             return
         for number in sorted(self._model.stored):
             saga = self._model.latest[number]
             for name in saga.active:
                 request = (number, name, saga.decision)
-                since = max(self._waiting_since.setdefault(request, time), healthy + SETTLED)
+                since = max(self._waiting_since.setdefault(request, time), settled_at)
                 if time > since + self._allowed_delay(request, saga):
                     text = f"{name} has waited for {saga.decision or 'the step'} of transaction"
                     raise Violation(LIVENESS, f"{text} {number} for {time - since:.1f} s")
@@ -142,16 +138,16 @@ class SagaRequests(Observer):
         if request in self._throttled:
             backoff = max(backoff, RETRY_AFTER)
         hang = _timeout(saga) if sent or self._sent[number, name, None] else 0.0
-        rate = 1.0 if self._world.clocks_honest else SLOWEST_CLOCK
+        rate = 1.0 if self.world.clocks_honest else SLOWEST_CLOCK
         return (hang + backoff) / rate + MARGIN
 
     # The log.
 
     def read(self, entry: Entry) -> None:
-        if entry.envelope is not None and isinstance(entry.envelope.command, RetryCallbacks):
-            self._retried.add(entry.envelope.command.id)
+        if isinstance(entry.command, RetryCallbacks):
+            self._retried.add(entry.command.id)
         for number, saga in self._model.changed.items():
-            text = f"after entry {entry.number} transaction {number} has"
+            text = f"transaction {number} has"
             # An undo also fails if it spends its timeout behind other requests.
             waited = saga.undoing and entry.time - self._aborted_at.setdefault(number, entry.time)
             overdue = waited > _timeout(saga) / FASTEST_CLOCK

@@ -9,8 +9,7 @@ from chaos.checkers.counters import FRESH
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
-from chaos.simulation.judges.applied_log import AppliedLog
-from chaos.simulation.judges.dedup import DedupModel
+from chaos.simulation.judges.safety.applied_log import AppliedLog
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.judges.service.callbacks import Callbacks
 from chaos.simulation.judges.service.sagas import SagaRequests
@@ -52,9 +51,7 @@ class AppliedEntries(Observer):
 def judges() -> list[Observer]:
     """Return the judges that do not need a cluster's log from its very first entry."""
     found = [
-        one
-        for one in all_judges()
-        if not isinstance(one, AppliedLog | DedupModel | Callbacks | SagaRequests)
+        one for one in all_judges() if not isinstance(one, AppliedLog | Callbacks | SagaRequests)
     ]
     entries = AppliedEntries()
     next(one for one in found if isinstance(one, Logs)).is_applied = entries.contains

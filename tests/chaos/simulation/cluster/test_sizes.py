@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from chaos.simulation.cluster.sizes import Sizes, sizes_of
-from chaos.simulation.judges.service.limits import Limits
+from chaos.simulation.judges.service.bounds import Bounds
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.commands import bounds
@@ -63,7 +63,7 @@ def test_constants_are_restored_after_an_exception() -> None:
 
 def test_low_limits_are_reached_and_the_cluster_recovers() -> None:
     sizes = {"in_flight": 2, "waiting": 2, "queue": 2, "window": 8}
-    limits = Limits()
+    limits = Bounds()
     outcome = simulate(5, replace(SMALL, load=80.0, sizes=sizes), observers=(limits,))
     assert outcome.broken is None
     assert limits.met >= {"pending commands", "acquires", "reads", "proposals"}

@@ -1,0 +1,149 @@
+"""All members apply the same entries with the same effect, and report their proposals truthfully.
+
+Source: Raft paper, figure 3, State Machine Safety.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from chaos.simulation.judges.base import ANSWERS, DURABILITY, ONCE, SAFETY, Judge
+from chaos.simulation.judges.models.log import Models
+from chaos.simulation.violation import Violation
+from raftcoord.commands import KeepAlive, decode
+from raftcoord.machine.machine import Applied, Machine
+
+
+class _Fingerprint(NamedTuple):
+    term: int
+    stamp: int
+    payload: int
+    digest: int
+    clock: int
+
+
+@dataclass
+class _Proposal:
+    """The attempts to append one payload. Only one is in flight at a time.
+
+    Attributes:
+        copies: number of applied entries that hold it.
+        unknown: number of attempts with an unknown outcome.
+        process: member and process number of the last report, if any.
+    """
+
+    copies: int = 0
+    unknown: int = 0
+    is_acknowledged: bool = False
+    process: tuple[str, int] = ("", 0)
+
+
+class AppliedLog(Judge):
+    """The applied log, compared across members and passed to the models once, in order.
+
+    Attributes:
+        terms: the term of each applied entry, by index; index 0 is a placeholder.
+    """
+
+    def __init__(self, models: Models) -> None:
+        self.terms = [0]
+        self._models = models
+        self._seen = [_Fingerprint(0, 0, 0, 0, 0)]
+        self._at: dict[str, int] = {}
+        self._lives: dict[str, int] = {}
+        self._acknowledged = 0
+        self._keepalives: dict[int, frozenset[int | str]] = {}
+        self._proposals = defaultdict[bytes, _Proposal](_Proposal)
+
+    def started(self, time: float, member: str, life: int) -> None:
+        self._at[member], self._lives[member] = 0, life
+
+    def stopped(self, time: float, member: str, life: int, why: str) -> None:
+        self._at.pop(member, None)
+        self._lives.pop(member, None)
+
+    def applied(
+        self,
+        time: float,
+        member: str,
+        index: int,
+        term: int,
+        stamp: int,
+        payload: bytes,
+        applied: Applied,
+        machine: Machine,
+    ) -> None:
+        # This check and that of `restored` also rule out a gap in `_seen`.
+        if index != (before := self._at.get(member, 0)) + 1:
+            raise Violation(SAFETY, f"{member} applies entry {index} after entry {before}")
+        self._at[member] = index
+        seen = _Fingerprint(term, stamp, crc32(payload), machine.digest(), machine.clock)
+        if index < len(self._seen):
+            if seen != self._seen[index]:
+                text = f"{member} applies entry {index} as {seen}"
+                raise Violation(SAFETY, f"{text}, another member as {self._seen[index]}")
+            return
+        if term < self.terms[-1]:
+            raise Violation(SAFETY, f"entry {index} has term {term}, after {self.terms[-1]}")
+        self._seen.append(seen)
+        self.terms.append(term)
+        envelope = applied.envelope
+        if envelope is not None and envelope.seq:
+            proposal = self._proposals[payload]
+            proposal.copies += 1
+            if proposal.copies > proposal.unknown + 1:  # a refused attempt never commits
+                text = f"entry {index} is copy {proposal.copies} of a request of {envelope.gateway}"
+                raise Violation(ONCE, f"{text}, after {proposal.unknown} unknown outcomes")
+        elif envelope is not None and type(envelope.command) is KeepAlive:
+            self._keepalives[index] = frozenset(envelope.command.ids)
+        self._models.check(index, term, stamp, payload, applied, machine, time, member)
+
+    def restored(self, time: float, member: str, machine: Machine) -> None:
+        index = machine.applied
+        text = f"{member} restores a snapshot of entry {index}"
+        if index < self._at.get(member, 0):
+            raise Violation(SAFETY, f"{text} after applying entry {self._at[member]}")
+        if index >= len(self._seen):
+            raise Violation(SAFETY, f"{text}, which no member applied")
+        has = (machine.clock, machine.digest())
+        had = (self._seen[index].clock, self._seen[index].digest)
+        if index and has != had:
+            raise Violation(SAFETY, f"{text} with clock and digest {has}; expected {had}")
+        self._at[member] = index
+
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+        proposal, text = self._proposals[payload], f"{member} reports a proposal as {kind}"
+        if kind == "applied":
+            if index > self._at.get(member, 0) or not self._holds(index, payload):
+                raise Violation(SAFETY, f"{text} in entry {index}, but did not apply it there")
+            self._acknowledged = max(self._acknowledged, index)
+        if proposal.is_acknowledged:
+            raise Violation(ANSWERS, f"{text}, after reporting it as applied")
+        if kind == "applied" and not proposal.copies and not decode(payload).command.gather:
+            raise Violation(ONCE, f"{text} in entry {index}, but it has no request id")
+        proposal.process = (member, self._lives.get(member, 0))
+        proposal.is_acknowledged = kind == "applied"
+        proposal.unknown += kind == "unknown"
+
+    def _holds(self, index: int, payload: bytes) -> bool:
+        """Return whether the entry holds this command, possibly merged with other keepalives."""
+        if crc32(payload) == self._seen[index].payload:
+            return True
+        command = decode(payload).command if index in self._keepalives else None
+        return isinstance(command, KeepAlive) and self._keepalives[index].issuperset(command.ids)
+
+    def ended(self, time: float, world: Any) -> None:
+        """Check that every member has all acknowledged entries, and no refused attempt."""
+        for member, index in sorted(self._at.items()):
+            if index < self._acknowledged:
+                text = f"{member} ends at entry {index}, {self._acknowledged} was acknowledged"
+                raise Violation(DURABILITY, text)
+        for proposal in self._proposals.values():
+            most = proposal.unknown + proposal.is_acknowledged
+            # If the process has stopped, an unreported attempt may have died with it.
+            if proposal.copies > most and proposal.process in self._lives.items():
+                text = f"a request of {proposal.process} is {proposal.copies} times in the log"
+                raise Violation(ONCE, f"{text}, but all attempts except {most} were refused")

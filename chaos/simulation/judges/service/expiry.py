@@ -1,0 +1,64 @@
+"""The leader appends an entry within a second of each deadline, so that it fires.
+
+The second is measured in cluster time and, in a healthy cluster, also in elapsed time.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.simulation.judges.base import LEASES, Judge
+from chaos.simulation.judges.models.deadlines import DeadlineModel
+from chaos.simulation.judges.models.model import Entry
+from chaos.simulation.judges.safety.cluster_time import RATE_ERROR
+from chaos.simulation.judges.service.liveness import MARGIN, Liveness
+from chaos.simulation.violation import Violation
+
+EXPIRY_DELAY = 1.0
+"""The guaranteed second, which covers a leadership transfer."""
+LATE = 1_600
+"""Maximum ms between a deadline and the entry that fires it: the guaranteed second, one clock step
+of a paused leader, and a heartbeat.
+"""
+PER_TERM = 1_000
+"""Extra ms per leader change, because the old leader's last entry may be lost."""
+CATCH_UP = 2.0
+"""Virtual seconds allowed for catching up after a full disk."""
+
+
+class Expiry(Judge):
+    """Check of when the model's deadlines fire. `liveness` must receive each tick first."""
+
+    def __init__(self, deadlines: DeadlineModel, liveness: Liveness) -> None:
+        self._deadlines = deadlines
+        self._liveness = liveness
+        self._appended: dict[int, float] = {}
+        self._full_at = self._read_at = float("-inf")
+        self._term = self._now = 0
+
+    def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
+        self._appended.setdefault(index, time)
+
+    def read(self, entry: Entry) -> None:
+        """Check the deadlines that the command fired, unless a disk was full shortly before."""
+        since = min(self._appended.pop(entry.number, entry.time) - CATCH_UP, self._read_at)
+        for name, deadline in self._deadlines.fired:
+            is_late = entry.clock - deadline > LATE + PER_TERM * (entry.term - self._term)
+            if is_late and self._full_at <= since and not self._is_full():
+                text = f"{name} was due at {deadline} ms, but fires only at {entry.clock} ms"
+                raise Violation(LEASES, text)
+        self._read_at, self._term, self._now = entry.time, entry.term, entry.now
+
+    def tick(self, time: float, world: Any) -> None:
+        if self._is_full():
+            self._full_at = time
+        settled_at, first = self._liveness.settled_at, self._deadlines.first()
+        if first is None or settled_at is None or self._read_at < settled_at:
+            return
+        passed = (time - self._read_at) * (1 - RATE_ERROR) - EXPIRY_DELAY - MARGIN
+        if world.clocks_honest and first[1] < self._now + passed * 1000:
+            text = f"{first[0]} was due at {first[1]} ms, but no entry has fired it by {time:.3f}"
+            raise Violation(LEASES, text)
+
+    def _is_full(self) -> bool:
+        return any(member.disk.capacity is not None for member in self.world.members.values())

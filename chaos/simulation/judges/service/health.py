@@ -1,0 +1,37 @@
+"""Whether faults excuse a member, or the whole cluster, from making progress."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+def is_reachable(world: Any, name: str) -> bool:
+    """Return whether a member is running and none of its links has an active fault."""
+    net, member = world.loop.net, world.members.get(name)
+    if net.loss or net.loss_reset:
+        return False
+    if member is None or member.node is None or member.paused or member.stopping:
+        return False
+    return not any(name in way for hurt in (net._cuts, net._slow, net._narrow) for way in hurt)
+
+
+def is_working(world: Any, name: str) -> bool:
+    """Return whether a member is a reachable voter with a fast disk, which may be full."""
+    if not is_reachable(world, name):
+        return False
+    member = world.members[name]
+    is_fast = member.env is not None and member.env.sync == world.sync
+    return is_fast and member.node.core.is_voter() and member.disk.hook is None
+
+
+def is_healthy(world: Any) -> bool:
+    """Return whether no member, link or disk has an active fault."""
+    net = world.loop.net
+    if net._cuts or net._slow or net._narrow or net._damage:
+        return False
+    for name, member in world.members.items():
+        disk = member.disk
+        fails = disk.fail_next_sync or disk.failing_reads or disk.fail_next
+        if fails or disk.capacity is not None or not is_working(world, name):
+            return False
+    return True
