@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import html
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+from chaos import exit_status
 from chaos.checkers import check_history
 from chaos.explain.recording import Recording
 from chaos.explain.shrinking import Echo, Trial, shrink
 from chaos.simulation import schedule
 from chaos.simulation.observer import Observer
-from chaos.simulation.outcome import Failure, Outcome
-from chaos.simulation.profiles import PROFILES, Profile
+from chaos.simulation.outcome import Outcome
+from chaos.simulation.profiles import Profile, command_for
 from chaos.simulation.simulate import simulate
 
 
@@ -27,7 +29,7 @@ def explain(seed: int, profile: Profile, out: Path, echo: Echo) -> int:
         echo: prints a line of progress.
 
     Returns:
-        1 if the seed violates an invariant, else 0.
+        The exit status for the seed.
 
     Raises:
         OSError: a file cannot be written.
@@ -36,10 +38,11 @@ def explain(seed: int, profile: Profile, out: Path, echo: Echo) -> int:
     with _reserved(out):
         schedule_file = out.with_suffix(".schedule.jsonl")
         trial = Trial(profile, schedule.draw(seed, profile))
-        broken = _play(seed, trial).broken
+        original = _play(seed, trial)
+        broken = original.broken
         reductions: Sequence[str] = ()
         if broken is None:
-            echo("no violations")
+            echo(original.doubt or "no violations")
         else:
             echo(f"{broken.judge}: {broken.text}")
             shrunk = shrink(trial, broken, partial(_play, seed), echo)
@@ -47,9 +50,13 @@ def explain(seed: int, profile: Profile, out: Path, echo: Echo) -> int:
         recording = Recording()
         outcome = _play(seed, trial, (recording,))
         schedule.write(schedule_file, trial.schedule)
+        schedule_name = shlex.quote(schedule_file.name)
         sections: dict[str, Sequence[str]] = {
-            "Verdict": _verdict(outcome.broken, recording),
-            "Reproduce": _commands(seed, profile, trial, schedule_file.name),
+            "Verdict": _verdict(outcome, recording),
+            "Reproduce": [
+                f"{command_for(trial.profile)} --seeds {seed} --schedule {schedule_name}",
+                f"{command_for(profile)} --explain {seed}",
+            ],
             "Schedule": [f"{step.at:11.6f}  {step.fault}" for step in trial.steps] or ["no faults"],
             "Shrinking": reductions,
             "Overview": recording.overview,
@@ -57,7 +64,7 @@ def explain(seed: int, profile: Profile, out: Path, echo: Echo) -> int:
         }
         _write(out, f"Seed {seed}, profile {profile.name}", sections)
     echo(f"wrote the report to {out} and the schedule to {schedule_file}")
-    return int(broken is not None)
+    return exit_status.of_checks(violated=broken is not None, undecided=bool(original.undecided))
 
 
 @contextmanager
@@ -74,10 +81,11 @@ def _reserved(out: Path) -> Iterator[None]:
         raise
 
 
-def _verdict(broken: Failure | None, recording: Recording) -> list[str]:
+def _verdict(outcome: Outcome, recording: Recording) -> list[str]:
     """Describe the violation. For a history checker's, name the operations that show it."""
+    broken = outcome.broken
     if broken is None:
-        return ["no violations"]
+        return [outcome.doubt or "no violations"]
     origin = recording.world.began
     lines = [
         f"{broken.judge}: {broken.text}",
@@ -104,19 +112,3 @@ def _play(seed: int, trial: Trial, observers: tuple[Observer, ...] = ()) -> Outc
     return simulate(
         seed, trial.profile, steps=trial.schedule, observers=observers, until=trial.until
     )
-
-
-def _commands(seed: int, profile: Profile, trial: Trial, file: str) -> list[str]:
-    """Return the commands that replay the trial and that regenerate the report."""
-    play = f"python3 -m chaos simulate --profile {profile.name}"
-    usual = PROFILES.get(profile.name, profile)
-    seconds = "" if profile.seconds == usual.seconds else f" --seconds {profile.seconds:g}"
-    more = seconds
-    if trial.profile.clients != usual.clients:
-        more += f" --clients {trial.profile.clients}"
-    if trial.profile.workloads != usual.workloads:
-        more += f" --workloads {','.join(trial.profile.workloads)}"
-    return [
-        f"{play} --seeds {seed}{more} --schedule {file}",
-        f"{play} --explain {seed}{seconds}",
-    ]

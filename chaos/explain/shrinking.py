@@ -73,46 +73,21 @@ class Shrunk:
     log: tuple[str, ...]
 
 
-def shrink(
-    trial: Trial,
-    broken: Failure,
-    play: Play,
-    echo: Echo,
-    *,
-    runs: int = RUNS,
-    limit: float = SECONDS,
-    clock: Callable[[], float] = time.monotonic,
-) -> Shrunk:
-    """Shrink a failing trial.
-
-    Args:
-        broken: the trial's violation.
-        runs: maximum number of candidates.
-        limit: maximum real seconds.
-    """
-    return _Shrinking(trial, broken, play, echo, runs, clock() + limit, clock).run()
+def shrink(trial: Trial, broken: Failure, play: Play, echo: Echo) -> Shrunk:
+    """Shrink a trial that has the violation `broken`. `echo` prints each reduction."""
+    return _Shrinking(trial, broken, play, echo).run()
 
 
 class _Shrinking:
     """State of the search. `_best` always reproduces the violation."""
 
-    def __init__(
-        self,
-        trial: Trial,
-        broken: Failure,
-        play: Play,
-        echo: Echo,
-        runs: int,
-        deadline: float,
-        clock: Callable[[], float],
-    ) -> None:
+    def __init__(self, trial: Trial, broken: Failure, play: Play, echo: Echo) -> None:
         self._best = trial
         self._broken = broken
         self._play = play
         self._echo = echo
-        self._left = self._runs = runs
-        self._deadline = deadline
-        self._clock = clock
+        self._runs = 0
+        self._deadline = time.monotonic() + SECONDS
         self._log: list[str] = []
 
     def run(self) -> Shrunk:
@@ -128,20 +103,20 @@ class _Shrinking:
         self._drop_parked()
         if not self._has_budget():
             self._note("the search budget is exhausted; a smaller run may exist")
-        return Shrunk(self._best, self._broken, self._runs - self._left, tuple(self._log))
+        return Shrunk(self._best, self._broken, self._runs, tuple(self._log))
 
     def _note(self, sentence: str) -> None:
         self._log.append(sentence)
         self._echo(sentence)
 
     def _has_budget(self) -> bool:
-        return self._left > 0 and self._clock() < self._deadline
+        return self._runs < RUNS and time.monotonic() < self._deadline
 
     def _fails(self, trial: Trial) -> bool:
         """Run a candidate, and keep it if the same judge reports a violation."""
         if not self._has_budget():
             return False
-        self._left -= 1
+        self._runs += 1
         broken = self._play(trial).broken
         if broken is None or broken.judge != self._broken.judge:
             return False

@@ -12,12 +12,11 @@ from chaos.mutation.catalogue import MUTATIONS, Mutation
 from chaos.mutation.patching import compile_patch, patched
 from chaos.mutation.record import Catch
 from chaos.simulation.outcome import Failure, Outcome
-from chaos.simulation.runner.pool import Lost, Pool
+from chaos.simulation.runner.pool import Lost, run_each
 
 CPU_LIMIT = 60.0
 """CPU seconds allowed per run."""
 CRASH = "crash"
-PRELOAD = ("chaos.simulation.simulate",)
 
 
 class Attempt(Struct, frozen=True):
@@ -119,10 +118,7 @@ def control(findings: Iterable[Finding], jobs: int) -> list[tuple[Attempt, Failu
 
 
 def _ended(attempts: Iterable[Attempt], jobs: int) -> Iterator[tuple[Attempt, Outcome | Lost]]:
-    pool: Pool[Attempt, Outcome] = Pool(
-        play, jobs=jobs, cpu_limit=CPU_LIMIT, fresh=True, preload=PRELOAD
-    )
-    with closing(pool.run(attempts)) as ended:
+    with closing(run_each(play, attempts, jobs=jobs, cpu_limit=CPU_LIMIT)) as ended:
         yield from ended
 
 

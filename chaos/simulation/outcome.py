@@ -54,3 +54,9 @@ class Outcome(Struct, frozen=True):
     took: float
     way: str = "direct"
     undecided: dict[str, int] = {}
+
+    @property
+    def doubt(self) -> str:
+        """A sentence on the undecided objects, or "" if there are none."""
+        each = ", ".join(f"{checker} {count}" for checker, count in self.undecided.items())
+        return f"validity unknown: undecided objects: {each}" if each else ""

@@ -80,3 +80,16 @@ PROFILES = {
 }
 
 replace = msgspec.structs.replace
+
+
+def command_for(profile: Profile) -> str:
+    """Return the `simulate` command that selects this profile, without its seeds."""
+    usual = PROFILES.get(profile.name, profile)
+    words = ["python3 -m chaos simulate --profile", profile.name]
+    if profile.seconds != usual.seconds:
+        words.append(f"--seconds {profile.seconds}")
+    if profile.clients != usual.clients:
+        words.append(f"--clients {profile.clients}")
+    if profile.workloads != usual.workloads:
+        words.append(f"--workloads {','.join(profile.workloads)}")
+    return " ".join(words)

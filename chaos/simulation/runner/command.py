@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import argparse
+import re
+import shlex
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
-from chaos import workloads
+from chaos import exit_status, workloads
 from chaos.inputs import reading
-from chaos.simulation.outcome import Outcome, Step
-from chaos.simulation.profiles import PROFILES, Profile, replace
-from chaos.simulation.runner.pool import cores
+from chaos.report.live import Live, format_minutes
+from chaos.simulation.outcome import Step
+from chaos.simulation.profiles import PROFILES, Profile, command_for, replace
+from chaos.simulation.runner.campaign import CHOICES, Job, Run, Summary, profile_of, run_campaign
+from chaos.simulation.runner.pool import Lost, cores
+from chaos.simulation.runner.results import Results
 
-if TYPE_CHECKING:
-    from chaos.simulation.runner.campaign import Play, Run, Summary
-
-USAGE = 64
-INTERRUPTED = 130
-Echo = Callable[[str], None]
+MAX_SEED = (1 << 63) - 1
+MAX_SEEDS = 10_000_000
 SEEDS_ONLY_OPTIONS = {
     "results": "shrunk runs differ from their seed and are not recorded; omit it",
     "jobs": "shrinking runs in a single process; omit it",
@@ -28,36 +32,25 @@ SEEDS_ONLY_OPTIONS = {
 }
 """Options that conflict with --explain, each with advice for the user."""
 
-
-class Explain(Protocol):
-    """A function that writes the report for a seed and returns the exit status."""
-
-    def __call__(self, seed: int, profile: Profile, out: Path, echo: Echo, /) -> int: ...
+Explain = Callable[[int, Profile, Path, Callable[[str], None]], int]
+"""Takes a seed, its profile, the report file and a print function; returns the exit status."""
 
 
 def register(
-    commands: argparse._SubParsersAction[argparse.ArgumentParser],
-    explain: Explain,
-    play: Play | None = None,
+    commands: argparse._SubParsersAction[argparse.ArgumentParser], explain: Explain
 ) -> None:
-    """Add the `simulate` subcommand.
-
-    Args:
-        play: module-level function that runs one job; tests replace it.
-    """
-    from chaos.simulation.runner import campaign
-
+    """Add the `simulate` subcommand."""
     parser = commands.add_parser(
         "simulate",
         help="run deterministic simulations of whole clusters",
         description="Simulate whole clusters in virtual time. The seed determines the entire run.",
-        epilog="exit status: 0 valid, 1 violation found, 64 usage error, 65 unreadable file,"
-        " 130 Ctrl-C or SIGTERM",
+        epilog="exit status: 0 valid, 1 violation found, 2 validity unknown, 64 usage error,"
+        " 65 unreadable file, 130 Ctrl-C or SIGTERM",
     )
     parser.add_argument("--seeds", metavar="RANGE", help="7, 1..200, or 1..10,17,30..40")
     parser.add_argument(
         "--profile",
-        choices=campaign.CHOICES,
+        choices=CHOICES,
         default="mixed",
         help="mixed (default) picks a profile by seed; both runs three and five",
     )
@@ -76,52 +69,69 @@ def register(
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
     parser.add_argument("--clients", type=int, help="number of client hosts")
     parser.add_argument("--workloads", help="comma-separated workload names")
-    parser.set_defaults(
-        go=lambda options: _main(options, explain, campaign.play if play is None else play)
-    )
+    parser.set_defaults(go=partial(_main, explain=explain))
 
 
-def _main(options: argparse.Namespace, explain: Explain, play: Play) -> int:
-    """Run the command. Raises OSError, Unreadable, CannotRead, or KeyboardInterrupt outside a
-    campaign.
-    """
-    problem = _problem(options)
-    if problem is not None:
-        return _usage_error(problem)
+def _main(options: argparse.Namespace, explain: Explain) -> int:
+    """Run the command and return its exit status."""
     try:
-        seeds = parse_seeds(options.explain if options.explain is not None else options.seeds)
+        _check(options)
+        seeds = parse_seeds(options.seeds if options.explain is None else options.explain)
+        if options.explain is not None and len(seeds) != 1:
+            raise ValueError(f"--explain takes one seed, not {options.explain!r}")
         profiles = {name: _profile(name, options) for name in PROFILES}
     except ValueError as error:
-        return _usage_error(str(error))
+        print(f"chaos: {error}", file=sys.stderr)
+        return exit_status.USAGE
+    steps = _steps(options.schedule)
+    jobs = [
+        Job(seed, profiles[name], steps)
+        for seed in seeds
+        for name in profile_of(seed, options.profile)
+    ]
     if options.explain is None:
-        return _simulate(options, seeds, profiles, play)
-    if len(seeds) != 1:
-        return _usage_error(f"--explain takes one seed, not {options.explain!r}")
-    return _explain(options, seeds[0], profiles, explain)
+        return _simulate(options, jobs)
+    (job,) = jobs
+    return explain(job.seed, job.profile, options.out or Path(f"seed-{job.seed}.html"), _echo)
 
 
-def _problem(options: argparse.Namespace) -> str | None:
+def _check(options: argparse.Namespace) -> None:
+    """Raise ValueError for options that conflict or are out of range."""
     if (options.seeds is None) == (options.explain is None):
-        return "give either --seeds RANGE or --explain SEED"
+        raise ValueError("give either --seeds RANGE or --explain SEED")
     if options.explain is not None:
         for name, instead in SEEDS_ONLY_OPTIONS.items():
             value = getattr(options, name)
             if value is not None and value is not False:
-                return f"--{name} cannot be combined with --explain: {instead}"
+                raise ValueError(f"--{name} cannot be combined with --explain: {instead}")
+        if options.profile == "both":
+            raise ValueError("--explain describes one run: give --profile three or --profile five")
+    elif options.out is not None:
+        raise ValueError("--out requires --explain")
     if options.jobs is not None and options.jobs < 1:
-        return f"--jobs {options.jobs} is below 1"
+        raise ValueError(f"--jobs {options.jobs} is below 1")
     if options.seconds is not None and not 0 < options.seconds <= 3600:
-        return f"--seconds {options.seconds:g} is not between 0 and 3600"
+        raise ValueError(f"--seconds {options.seconds:g} is not between 0 and 3600")
     if options.clients is not None and not 1 <= options.clients <= 1000:
-        return f"--clients {options.clients} is not between 1 and 1000"
-    if options.out is not None and options.explain is None:
-        return "--out requires --explain"
-    return None
+        raise ValueError(f"--clients {options.clients} is not between 1 and 1000")
 
 
-def _usage_error(sentence: str) -> int:
-    print(f"chaos: {sentence}", file=sys.stderr)
-    return USAGE
+def parse_seeds(text: str) -> list[int]:
+    """Parse ranges like `1..10,17` into distinct seeds, in order. Raises ValueError."""
+    seeds: dict[int, None] = {}
+    for part in text.split(","):
+        found = re.fullmatch(r"([0-9]+)(?:\.\.([0-9]+))?", part)
+        if found is None:
+            raise ValueError(f"{part!r} is not a seed or a range; write 7, 1..200 or 1..10,17")
+        low, high = int(found[1]), int(found[2] or found[1])
+        if high < low:
+            raise ValueError(f"seeds {part}: the range ends before it begins")
+        if high > MAX_SEED:
+            raise ValueError(f"seeds {part}: a seed is at most {MAX_SEED}")
+        if len(seeds) + high - low >= MAX_SEEDS:
+            raise ValueError(f"seeds {text}: more than {MAX_SEEDS} seeds; split the range")
+        seeds.update(dict.fromkeys(range(low, high + 1)))
+    return list(seeds)
 
 
 def _profile(name: str, options: argparse.Namespace) -> Profile:
@@ -138,80 +148,6 @@ def _profile(name: str, options: argparse.Namespace) -> Profile:
     return replace(PROFILES[name], **values)
 
 
-def _replay_options(options: argparse.Namespace) -> str:
-    """Return the options needed to reproduce a run."""
-    given = ""
-    if options.seconds is not None:
-        given += f" --seconds {options.seconds:g}"
-    if options.clients is not None:
-        given += f" --clients {options.clients}"
-    if options.workloads is not None:
-        given += f" --workloads {options.workloads}"
-    if options.schedule is not None:
-        given += f" --schedule {options.schedule}"
-    return given
-
-
-def _explain(
-    options: argparse.Namespace, seed: int, profiles: dict[str, Profile], explain: Explain
-) -> int:
-    from chaos.simulation.runner.campaign import profile_of
-
-    names = profile_of(seed, options.profile)
-    if len(names) > 1:
-        return _usage_error("--explain describes one run: give --profile three or --profile five")
-    out = options.out or Path(f"seed-{seed}.html")
-    return explain(seed, profiles[names[0]], out, _echo)
-
-
-def _simulate(
-    options: argparse.Namespace, seeds: list[int], profiles: dict[str, Profile], play: Play
-) -> int:
-    from chaos.simulation.runner.campaign import (
-        Campaign,
-        Job,
-        Progress,
-        Summary,
-        describe,
-        profile_of,
-    )
-
-    steps = _steps(options.schedule)
-    jobs = [
-        Job(seed, profiles[name], steps)
-        for seed in seeds
-        for name in profile_of(seed, options.profile)
-    ]
-    progress = Progress(len(jobs), _write, live=sys.stderr.isatty())
-    summary = Summary()
-    traced = options.trace or len(jobs) <= len(PROFILES)
-
-    def on_result(run: Run, so_far: Summary) -> None:
-        if run.bad or traced:
-            progress.clear()
-        if traced:
-            _echo(_trace(run))
-        if run.bad:
-            for line in describe(run, _replay_options(options)):
-                _echo(line)
-        progress.tick(so_far)
-
-    interrupted = False
-    try:
-        processes = min(options.jobs or cores(), len(jobs))
-        Campaign(jobs, processes, options.results, play).run(on_result, summary)
-    except KeyboardInterrupt:
-        progress.clear()
-        _echo(f"interrupted after {summary.runs} of {len(jobs)} runs")
-        interrupted = True
-    progress.clear()
-    for line in summary.lines(progress.wall):
-        _echo(line)
-    if summary.bad:
-        return 1
-    return INTERRUPTED if interrupted else 0
-
-
 def _steps(file: Path | None) -> tuple[Step, ...] | None:
     if file is None:
         return None
@@ -221,66 +157,60 @@ def _steps(file: Path | None) -> tuple[Step, ...] | None:
         return schedule.read(file)
 
 
-def _trace(run: Run) -> str:
-    name = f"seed {run.job.seed} ({run.job.profile.name})"
-    if not isinstance(run.outcome, Outcome):
-        return f"{name}: no trace"
-    over = "" if run.outcome.way == "direct" else f", by {run.outcome.way}"
-    return f"{name}: trace {run.outcome.trace}, {run.outcome.seconds:.1f} virtual seconds{over}"
+def _simulate(options: argparse.Namespace, jobs: list[Job]) -> int:
+    """Run a campaign, printing each run that is not valid and then the summary."""
+    results = None if options.results is None else Results(options.results)
+    traced = options.trace or len(jobs) <= len(PROFILES)
+    summary, progress, began = Summary(), Live(sys.stderr), time.monotonic()
+    interrupted = False
+    try:
+        with closing(run_campaign(jobs, options.jobs or cores(), results)) as runs:
+            for run in runs:
+                summary.add(run)
+                for line in _describe(run, traced, options.schedule):
+                    progress.close()
+                    _echo(line)
+                pace = (time.monotonic() - began) / max(summary.runs - summary.known, 1)
+                progress.status(
+                    runs=f"{summary.runs}/{len(jobs)}",
+                    violations=summary.bad,
+                    left=format_minutes(pace * (len(jobs) - summary.runs)),
+                )
+    except KeyboardInterrupt:
+        interrupted = True
+    progress.close()
+    if interrupted:
+        _echo(f"interrupted after {summary.runs} of {len(jobs)} runs")
+    for line in summary.lines(time.monotonic() - began):
+        _echo(line)
+    return exit_status.of_checks(
+        violated=summary.bad > 0, undecided=bool(summary.undecided), interrupted=interrupted
+    )
+
+
+def _describe(run: Run, traced: bool, schedule: Path | None) -> Iterator[str]:
+    """Yield a run's trace hash if `traced`, and unless it is valid, why and how to reproduce it."""
+    seed, outcome = run.job.seed, run.outcome
+    name = f"seed {seed} ({run.job.profile.name})"
+    if isinstance(outcome, Lost):
+        yield f"{name}: LOST: {outcome.why}"
+    else:
+        if traced:
+            over = "" if outcome.way == "direct" else f", by {outcome.way}"
+            yield f"{name}: trace {outcome.trace}, {outcome.seconds:.1f} virtual seconds{over}"
+        if broken := outcome.broken:
+            yield f"{name}, at {broken.at:.3f} s: {broken.judge}: {broken.text}"
+        elif outcome.undecided:
+            yield f"{name}: {outcome.doubt}"
+        else:
+            return
+    command = command_for(run.job.profile)
+    if schedule is None:
+        yield f"    reproduce: {command} --seeds {seed}"
+        yield f"    explain:   {command} --explain {seed}"
+    else:
+        yield f"    reproduce: {command} --seeds {seed} --schedule {shlex.quote(str(schedule))}"
 
 
 def _echo(line: str) -> None:
     print(line, flush=True)
-
-
-def _write(text: str) -> None:
-    sys.stderr.write(text)
-    sys.stderr.flush()
-
-
-MAX_SEED = (1 << 63) - 1
-MAX_SEEDS = 10_000_000
-
-
-class BadSeeds(ValueError):
-    """Raised for an invalid seed range.
-
-    Args:
-        text: the input.
-        position: 1-based character position of the error.
-        reason: description of the error.
-    """
-
-    def __init__(self, text: str, position: int, reason: str) -> None:
-        super().__init__(f"seeds {text!r}, character {position}: {reason}")
-        self.position = position
-        self.reason = reason
-
-
-def parse_seeds(text: str) -> list[int]:
-    """Parse a range like `1..10,17` into distinct seeds, in order. Raises BadSeeds."""
-    seeds: dict[int, None] = {}
-    position = 1
-    for part in text.split(","):
-        first, dots, last = part.partition("..")
-        low = _number(text, first, position)
-        high = _number(text, last, position + len(first) + 2) if dots else low
-        if high < low:
-            raise BadSeeds(text, position, f"{part} ends before it begins")
-        if high - low >= MAX_SEEDS or len(seeds) + high - low >= MAX_SEEDS:
-            raise BadSeeds(text, position, f"more than {MAX_SEEDS} seeds; split the range")
-        seeds.update(dict.fromkeys(range(low, high + 1)))
-        position += len(part) + 1
-    return list(seeds)
-
-
-def _number(text: str, digits: str, position: int) -> int:
-    if not digits:
-        raise BadSeeds(text, position, "a seed is missing; write 7, 1..200 or 1..10,17")
-    for offset, digit in enumerate(digits):
-        if not (digit.isascii() and digit.isdigit()):
-            raise BadSeeds(text, position + offset, f"{digit!r} is not a digit")
-    number = int(digits) if len(digits) <= 19 else MAX_SEED + 1
-    if number > MAX_SEED:
-        raise BadSeeds(text, position, f"a seed is at most {MAX_SEED}")
-    return number

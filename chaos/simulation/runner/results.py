@@ -7,14 +7,13 @@ schedule) all match.
 from __future__ import annotations
 
 import hashlib
-import os
-import stat
 from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
 
+import chaos
 import raftcoord
 from chaos.history import Unreadable
 from chaos.inputs import reading
@@ -22,8 +21,6 @@ from chaos.simulation.outcome import Outcome, Step
 from chaos.simulation.profiles import Profile, replace
 
 _HEX = 16
-_CHAOS = ("history.py", "checkers", "simulation", "workloads")
-"""The parts of `chaos` that affect a run."""
 _BEGIN = b'{"line":"run",'
 
 
@@ -36,11 +33,11 @@ class Saved(Struct, frozen=True, forbid_unknown_fields=True, tag="run", tag_fiel
 
 
 def code_hash() -> str:
-    """Hash all sources that affect a run."""
+    """Hash the sources of the product and of the chaos tools."""
     digest = hashlib.sha256()
-    product, chaos = Path(raftcoord.__file__).parent, Path(__file__).parents[2]
-    for root in (product, *(chaos / name for name in _CHAOS)):
-        for file in sorted(root.rglob("*.py")) if root.is_dir() else [root]:
+    for package in (raftcoord, chaos):
+        root = Path(package.__path__[0])
+        for file in sorted(root.rglob("*.py")):
             digest.update(f"{file.relative_to(root.parent).as_posix()}\0".encode())
             digest.update(hashlib.sha256(file.read_bytes()).digest())
     return digest.hexdigest()[:_HEX]
@@ -53,45 +50,35 @@ def kind_hash(profile: Profile, steps: Sequence[Step] | None) -> str:
 
 
 class Results:
-    """An append-only results file. If `file` is None, nothing is stored.
+    """An append-only results file, which is created if it is missing.
 
     Raises CannotRead if the file cannot be opened, and Unreadable for an invalid line.
     """
 
-    def __init__(self, file: Path | None) -> None:
-        self._code = code_hash() if file is not None else ""
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._code = code_hash()
         self._known: dict[tuple[str, int], Outcome] = {}
-        self._fd: int | None = None
-        if file is not None:
-            with reading(file):
-                self._open(file)
-
-    def _open(self, file: Path) -> None:
-        self._fd = os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
-        try:
-            if not stat.S_ISREG(os.fstat(self._fd).st_mode):
+        with reading(file):
+            if file.exists() and not file.is_file() and not file.is_dir():
                 raise Unreadable(str(file), 1, "not a regular file")
-            self._read(file, self._fd)
-        except BaseException:
-            self.close()
-            raise
+            self._read()
 
-    def _read(self, file: Path, fd: int) -> None:
+    def _read(self) -> None:
         decoder = msgspec.json.Decoder(Saved)
-        whole = 0
-        with file.open("rb") as stream:
+        with self._file.open("a+b") as stream:
+            stream.seek(0)
             for number, line in enumerate(stream, 1):
                 begun = line.startswith(_BEGIN) or _BEGIN.startswith(line)
                 if begun and not line.endswith(b"\n"):
                     # The writer was killed mid-line; that run will be repeated.
-                    os.ftruncate(fd, whole)
+                    stream.truncate(stream.tell() - len(line))
                     return
-                whole += len(line)
                 try:
                     saved = decoder.decode(line)
                 except (msgspec.DecodeError, UnicodeDecodeError) as error:
                     reason = f"not a simulation result ({error})"
-                    raise Unreadable(str(file), number, reason) from error
+                    raise Unreadable(str(self._file), number, reason) from error
                 if saved.code == self._code:
                     self._known[saved.kind, saved.outcome.seed] = saved.outcome
 
@@ -101,12 +88,6 @@ class Results:
 
     def add(self, kind: str, outcome: Outcome) -> None:
         """Append a run. Raises OSError."""
-        if self._fd is not None:
-            kept = outcome if outcome.broken is not None else replace(outcome, steps=())
-            line = msgspec.json.encode(Saved(self._code, kind, kept)) + b"\n"
-            os.write(self._fd, line)
-
-    def close(self) -> None:
-        if self._fd is not None:
-            os.close(self._fd)
-            self._fd = None
+        kept = outcome if outcome.broken is not None else replace(outcome, steps=())
+        with self._file.open("ab") as stream:
+            stream.write(msgspec.json.encode(Saved(self._code, kind, kept)) + b"\n")

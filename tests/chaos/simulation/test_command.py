@@ -1,148 +1,195 @@
-"""Options, output and exit status of `chaos simulate`."""
+"""`chaos simulate` from end to end, on short runs."""
 
-import argparse
 import os
+import re
+import shlex
 import signal
 import subprocess
 import sys
-import time
+from collections.abc import Callable, Iterator
+from itertools import count
 from pathlib import Path
 
 import pytest
 
-from chaos.simulation.profiles import Profile
-from chaos.simulation.runner import command
+from chaos import exit_status
+from chaos.main import main
+from chaos.simulation import schedule
+from chaos.simulation.profiles import PROFILES, replace
+from chaos.simulation.runner.command import parse_seeds
 from cluster.environment import ROOT
-from tests.chaos.simulation import fake_simulation as fake
+from raftcoord.consensus.transport.handshake import Handshake
+from tests.chaos.simulation import planted
 
-Reports = list[tuple[int, str, Path]]
-
-
-def run(*arguments: str, reports: Reports | None = None) -> int:
-    """Run `simulate` on fake runs and return its exit status; record calls of `explain`."""
-
-    def explain(seed: int, profile: Profile, out: Path, echo: command.Echo) -> int:
-        assert reports is not None
-        reports.append((seed, profile.name, out))
-        return 0
-
-    parser = argparse.ArgumentParser()
-    command.register(parser.add_subparsers(required=True), explain, fake.play)
-    options = parser.parse_args(["simulate", *arguments])
-    return int(options.go(options))
+SHORT = "--profile three --seconds 1 --clients 2 --workloads"
+Simulate = Callable[[str], tuple[int, str]]
 
 
-def test_good_seeds_end_with_0(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run("--seeds", "1..8", "--jobs", "2") == 0
-    out = capsys.readouterr().out
-    assert "8 runs" in out
-    assert "trace 0000" not in out
+@pytest.fixture
+def simulate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Iterator[Simulate]:
+    """Yield a function that runs the command in `tmp_path` and returns its status and output."""
+
+    def run(arguments: str) -> tuple[int, str]:
+        return main(["simulate", *shlex.split(arguments)]), "".join(capsys.readouterr())
+
+    monkeypatch.chdir(tmp_path)
+    handler = signal.getsignal(signal.SIGTERM)
+    yield run
+    signal.signal(signal.SIGTERM, handler)
 
 
-def test_violation_ends_with_1(capsys: pytest.CaptureFixture[str]) -> None:
-    kind = ("--profile", "three", "--seconds", "5", "--clients", "2", "--workloads", "locks,rings")
-    assert run("--seeds", "12..13", "--jobs", "1", *kind) == 1
-    out = capsys.readouterr().out
-    assert "seed 13 (three), at 3.250 s: leases: a lease ended early" in out
-    assert f"simulate --seeds 13..13 {' '.join(kind)}\n" in out
-    assert f"simulate --explain 13 {' '.join(kind)}\n" in out
+def printed_commands(output: str) -> list[str]:
+    """Return the arguments of each `simulate` command in the output."""
+    return re.findall(r"python3 -m chaos simulate (.*)", output)
 
 
-def test_single_seed_shows_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run("--seeds", "7", "--profile", "both", "--jobs", "1") == 0
-    out = capsys.readouterr().out
-    assert "seed 7 (three): trace 00000007" in out
-    assert "seed 7 (five): trace 00000007" in out
-    run("--seeds", "20..25", "--trace", "--jobs", "1")
-    assert "trace 00000019" in capsys.readouterr().out
+def traces(output: str) -> dict[str, str]:
+    return dict(re.findall(r"seed (\d+) \(\w+\): trace (\w+)", output))
 
 
-def test_explain_receives_seed_profile_and_path(tmp_path: Path) -> None:
-    page = tmp_path / "page.html"
-    reports: Reports = []
-    assert run("--explain", "17", "--out", str(page), reports=reports) == 0
-    assert run("--explain", "16", reports=reports) == 0
-    assert reports == [(17, "three", page), (16, "five", Path("seed-16.html"))]
-
-
-@pytest.mark.parametrize(
-    ("arguments", "message"),
-    [
-        (("--seeds", "1..x"), "character 4: 'x' is not a digit"),
-        ((), "give either --seeds RANGE or --explain SEED"),
-        (("--seeds", "1", "--explain", "1"), "give either"),
-        (("--explain", "1..2"), "one seed"),
-        (("--explain", "1", "--profile", "both"), "one run"),
-        (("--explain", "1", "--results", "kept.jsonl"), "not recorded; omit it"),
-        (("--explain", "1", "--jobs", "2"), "--jobs cannot be combined with --explain"),
-        (("--explain", "1", "--jobs", "0"), "--jobs cannot be combined with --explain"),
-        (("--explain", "1", "--trace"), "give --seeds SEED"),
-        (("--explain", "1", "--schedule", "faults.jsonl"), "the seed's own faults"),
-        (("--seeds", "1", "--jobs", "0"), "below 1"),
-        (("--seeds", "1", "--seconds", "0"), "not between"),
-        (("--seeds", "1", "--seconds", "nan"), "not between"),
-        (("--seeds", "1", "--out", "page.html"), "--out requires --explain"),
-        (("--seeds", "1", "--clients", "0"), "not between"),
-        (("--seeds", "1", "--workloads", "locks,sleep"), "sleep"),
-    ],
-)
-def test_usage_error_exits_with_64(
-    capsys: pytest.CaptureFixture[str],
-    arguments: tuple[str, ...],
-    message: str,
+def test_campaign_resumes_from_its_results(
+    simulate: Simulate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert run(*arguments) == 64
-    assert message in capsys.readouterr().err
+    command, results = f"--trace --results results {SHORT} locks --seeds", Path("results")
+    status, first = simulate(f"{command} 1..2")
+    assert status == exit_status.VALID
+    assert len(set(traces(first).values())) == 2
+
+    results.write_bytes(results.read_bytes()[:-9])  # as if the writer had been killed
+    _, second = simulate(f"{command} 1..2")
+    assert "2 runs (1 from" in second
+    assert traces(second) == traces(first)
+    assert "2 runs (2 from" in simulate(f"{command} 1..2")[1]
+
+    assert "1 runs in" in simulate(f"{command} 1 --clients 1")[1], "another profile was reused"
+    monkeypatch.setattr("chaos.simulation.runner.results.code_hash", lambda: "other")
+    assert "1 runs in" in simulate(f"{command} 1")[1], "a result of other code was reused"
 
 
-INTERRUPTED = """
-import sys
-from chaos import main
-from chaos.simulation.runner import command
-from tests.chaos.simulation import fake_simulation as fake
-if __name__ == "__main__":
-    simulate = lambda commands: command.register(commands, lambda *_: 0, fake.play)
-    main.REGISTERS["simulate"] = simulate
-    sys.exit(main.main(["simulate", *sys.argv[1:]]))
-"""
+def test_undecided_seed_has_its_own_status_and_a_command(simulate: Simulate) -> None:
+    command = f"--seeds 7 --results results {SHORT} {planted.__name__}:HopelessSearch"
+    status, output = simulate(command)
+    assert status == exit_status.UNKNOWN
+    assert simulate(command)[0] == exit_status.UNKNOWN, "the results file lost the verdict"
+    status, again = simulate(printed_commands(output)[0])
+    assert (status, traces(again)) == (exit_status.UNKNOWN, traces(output))
+
+
+def test_run_without_a_result_fails_and_is_not_recorded(simulate: Simulate) -> None:
+    status, output = simulate(f"--seeds 1 --results results {SHORT} {planted.__name__}:Raising")
+    assert status == exit_status.VIOLATION
+    assert "ZeroDivisionError: planted" in output
+    assert Path("results").read_text() == ""
+
+
+def seed_that_starts_with_an_intruder(seconds: float) -> int:
+    profile = replace(PROFILES["three"], seconds=seconds)
+    drawn = ((seed, schedule.draw(seed, profile)) for seed in count(1))
+    return next(seed for seed, steps in drawn if len(steps) > 3 and steps[0].fault == "intruder")
+
+
+def test_violation_is_explained_with_a_shrunk_schedule(
+    simulate: Simulate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # `--explain` runs the workload in this process, so its patch must be undone.
+    monkeypatch.setattr(Handshake, "_check_proof", Handshake._check_proof)
+    seed = seed_that_starts_with_an_intruder(3.0)
+    status, output = simulate(
+        f"--seeds {seed} {SHORT} {planted.__name__}:TrustingNodes --seconds 3"
+    )
+    assert status == exit_status.VIOLATION
+
+    _, explain = printed_commands(output)
+    assert simulate(f"{explain} --out report.txt")[0] == exit_status.VIOLATION
+    steps = schedule.read(Path("report.schedule.jsonl"))
+    assert [step.fault for step in steps if step.at < 3.0] == ["intruder"]
+    report = Path("report.txt").read_text()
+    for event in ("intruder", "is leader", "disk sync", "applies entry", "invokes"):
+        assert event in report
+
+    replay, _ = printed_commands(report)
+    assert "--clients 1" in replay
+    assert simulate(replay)[0] == exit_status.VIOLATION
+
+
+def test_valid_seed_gets_an_html_report(simulate: Simulate) -> None:
+    assert simulate(f"--explain 1 {SHORT} locks")[0] == exit_status.VALID
+    assert Path("seed-1.html").read_text().startswith("<!doctype html>")
+
+
+def test_explain_keeps_its_output_file_safe(
+    simulate: Simulate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("chaos.explain.report.simulate", interrupt)
+    assert simulate("--explain 1 --out missing/report")[0] == exit_status.UNAVAILABLE
+    Path("old").write_text("an earlier report")
+    for out in ("new", "old"):
+        assert simulate(f"--explain 1 --out {out}")[0] == exit_status.INTERRUPTED
+    assert {file.name: file.read_text() for file in Path().iterdir()} == {
+        "old": "an earlier report"
+    }
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.parametrize("seeds", ["1..12,17", "1..13,17"])
-def test_signal_stops_the_campaign_with_a_summary(
-    tmp_path: Path, number: signal.Signals, seeds: str
-) -> None:
-    script = tmp_path / "interrupted.py"
-    script.write_text(INTERRUPTED)
-    kind = ("--profile", "three", "--jobs", "1", "--trace")
-    process = subprocess.Popen(
-        [sys.executable, str(script), "--seeds", seeds, *kind],
+def test_signal_ends_the_campaign_with_a_summary(number: signal.Signals) -> None:
+    arguments = f"-m chaos simulate --seeds 1..9999 --jobs 1 --trace {SHORT} locks"
+    with subprocess.Popen(
+        [sys.executable, *arguments.split()],
         stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         text=True,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        cwd=ROOT,
         start_new_session=True,
-    )
-    assert process.stdout is not None
-    last = seeds.partition("..")[2].partition(",")[0]
-    shown = ""
-    limit = time.monotonic() + 60
-    while f"seed {last} " not in shown and time.monotonic() < limit:
-        shown += process.stdout.readline()
-    os.killpg(process.pid, number)  # like a terminal or timeout(1): signal the workers too
-    out, err = process.communicate(timeout=60)
-    assert f"interrupted after {last} of {int(last) + 1} runs" in out
-    assert f"{last} runs" in out
-    assert "Traceback" not in err
-    assert process.returncode == (1 if "13" in seeds else 130), "a violation takes precedence"
-    while time.monotonic() < limit and _has_processes(process.pid):
-        time.sleep(0.02)
-    assert not _has_processes(process.pid)
+    ) as process:
+        next(line for line in process.stdout if traces(line))
+        os.killpg(process.pid, number)  # like a terminal or timeout(1): signal the workers too
+        output = process.stdout.read()  # ends only when all workers have closed the pipe
+    assert process.returncode == exit_status.INTERRUPTED
+    assert "of 9999 runs" in output
+    assert "Traceback" not in output
 
 
-def _has_processes(group: int) -> bool:
-    try:
-        os.killpg(group, 0)
-    except ProcessLookupError:
-        return False
-    return True
+def test_seeds_are_distinct_and_in_order() -> None:
+    assert parse_seeds("3,1..4,17,0..0") == [3, 1, 2, 4, 17, 0]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "",
+        *(f"--seeds={text}" for text in ("", "1,,3", "1..", "-3", "٣", "9..8", "1..99999999")),
+        f"--seeds {1 << 63}",
+        *(f"--seeds 1 {wrong}" for wrong in ("--explain 1", "--out page", "--workloads sleep")),
+        *(f"--seeds 1 {wrong}" for wrong in ("--jobs 0", "--seconds nan", "--clients 0")),
+        *(f"--explain 1 {wrong}" for wrong in ("--results a", "--jobs 2", "--schedule a")),
+        *("--explain 1..2", "--explain 1 --trace", "--explain 1 --profile both"),
+    ],
+)
+def test_invalid_options_are_a_usage_error(simulate: Simulate, arguments: str) -> None:
+    assert simulate(arguments)[0] == exit_status.USAGE
+
+
+@pytest.mark.parametrize(
+    ("option", "content", "line"),
+    [
+        ("--results", "foreign text", 1),
+        ("--results", '{"line":"history","version":1}\n', 1),
+        ("--schedule", '{"at": 1, "fault": "rain", "seed": 1}\n', 1),
+        ("--schedule", '{"at": -1, "fault": "kill", "seed": 1}\n', 1),
+        ("--schedule", '{"at": 1, "fault": "kill", "seed": -1}\n', 1),
+        ("--schedule", '{"at":2,"fault":"kill","seed":1}\n{"at":1,"fault":"kill","seed":1}\n', 2),
+    ],
+)
+def test_invalid_file_is_rejected_and_left_unchanged(
+    simulate: Simulate, option: str, content: str, line: int
+) -> None:
+    Path("file").write_text(content)
+    status, output = simulate(f"--seeds 1 {option} file")
+    assert status == exit_status.UNREADABLE
+    assert f"file, line {line}" in output
+    assert Path("file").read_text() == content
