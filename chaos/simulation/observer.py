@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -109,26 +110,40 @@ EVENTS = tuple(name for name, value in vars(Observer).items() if callable(value)
 """Names of all event methods."""
 
 
-class Observers(Observer):
-    """Fan-out to several observers, which are called in order."""
+def _raise(error: Exception) -> None:
+    raise error
 
-    def __init__(self, observers: tuple[Observer, ...] = ()) -> None:
+
+class Observers(Observer):
+    """Fan-out to several observers, which are called in order.
+
+    Args:
+        failed: receives the observers' exceptions. Observers are called from inside server code,
+            which must never see or handle them.
+    """
+
+    def __init__(
+        self, observers: Sequence[Observer] = (), failed: Callable[[Exception], None] = _raise
+    ) -> None:
         for name in EVENTS:
             handlers = tuple(
                 getattr(item, name)
                 for item in observers
                 if getattr(type(item), name) is not getattr(Observer, name)
             )
-            setattr(self, name, _all(handlers))
+            if handlers:
+                setattr(self, name, _call_all(handlers, failed))
 
 
-def _all(methods: tuple[Any, ...]) -> Any:
-    if len(methods) == 1:
-        return methods[0]
-
+def _call_all(
+    handlers: tuple[Callable[..., None], ...], failed: Callable[[Exception], None]
+) -> Callable[..., None]:
     def notify(*arguments: Any, **named: Any) -> None:
-        for method in methods:
-            method(*arguments, **named)
+        for handler in handlers:
+            try:
+                handler(*arguments, **named)
+            except Exception as error:  # noqa: BLE001 - passed to `failed`
+                failed(error)
 
     return notify
 

@@ -101,25 +101,15 @@ def _reason(step: Step, before: list[Step]) -> str | None:
 class Nemesis:
     """Injector of a schedule's faults. Step times count from its creation.
 
-    Args:
-        report: called with name and details when a fault starts or ends; by default the world's
-            observers are notified.
-
     Attributes:
         done: fault → number of injections.
         cuts: (source, target) → number of faults that currently cut this direction.
     """
 
-    def __init__(
-        self,
-        world: World,
-        steps: Sequence[Step],
-        report: Callable[[str, str], None] | None = None,
-    ) -> None:
+    def __init__(self, world: World, steps: Sequence[Step]) -> None:
         self.done = Counter[str]()
         self.cuts = Counter[tuple[str, str]]()
         self._world = world
-        self._report = world.note_fault if report is None else report
         self._stopped = False
         self._number = 0
         self._pending_undos: dict[int, Callable[[], object]] = {}
@@ -167,7 +157,3 @@ class Nemesis:
     def _follow_up(self, callback: Callable[..., object], args: tuple[object, ...]) -> None:
         if not self._stopped:
             callback(*args)
-
-    def note(self, name: str, detail: str) -> None:
-        """Report a fault to the observers."""
-        self._report(name, detail)

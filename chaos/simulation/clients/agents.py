@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
-from typing import TYPE_CHECKING
 
 from chaos.history import Invoke, Result
 from chaos.simulation.clients.connections import Connection, DirectConnection, HttpConnection
 from chaos.simulation.clients.library import LibraryClient
 from chaos.simulation.clients.streams import Streams
 from chaos.simulation.profiles import ClientMode
+from chaos.simulation.runtime.loop import VirtualLoop, wake
 from chaos.workloads import WORKLOADS, workload
 from chaos.workloads.driver.caller import Caller, LibraryLock
 from chaos.workloads.driver.requests import Request
@@ -26,9 +26,6 @@ from chaos.workloads.driver.responses import ObservedResult
 from chaos.workloads.locks import Locks, OwnLock
 from chaos.workloads.locks import Native as LibraryWorkload
 from chaos.workloads.workload import Workload
-
-if TYPE_CHECKING:
-    from chaos.simulation.runtime.loop import VirtualLoop
 
 BACK_TO_BACK = 0.5
 """Share of operations that start right after the previous one; later pauses compensate."""
@@ -111,8 +108,8 @@ class SimAgent(Caller):
     def stop(self) -> None:
         """Let the current step finish, skipping its pauses."""
         self.stopping = True
-        if self._sleeping is not None and not self._sleeping.done():
-            self._sleeping.set_result(None)
+        if self._sleeping is not None:
+            wake(self._sleeping)
 
     async def pause(self, seconds: float) -> None:
         await self._sleep_until(self._loop.time() + seconds)
@@ -121,7 +118,7 @@ class SimAgent(Caller):
         if self.stopping:
             return
         sleeping = self._sleeping = self._loop.create_future()
-        timer = self._loop.call_at(until, _wake, sleeping)
+        timer = self._loop.call_at(until, wake, sleeping)
         await sleeping
         timer.cancel()
 
@@ -181,11 +178,6 @@ class SimAgent(Caller):
                 return ObservedResult("never-sent", why=f"no connection: {error}")
             self._connections[node] = connection
         return await connection.send(request, patience)
-
-
-def _wake(sleeping: asyncio.Future[None]) -> None:
-    if not sleeping.done():
-        sleeping.set_result(None)
 
 
 class Clients:

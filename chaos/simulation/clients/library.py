@@ -8,7 +8,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, TypeVar, cast
 
-from chaos.simulation.clients.streams import HOST, Connector
+from chaos.simulation.clients.streams import Connector
+from chaos.simulation.runtime.network import ADDRESS
 from chaos.workloads.driver.caller import REQUEST_TIMEOUT, LibraryLock
 from raftcoord.client.leases import LeaseManager
 from raftcoord.client.locks import fast_path
@@ -35,7 +36,7 @@ class LibraryClient:
     """One instance of the client library. `ports` maps each node to its HTTP port."""
 
     def __init__(self, name: str, ports: Mapping[str, int]) -> None:
-        urls = tuple([f"http://{HOST}:{port}" for port in ports.values()])
+        urls = tuple([f"http://{ADDRESS}:{port}" for port in ports.values()])
         caller = ClusterConnection(urls, REQUEST_TIMEOUT, lambda: Connector(force_close=True))
         book, loop = LockRegistry(), _Loop()
         leases = LeaseManager(loop, caller, {"client": name})

@@ -14,6 +14,7 @@ import msgspec
 from aiohttp.client_proto import ResponseHandler
 
 from chaos.simulation.clients.direct import LISTEN, MANY_REVISIONS
+from chaos.simulation.runtime.network import ADDRESS
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult, parse_response
 from raftcoord.client.transport.stream import NoResponse, Response, Stream
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
 
 _from_json = msgspec.json.Decoder().decode
 _to_json = msgspec.json.Encoder().encode
-HOST = "127.0.0.1"
 
 
 class Connector(aiohttp.BaseConnector):
@@ -108,7 +108,7 @@ class Streams:
                     self._http = aiohttp.ClientSession(
                         connector=Connector(force_close=True), headers=self._headers
                     )
-                url = f"http://{HOST}:{self._ports[node]}"
+                url = f"http://{ADDRESS}:{self._ports[node]}"
                 stream = self._open[node] = await Stream.open(self._http, url)
             return stream
 

@@ -13,6 +13,7 @@ from chaos.simulation.cluster.participants import SECRET, URL, SimSender
 from chaos.simulation.cluster.sizes import Sizes
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.runtime.environment import SimEnvironment
+from chaos.simulation.runtime.network import ADDRESS
 from raftcoord.commands import LEVELS
 from raftcoord.server.config.config import (
     CallbacksConfig,
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
     from raftcoord.machine.machine import Machine
     from raftcoord.server.gateway.gateway import Gateway
 
-ADDRESS = "127.0.0.1"
 PEER_PORT, HTTP_PORT, DIRECT_PORT = 7000, 8000, 9000
 """Base ports, to which the host's number is added."""
 MOVE, MOVES = 20, 40

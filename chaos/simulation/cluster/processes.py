@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any
 
 from chaos.history import SECOND, Fault, Line
 from chaos.simulation.cluster.builds import NEW
@@ -13,7 +12,7 @@ from chaos.simulation.cluster.members import Member
 from chaos.simulation.cluster.membership import MembershipTracker
 from chaos.simulation.cluster.participants import Participants, SimSender
 from chaos.simulation.cluster.probe import Probe
-from chaos.simulation.observer import EVENTS, Observer
+from chaos.simulation.observer import Observer, Observers
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.runtime.loop import CallbackError, VirtualLoop
 from chaos.simulation.violation import Violation
@@ -26,49 +25,6 @@ RESTART_DELAY = 1.0
 FOREVER = float("inf")
 SHUTDOWN_TIMEOUT = 8
 """Seconds allowed for a graceful shutdown, not counting pauses and disk stalls."""
-
-
-class GuardedObservers(Observer):
-    """Fan-out to several observers that intercepts their exceptions.
-
-    Observers are called from inside server code, which must never see or handle their exceptions.
-
-    Args:
-        fail: called with a violation.
-        bug: called with any other exception.
-    """
-
-    def __init__(
-        self,
-        observers: Sequence[Observer],
-        fail: Callable[[Violation], None],
-        bug: Callable[[BaseException], None],
-    ) -> None:
-        for name in EVENTS:
-            handlers = tuple(
-                getattr(item, name)
-                for item in observers
-                if getattr(type(item), name) is not getattr(Observer, name)
-            )
-            if handlers:
-                setattr(self, name, _guarded(handlers, fail, bug))
-
-
-def _guarded(
-    methods: tuple[Callable[..., None], ...],
-    fail: Callable[[Violation], None],
-    bug: Callable[[BaseException], None],
-) -> Callable[..., None]:
-    def guarded(*arguments: Any) -> None:
-        for notify in methods:
-            try:
-                notify(*arguments)
-            except Violation as violation:
-                fail(violation)
-            except Exception as error:  # noqa: BLE001 - re-raised when the run ends
-                bug(error)
-
-    return guarded
 
 
 class Processes:
@@ -110,9 +66,7 @@ class Processes:
         self.members = {m.name: m for m in self.hosts.values() if m.number <= members}
         self.participants = Participants(self.loop, seed)
         self._membership = MembershipTracker(self.hosts)
-        self.observers: Observer = GuardedObservers(
-            (self._membership, *observers), self.fail, self._bug
-        )
+        self.observers = Observers((self._membership, *observers), self._end_run)
         self._expected: list[tuple[str, str, float]] = []
         self._bugs: list[BaseException] = []
         self.loop.on_error = self._raised
@@ -281,17 +235,18 @@ class Processes:
         if self.violation is not None:
             raise self.violation
 
-    def _bug(self, error: BaseException) -> None:
-        """End the run because of a bug in an observer, client or fault."""
-        self._bugs.append(error)
-        self.loop.stop()
+    def _end_run(self, error: BaseException) -> None:
+        """End the run with a violation, or with a bug in an observer, client or fault."""
+        if isinstance(error, Violation):
+            self.fail(error)
+        else:
+            self._bugs.append(error)
+            self.loop.stop()
 
     def _raised(self, error: CallbackError) -> None:
         """Handle an exception from a callback or task."""
-        if isinstance(error.exception, Violation):
-            self.fail(error.exception)
-        elif error.host not in self.hosts:
-            self._bug(error.exception)
+        if isinstance(error.exception, Violation) or error.host not in self.hosts:
+            self._end_run(error.exception)
         else:
             text = f"a callback of {error.host} raised {error.exception!r}\n{error.text}"
             self.fail(Violation("crash", text))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
-from typing import Any
+from unittest.mock import patch
 
 import msgspec
 from msgspec import Struct
@@ -66,31 +66,21 @@ class Sizes(Struct, frozen=True):
         """Patch the server's constants for the duration of the block."""
         stored = bounds.STORED_ANSWERS - pending_commands.WINDOW + self.window
         with (
-            _patched(proposals, "CHECKPOINT", self.checkpoint),
-            _patched(snapshot_transfer, "CHUNK", self.chunk),
-            _patched(bounds, "STORED_ANSWERS", stored),
-            _patched(pending_commands, "WINDOW", self.window),
-            _patched(bounds, "RETENTION", self.retention),
-            _patched(bounds, "TRACKED_BYTES", min(self.tracked, bounds.TRACKED_BYTES)),
-            _patched(bounds, "RESULTS_BYTES", min(self.results, bounds.RESULTS_BYTES)),
-            _patched(bounds, "STEP_RESULTS_BYTES", self.results),
-            _patched(
+            patch.object(proposals, "CHECKPOINT", self.checkpoint),
+            patch.object(snapshot_transfer, "CHUNK", self.chunk),
+            patch.object(bounds, "STORED_ANSWERS", stored),
+            patch.object(pending_commands, "WINDOW", self.window),
+            patch.object(bounds, "RETENTION", self.retention),
+            patch.object(bounds, "TRACKED_BYTES", min(self.tracked, bounds.TRACKED_BYTES)),
+            patch.object(bounds, "RESULTS_BYTES", min(self.results, bounds.RESULTS_BYTES)),
+            patch.object(bounds, "STEP_RESULTS_BYTES", self.results),
+            patch.object(
                 bounds, "MEMORY_LIMITS", bounds.MEMORY_LIMITS | {"transactions": self.tracked}
             ),
-            _patched(bounds, "MEMORY_LIMIT_MIN", 1),
-            _patched(snapshot_format, "FRAME_BYTES", self.chunk),
+            patch.object(bounds, "MEMORY_LIMIT_MIN", 1),
+            patch.object(snapshot_format, "FRAME_BYTES", self.chunk),
         ):
             yield
-
-
-@contextmanager
-def _patched(module: Any, name: str, value: object) -> Iterator[None]:
-    real = getattr(module, name)
-    setattr(module, name, value)
-    try:
-        yield
-    finally:
-        setattr(module, name, real)
 
 
 _CHUNKS = (snapshot_transfer.CHUNK, 512, 2_048)

@@ -111,10 +111,6 @@ class World(Processes):
         self.start(name)
         return True
 
-    def promote(self, name: str) -> bool:
-        """Request a learner's promotion. Return False if there is no running leader."""
-        return self._on_leader(lambda leader: leader.promote(name, lambda _: None))
-
     def remove(self, name: str, may: Callable[[], bool] = lambda: True) -> bool:
         """Remove a member through the leader, then stop its process and delete its data.
 

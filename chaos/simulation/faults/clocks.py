@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
+from chaos.simulation.faults.processes import pause_process
 from chaos.simulation.runtime.environment import SimEnvironment
 
 FAULTS = FaultRegistry()
@@ -17,7 +18,7 @@ def drift(ctx: FaultContext) -> bool:
     return _run_at(ctx, 1.0 + ctx.rng.uniform(-TOLERATED_DRIFT, TOLERATED_DRIFT)) is not None
 
 
-@FAULTS.register_rare(3)
+@FAULTS.register(3, rare=True)
 def wild_clock(ctx: FaultContext) -> bool:
     """Temporarily run one member's clock at half to twice the normal rate."""
     env = _run_at(ctx, ctx.rng.choice((0.5, 0.8, 1.25, 2.0)) * ctx.rng.uniform(0.95, 1.05))
@@ -28,7 +29,7 @@ def wild_clock(ctx: FaultContext) -> bool:
     return True
 
 
-@FAULTS.register_rare(3)
+@FAULTS.register(3, rare=True)
 def leap(ctx: FaultContext) -> bool:
     """Move one member's clock forward, as after a pause of its virtual machine."""
     name = ctx.member()
@@ -42,7 +43,7 @@ def leap(ctx: FaultContext) -> bool:
     return True
 
 
-@FAULTS.register_rare(2)
+@FAULTS.register(2, rare=True)
 def suspend(ctx: FaultContext) -> bool:
     """Suspend one host together with its clock, so that it cannot detect the gap."""
     world, name = ctx.world, ctx.running()
@@ -50,15 +51,14 @@ def suspend(ctx: FaultContext) -> bool:
     if name is None or env is None:
         return False
     world.clocks_honest = False
-    life, rate, seconds = world.hosts[name].life, env.rate, ctx.rng.uniform(0.2, 8.0)
-    world.pause(name)
+    rate, seconds = env.rate, ctx.rng.uniform(0.2, 8.0)
+    resume_process = pause_process(ctx, name)
     env.run_clock_at(0.0)
     ctx.note(f"{name} for {seconds:.2f} s")
 
     def resume() -> None:
         env.run_clock_at(rate)
-        if world.hosts[name].life == life:
-            world.resume(name)
+        resume_process()
 
     ctx.until(seconds, resume)
     return True

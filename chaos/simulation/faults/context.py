@@ -26,9 +26,6 @@ class FaultScheduler(Protocol):
     ) -> None:
         """Schedule a call. If the nemesis stops first, run it then (`at_end`) or drop it."""
 
-    def note(self, name: str, detail: str) -> None:
-        """Report a fault to the observers."""
-
 
 class FaultContext:
     """Context of one step of a schedule.
@@ -59,7 +56,7 @@ class FaultContext:
 
     def note(self, detail: str) -> None:
         """Report the fault's victims and duration to the observers."""
-        self.nemesis.note(self.name, detail)
+        self.world.note_fault(self.name, detail)
 
     # Choosing victims.
 
@@ -100,15 +97,9 @@ class Fault:
 class FaultRegistry(dict[str, Fault]):
     """Registry of faults, keyed by function name."""
 
-    def register(self, weight: int) -> Callable[[Inject], Inject]:
-        """Return a decorator that registers a fault with this weight."""
-        return self._adding(weight, rare=False)
+    def register(self, weight: int, *, rare: bool = False) -> Callable[[Inject], Inject]:
+        """Return a decorator that registers a fault. See `Fault` for the arguments."""
 
-    def register_rare(self, weight: int) -> Callable[[Inject], Inject]:
-        """Return a decorator that registers a rare fault with this weight."""
-        return self._adding(weight, rare=True)
-
-    def _adding(self, weight: int, *, rare: bool) -> Callable[[Inject], Inject]:
         def add(do: Inject) -> Inject:
             name = do.__name__
             self[name] = Fault(name, do, weight, rare)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_lose, restart_damaged
@@ -82,20 +82,25 @@ def _files(disk: SimDisk, folder: str) -> list[tuple[str, int]]:
 
 def record_ranges(disk: SimDisk, *kinds: Kind) -> list[ByteRange]:
     """Return the byte ranges of the valid journal records of these kinds."""
-    ranges: list[ByteRange] = []
-    for path, _ in _files(disk, JOURNAL):
-        number = segments.number_of(path.rpartition("/")[2])
-        data = disk.content(path)
-        found = None if number is None else segments.decode_header(data, number, path)
-        if number is None or found is None:
-            continue
-        header, offset = found
-        if Kind.HEADER in kinds:
-            ranges.append((path, 0, offset))
-        start = records.seed(header.cluster, header.node, number)
-        while (record := records.decode(data, offset, start)) is not None:
-            end = offset + records.OVERHEAD + len(record[1])
-            if record[0] in kinds:
-                ranges.append((path, offset, end))
-            offset = end
-    return ranges
+    return [
+        place
+        for path, _ in _files(disk, JOURNAL)
+        for kind, place in segment_ranges(disk, path)
+        if kind in kinds
+    ]
+
+
+def segment_ranges(disk: SimDisk, path: str) -> Iterator[tuple[int, ByteRange]]:
+    """Yield kind and byte range of a journal segment's header and of its valid records."""
+    number = segments.number_of(path.rpartition("/")[2])
+    data = disk.content(path)
+    found = None if number is None else segments.decode_header(data, number, path)
+    if number is None or found is None:
+        return
+    header, offset = found
+    yield Kind.HEADER, (path, 0, offset)
+    start = records.seed(header.cluster, header.node, number)
+    while (record := records.decode(data, offset, start)) is not None:
+        end = offset + records.OVERHEAD + len(record[1])
+        yield record[0], (path, offset, end)
+        offset = end

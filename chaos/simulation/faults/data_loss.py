@@ -6,6 +6,7 @@ A cluster tolerates losing the data of a minority of its voters, and no more unt
 
 from __future__ import annotations
 
+from collections.abc import Set
 from typing import TYPE_CHECKING
 
 from chaos.simulation.faults.context import FaultContext
@@ -15,6 +16,9 @@ if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
     from chaos.simulation.cluster.world import World
     from raftcoord.consensus.storage.journal import Journal
+
+MIN_VOTERS = 3
+"""Minimum number of voters that must remain after a removal."""
 
 
 def may_lose(world: World, victim: str) -> bool:
@@ -49,14 +53,15 @@ def _has_healed(log: Journal) -> bool:
 
 
 def may_leave(world: World, victim: str) -> bool:
-    """Return whether a running majority with intact data remains without `victim`."""
+    """Return whether `victim` is a voter without which the cluster can run."""
     known = world.configuration()
-    if known is None or victim not in known.voters or len(known.voters) <= 3:
-        return False
-    rest = [name for name in known.voters if name != victim]
-    alive = world.alive()
-    healthy = [name for name in rest if name in alive and _is_intact(world.hosts[name])]
-    return len(healthy) * 2 > len(rest)
+    return known is not None and victim in known.voters and can_run(world, known.voters - {victim})
+
+
+def can_run(world: World, voters: Set[str]) -> bool:
+    """Return whether there are enough voters, and a majority of them runs with intact data."""
+    healthy = [name for name in world.alive() if name in voters and _is_intact(world.hosts[name])]
+    return len(voters) >= MIN_VOTERS and len(healthy) * 2 > len(voters)
 
 
 def restart_damaged(ctx: FaultContext, name: str, seconds: float) -> None:

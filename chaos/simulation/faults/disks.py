@@ -43,12 +43,8 @@ def stalled_disk(ctx: FaultContext) -> bool:
 def full_disk(ctx: FaultContext) -> bool:
     """Temporarily leave little or no free space on one disk."""
     name = ctx.member()
-    disk = ctx.world.hosts[name].disk
     seconds = ctx.rng.uniform(0.5, 6.0)
-    room = ctx.rng.choice((0, 0, 1 << 12, 1 << 15))
-    disk.capacity = disk.used() + room
-    ctx.note(f"{name} for {seconds:.2f} s, {room} bytes left")
-    ctx.until(seconds, setattr, disk, "capacity", None)
+    _fill(ctx, [name], seconds, room=ctx.rng.choice((0, 0, 1 << 12, 1 << 15)))
     return True
 
 
@@ -58,10 +54,7 @@ def full_disk_of_leader(ctx: FaultContext) -> bool:
     name = ctx.world.leader()
     if name is None:
         return False
-    disk, seconds = ctx.world.hosts[name].disk, ctx.rng.uniform(4.0, 8.0)
-    disk.capacity = disk.used()
-    ctx.note(f"{name} for {seconds:.2f} s")
-    ctx.until(seconds, setattr, disk, "capacity", None)
+    _fill(ctx, [name], ctx.rng.uniform(4.0, 8.0))
     return True
 
 
@@ -70,13 +63,16 @@ def full_disk_of_majority(ctx: FaultContext) -> bool:
     """Fill a majority of the disks: nothing commits, but the leader keeps its role."""
     names = sorted(ctx.world.members)
     full = ctx.rng.sample(names, len(names) // 2 + 1)
-    seconds = ctx.rng.uniform(1.0, 6.0)
-    for name in full:
-        disk = ctx.world.hosts[name].disk
-        disk.capacity = disk.used()
-        ctx.until(seconds, setattr, disk, "capacity", None)
-    ctx.note(f"{' '.join(full)} for {seconds:.2f} s")
+    _fill(ctx, full, ctx.rng.uniform(1.0, 6.0))
     return True
+
+
+def _fill(ctx: FaultContext, names: list[str], seconds: float, room: int = 0) -> None:
+    for name in names:
+        disk = ctx.world.hosts[name].disk
+        disk.capacity = disk.used() + room
+        ctx.until(seconds, setattr, disk, "capacity", None)
+    ctx.note(f"{' '.join(names)} for {seconds:.2f} s, {room} bytes left")
 
 
 @FAULTS.register(2)

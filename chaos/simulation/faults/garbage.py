@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from random import Random
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
+from chaos.simulation.faults.processes import pause_process
+from chaos.simulation.runtime.network import ADDRESS
 from raftcoord.consensus.transport.handshake import Hello, Identity
 
 FAULTS = FaultRegistry()
@@ -127,15 +129,16 @@ def garbage(ctx: FaultContext) -> bool:
             pieces = _split(Random(rng.random()), data)
             stays, pause = rng.random() < 0.5, rng.choice((0.0, 0.01, 0.5))
             stranger = GarbageSender(Random(rng.random()), pieces, pause=pause, stays=stays)
-            world.loop.create_task(_connect(stranger, port))
+            world.loop.create_task(connect(stranger, port))
     ctx.note(f"{target}, port {port}, {calls} times {kind}, for {seconds:.2f} s")
     ctx.until(seconds, world.loop.kill, HOST)
     return True
 
 
-async def _connect(stranger: GarbageSender, port: int) -> None:
+async def connect(sender: asyncio.Protocol, port: int) -> None:
+    """Connect the protocol to a port, if a process listens there."""
     try:
-        await asyncio.get_running_loop().create_connection(lambda: stranger, "127.0.0.1", port)
+        await asyncio.get_running_loop().create_connection(lambda: sender, ADDRESS, port)
     except OSError:
         return  # the target is down
 
@@ -179,13 +182,7 @@ def late_bytes(ctx: FaultContext) -> bool:
             net.abandon(end)
         if paused and b in world.alive():
             # When the receiver resumes, both old and new bytes are waiting.
-            life = world.hosts[b].life
-            world.pause(b)
-            ctx.until(late + 0.1, resume, life)
-
-    def resume(life: int) -> None:
-        if world.hosts[b].life == life:
-            world.resume(b)
+            ctx.until(late + 0.1, pause_process(ctx, b))
 
     def arrive() -> None:
         for end in ends:

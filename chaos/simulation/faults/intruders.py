@@ -8,7 +8,7 @@ from random import Random
 from typing import Any
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
-from chaos.simulation.faults.garbage import HOST
+from chaos.simulation.faults.garbage import HOST, connect
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import REGULAR
 from raftcoord.consensus.transport.frames import FrameWriter
@@ -79,7 +79,7 @@ def intruder(ctx: FaultContext) -> bool:
     known, node = world.hosts[name].node, world.hosts[target].node
     if node is None:
         return False
-    port = int(world.hosts[target].addresses[0].rpartition(":")[2])
+    port = world.hosts[target].peer_port
     incarnation, boot = (0, 1) if known is None else (known.incarnation, known.core.log.boot)
     me = Identity(node.settings.cluster, name, incarnation, boot + rng.randrange(2))
     term = node.core.term + rng.choice(_TERMS_AHEAD)
@@ -88,17 +88,10 @@ def intruder(ctx: FaultContext) -> bool:
         for _ in range(calls):
             hello = Hello.of(me, target, rng.randbytes(16)).pack()
             caller = Intruder(Random(rng.random()), hello, _frames(rng, term, node.core))
-            world.loop.create_task(_connect(caller, port))
+            world.loop.create_task(connect(caller, port))
     ctx.note(f"{target}, {calls} times as {name}, of term {term}, for {seconds:.2f} s")
     ctx.until(seconds, world.loop.kill, HOST)
     return True
-
-
-async def _connect(caller: Intruder, port: int) -> None:
-    try:
-        await asyncio.get_running_loop().create_connection(lambda: caller, "127.0.0.1", port)
-    except OSError:
-        return  # the target is down
 
 
 def _frames(rng: Random, term: int, core: Any) -> bytes:

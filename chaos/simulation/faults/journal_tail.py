@@ -8,12 +8,12 @@ has committed.
 from __future__ import annotations
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
-from chaos.simulation.faults.corruption import JOURNAL, ByteRange
+from chaos.simulation.faults.corruption import JOURNAL, ByteRange, segment_ranges
 from chaos.simulation.faults.data_loss import may_lose, restart_damaged
-from chaos.simulation.faults.links import cut
+from chaos.simulation.faults.links import cut_off
 from chaos.simulation.faults.processes import restart_after
 from chaos.simulation.runtime.disk import SimDisk
-from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage import segments
 from raftcoord.consensus.storage.records import Kind
 
 FAULTS = FaultRegistry()
@@ -81,7 +81,7 @@ class _NeededTail:
         """Partition the leader so that it reaches only a bare majority."""
         ctx, without = self._ctx, self._others[1:][: len(self._others) // 2]
         time = ctx.world.loop.time()
-        self._cut(without, self._until - time + self._away)
+        cut_off(ctx, self._leader, without, self._until - time + self._away)
         if self._at_begin:
             self._wait()
         else:
@@ -127,21 +127,13 @@ class _NeededTail:
             self._ctx.world.kill(self._leader)
             restart_after(self._ctx, self._leader, self._away)
         else:
-            self._cut(self._others, self._away)
+            cut_off(self._ctx, self._leader, self._others, self._away)
 
     def _again(self) -> None:
         world = self._ctx.world
         if self._member.disk is self._disk and self.victim in world.alive():
             world.kill(self.victim, power=self._ctx.rng.random() < 0.5)
             restart_after(self._ctx, self.victim, 0.05)
-
-    def _cut(self, names: list[str], seconds: float) -> None:
-        leader = self._leader
-        cut(
-            self._ctx,
-            [direction for name in names for direction in ((leader, name), (name, leader))],
-            seconds,
-        )
 
 
 def tail_ranges(disk: SimDisk) -> list[ByteRange]:
@@ -155,17 +147,13 @@ def tail_ranges(disk: SimDisk) -> list[ByteRange]:
     found = segments.decode_header(data, number, path)
     if found is None:
         return []
-    header, offset = found
-    begun = disk.exists(f"{JOURNAL}/{segments.name(header.previous)}")
-    ranges = [(path, 0, offset)] if begun else []
-    start = records.seed(header.cluster, header.node, number)
-    while (record := records.decode(data, offset, start)) is not None:
-        end = offset + records.OVERHEAD + len(record[1])
-        if record[0] == Kind.SYNCED:
+    has_previous = disk.exists(f"{JOURNAL}/{segments.name(found[0].previous)}")
+    ranges: list[ByteRange] = []
+    for kind, place in segment_ranges(disk, path):
+        if kind == Kind.SYNCED:
             ranges.clear()
-        else:
-            ranges.append((path, offset, end))
-        offset = end
+        elif kind != Kind.HEADER or has_previous:
+            ranges.append(place)
     return ranges
 
 

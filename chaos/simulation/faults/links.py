@@ -6,11 +6,9 @@ from collections.abc import Callable
 from itertools import permutations
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
+from chaos.simulation.runtime.links import Direction
 
 FAULTS = FaultRegistry()
-
-Direction = tuple[str, str]
-"""Source and target host."""
 
 
 def cut(ctx: FaultContext, directions: list[Direction], seconds: float) -> None:
@@ -31,6 +29,11 @@ def cut(ctx: FaultContext, directions: list[Direction], seconds: float) -> None:
 
     ctx.note(", ".join(f"{a} > {b}" for a, b in directions) + f" for {seconds:.2f} s")
     ctx.until(seconds, heal)
+
+
+def cut_off(ctx: FaultContext, name: str, others: list[str], seconds: float) -> None:
+    """Block both directions between one member and the others for `seconds`."""
+    cut(ctx, [direction for other in others for direction in _both(name, other)], seconds)
 
 
 def _seconds(ctx: FaultContext) -> float:

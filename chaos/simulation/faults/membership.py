@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
-from chaos.simulation.faults.data_loss import may_leave
-from chaos.simulation.faults.links import cut
+from chaos.simulation.faults.data_loss import can_run, may_leave
+from chaos.simulation.faults.links import cut_off
 from chaos.simulation.faults.processes import crash
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.rules.membership import Member
@@ -20,12 +20,9 @@ from raftcoord.consensus.rules.membership import Member
 if TYPE_CHECKING:
     from raftcoord.consensus.node import Node
     from raftcoord.consensus.raft.pending import Outcome
-    from raftcoord.consensus.rules.membership import Configuration
 
 FAULTS = FaultRegistry()
 
-_MIN_VOTERS = 3
-"""Minimum number of voters that must remain."""
 _ELECTION_WAIT = 2.0
 """Seconds to wait for a new leader."""
 _SLOW_POLL, _FAST_POLL = 0.003, 0.0003
@@ -76,7 +73,7 @@ class _Changes:
             *(
                 partial(node.remove, name, _ignore)
                 for name in self._leaving
-                if self._may_remove(known, name)
+                if can_run(self._ctx.world, known.without(name).voters)
             ),
             partial(node.remove, "nobody", _ignore),
             partial(node.add_learner, "nobody", Member("nowhere", "nowhere"), _ignore),
@@ -87,20 +84,6 @@ class _Changes:
         self._ctx.rng.shuffle(changes)
         for change in changes:
             change()
-
-    def _may_remove(self, known: Configuration, name: str) -> bool:
-        """Return whether a healthy majority would remain without this member."""
-        hosts, alive = self._ctx.world.hosts, self._ctx.world.alive()
-        left = known.without(name).voters
-        healthy = [
-            host
-            for host in (hosts[voter] for voter in left if voter in alive)
-            if host.node is not None
-            and not host.damaged
-            and host.node.core.is_voter()
-            and not host.node.core.log.tail_cut
-        ]
-        return len(left) >= _MIN_VOTERS and len(healthy) * 2 > len(left)
 
 
 def _ignore(outcome: Outcome) -> None:
@@ -139,10 +122,7 @@ def changes_at_first(ctx: FaultContext) -> bool:
     elif how == "kill":
         crash(ctx, leader, power=False, down=rng.uniform(0.05, 1.5))
     else:
-        directions = [
-            direction for other in others for direction in ((leader, other), (other, leader))
-        ]
-        cut(ctx, directions, rng.uniform(0.5, 3.0))
+        cut_off(ctx, leader, others, rng.uniform(0.5, 3.0))
         changes.request()
     end = world.loop.time() + _ELECTION_WAIT
 

@@ -7,7 +7,7 @@ from functools import partial
 from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_leave
-from chaos.simulation.faults.processes import restart_after
+from chaos.simulation.faults.processes import restart, restart_after
 from raftcoord.commands import Levels, SetBudget
 from raftcoord.machine.budget import MEMORY, NAMES
 
@@ -137,14 +137,8 @@ def _switch_build(ctx: FaultContext, name: str, levels: Levels) -> bool:
         return False
     down = rng.uniform(0.05, 1.0)
     ctx.note(f"{name} to level {levels.highest}")
-
-    def again() -> None:
-        restart_after(ctx, name, down)
-
     world.hosts[name].levels = levels
-    if rng.random() >= _GRACEFUL_SHARE or not world.stop(name, again):
-        world.kill(name)
-        again()
+    restart(ctx, name, down, graceful=rng.random() < _GRACEFUL_SHARE)
     return True
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
@@ -19,6 +20,27 @@ _MAX_OPERATIONS = 20
 def restart_after(ctx: FaultContext, name: str, seconds: float) -> None:
     """Restart the member after `seconds`, unless it is running by then."""
     ctx.until(seconds, ctx.world.start_again, name)
+
+
+def restart(ctx: FaultContext, name: str, down: float, *, graceful: bool) -> None:
+    """End a process, with SIGTERM if `graceful` and possible, and start it `down` seconds later."""
+    start = partial(restart_after, ctx, name, down)
+    if not graceful or not ctx.world.stop(name, start):
+        ctx.world.kill(name)
+        start()
+
+
+def pause_process(ctx: FaultContext, name: str) -> Callable[[], None]:
+    """Pause a process. Return a function that resumes it, but none of its successors."""
+    member = ctx.world.hosts[name]
+    life = member.life
+    ctx.world.pause(name)
+
+    def resume() -> None:
+        if member.life == life:
+            ctx.world.resume(name)
+
+    return resume
 
 
 def crash(ctx: FaultContext, name: str, *, power: bool, down: float | None = None) -> bool:
@@ -183,18 +205,10 @@ def pause_for_long(ctx: FaultContext) -> bool:
 
 
 def _pause(ctx: FaultContext, name: str | None, seconds: float) -> bool:
-    world = ctx.world
-    if name is None or name not in world.alive():
+    if name is None or name not in ctx.world.alive():
         return False
-    life = world.hosts[name].life
-    world.pause(name)
+    ctx.until(seconds, pause_process(ctx, name))
     ctx.note(f"{name} for {seconds:.2f} s")
-
-    def resume() -> None:
-        if world.hosts[name].life == life:
-            world.resume(name)
-
-    ctx.until(seconds, resume)
     return True
 
 
@@ -212,10 +226,7 @@ def rolling_restart(ctx: FaultContext) -> bool:
             ctx.after(0.1, turn, left)
             return
         if left[0] in world.members:
-            down = ctx.rng.uniform(0.01, 0.3)
-            if not graceful or not world.stop(left[0], partial(restart_after, ctx, left[0], down)):
-                world.kill(left[0])
-                restart_after(ctx, left[0], down)
+            restart(ctx, left[0], ctx.rng.uniform(0.01, 0.3), graceful=graceful)
         if left[1:]:
             ctx.after(pause, turn, left[1:])
 

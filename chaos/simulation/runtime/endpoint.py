@@ -13,7 +13,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Protocol, cast
 
-from chaos.simulation.runtime.hosts import Host, Scheduler
+from chaos.simulation.runtime.hosts import Host
+from chaos.simulation.runtime.timeline import Timeline
 
 WINDOW = 256 << 10
 _HIGH, _LOW = 64 << 10, 16 << 10
@@ -61,7 +62,7 @@ class Endpoint(asyncio.Transport):
 
     def __init__(
         self,
-        loop: Scheduler,
+        loop: Timeline,
         wire: Wire,
         host: Host,
         context: contextvars.Context,

@@ -1,11 +1,9 @@
-"""Simulated hosts, and the scheduler interface that the network uses."""
+"""Simulated hosts."""
 
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Callable
-from random import Random
-from typing import Any, Protocol
+from typing import Any
 from weakref import WeakSet
 
 
@@ -33,21 +31,3 @@ class Host:
 
 CURRENT: contextvars.ContextVar[Host | None] = contextvars.ContextVar("host", default=None)
 """The host that is currently running. Callbacks, timers and tasks inherit it."""
-
-
-class Scheduler(Protocol):
-    """The part of the event loop that the network uses."""
-
-    rng: Random
-    now: float
-
-    def time(self) -> float:
-        """Return the virtual time in seconds."""
-
-    def later(self, when: float, event: Callable[..., object], *args: Any) -> None:
-        """Schedule a network event, which runs regardless of the hosts' state."""
-
-    def on_host(
-        self, context: contextvars.Context, callback: Callable[..., object], *args: Any
-    ) -> None:
-        """Schedule a callback on the context's host; it waits while the host is paused."""

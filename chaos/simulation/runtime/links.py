@@ -8,7 +8,7 @@ import errno
 from random import Random
 
 from chaos.simulation.runtime.endpoint import FIN, Endpoint, reset_error
-from chaos.simulation.runtime.hosts import Scheduler
+from chaos.simulation.runtime.timeline import Timeline
 
 RETRANSMIT_TIMEOUT = 0.2
 """Retransmission timeout in seconds (RFC 6298 with Linux's minimum RTO)."""
@@ -24,42 +24,28 @@ class Links:
         latency: minimum and maximum seconds per segment.
         tcp_timeout: seconds after which a partition breaks the connections across it.
         loss: probability that a segment is lost and retransmitted.
+        loss_reset: probability that a segment breaks its connection instead of arriving.
         lockstep: hosts with constant latency, so that requests sent together arrive together.
     """
 
-    def __init__(self, loop: Scheduler, latency: tuple[float, float], tcp_timeout: float) -> None:
+    def __init__(self, loop: Timeline, latency: tuple[float, float], tcp_timeout: float) -> None:
         self.latency = latency
         self.tcp_timeout = tcp_timeout
         self.loss = 0.0
+        self.loss_reset = 0.0
         self.lockstep: set[str] = set()
         self._loop = loop
-        self._loss_reset = 0.0
         self._endpoints: dict[Endpoint, None] = {}
         self._cuts: dict[Direction, float] = {}
         self._slow: dict[Direction, float] = {}
         self._narrow: dict[Direction, float] = {}
         self._damage: dict[Direction, Random] = {}
-        self._faulty = False
 
     @property
     def is_healthy(self) -> bool:
         """Whether no link fault is active."""
-        faulty = self._faulty or self._slow or self.loss
-        return not faulty and not any(end.is_late or end.held for end in self._endpoints)
-
-    @property
-    def loss_reset(self) -> float:
-        """Probability that a segment breaks its connection instead of arriving."""
-        return self._loss_reset
-
-    @loss_reset.setter
-    def loss_reset(self, probability: float) -> None:
-        self._loss_reset = probability
-        self._update_faulty()
-
-    def _update_faulty(self) -> None:
-        """Cache whether any active fault needs the slow delivery path."""
-        self._faulty = bool(self._cuts or self._loss_reset or self._narrow or self._damage)
+        faults = (self._cuts, self._slow, self._narrow, self._damage, self.loss, self.loss_reset)
+        return not any(faults) and not any(end.is_late or end.held for end in self._endpoints)
 
     # Partitions.
 
@@ -68,7 +54,6 @@ class Links:
         now = self._loop.time()
         for direction in ((a, b), (b, a)) if both else ((a, b),):
             self._cuts.setdefault(direction, now)
-        self._update_faulty()
         for endpoint in self._between(a, b):
             wait = self.tcp_timeout * (1 + 0.2 * self._loop.rng.random())
             self._loop.later(now + wait, self._time_out, endpoint, now)
@@ -79,7 +64,6 @@ class Links:
         since = [self._cuts.pop(direction) for direction in directions if direction in self._cuts]
         if not since:
             return
-        self._update_faulty()
         now = self._loop.time()
         for endpoint in self._between(a, b):
             wait = min(1.0, now - min(since)) * self._loop.rng.random()
@@ -99,13 +83,12 @@ class Links:
             self.heal(a, b)
         for endpoint in list(self._endpoints):
             self.deliver_held(endpoint)
-        self._update_faulty()
 
     def _time_out(self, endpoint: Endpoint, since: float) -> None:
         ends = endpoint.host.name, endpoint.peer.host.name
         cuts = (self._cuts.get(ends), self._cuts.get(ends[::-1]))
         if any(cut is not None and cut <= since for cut in cuts):
-            endpoint.break_off(_timed_out())
+            endpoint.break_off(timed_out())
 
     def _retransmit(self, source: Endpoint) -> None:
         target = source.peer
@@ -132,7 +115,6 @@ class Links:
             self._narrow[a, b] = rate
         else:
             self._narrow.pop((a, b), None)
-        self._update_faulty()
 
     def _drain(self, source: Endpoint) -> None:
         """Deliver the next segment queued on a bandwidth-limited link."""
@@ -175,12 +157,10 @@ class Links:
     def damage(self, a: str, b: str, rng: Random) -> None:
         """Flip a bit in the next segment from `a` to `b`, which TCP's weak checksum misses."""
         self._damage[a, b] = rng
-        self._update_faulty()
 
     def cancel_damage(self, a: str, b: str) -> None:
         """Cancel a bit flip that has not happened yet."""
         self._damage.pop((a, b), None)
-        self._update_faulty()
 
     # Late bytes of an old connection.
 
@@ -196,7 +176,7 @@ class Links:
 
     def abandon(self, end: Endpoint) -> None:
         """Time out this end of a connection without notifying the other end."""
-        end.break_off(_timed_out())
+        end.break_off(timed_out())
 
     def deliver_held(self, end: Endpoint) -> None:
         """Deliver the held bytes if the peer is still open, then a reset if this end is closed."""
@@ -211,7 +191,7 @@ class Links:
         direction = source.host.name, source.peer.host.name
         if source.held or source.is_late or direction in self._cuts:
             source.held.append((data, sent))
-        elif self._loss_reset and self._loop.rng.random() < self._loss_reset:
+        elif self.loss_reset and self._loop.rng.random() < self.loss_reset:
             source.break_off(reset_error())
             source.peer.break_off(reset_error())
         elif direction in self._narrow and data != FIN:
@@ -221,7 +201,6 @@ class Links:
         else:
             if direction in self._damage and data != FIN:
                 data = _flipped(data, self._damage.pop(direction))
-                self._update_faulty()
             source.peer.receive(data, sent)
 
     def carry_reset(self, source: Endpoint) -> None:
@@ -238,7 +217,7 @@ class Links:
         return [e for e in self._endpoints if (e.host.name, e.peer.host.name) in wanted]
 
 
-def _timed_out() -> OSError:
+def timed_out() -> OSError:
     return TimeoutError(errno.ETIMEDOUT, "Connection timed out")
 
 

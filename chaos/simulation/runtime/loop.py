@@ -143,10 +143,6 @@ class VirtualLoop(Timeline):
             raise RuntimeError("nothing is left to run, but the future is not done")
         return task.result()
 
-    def run_forever(self) -> None:
-        """Run until `stop` is called or nothing is scheduled."""
-        self._run(float("inf"), None, check=False)
-
     def raise_errors(self) -> None:
         """Raise the collected callback exceptions as a group and clear them."""
         if self.errors:
@@ -258,7 +254,7 @@ class VirtualLoop(Timeline):
         protocol = protocol_factory()
         endpoint.begin(cast(AnyProtocol, protocol))
         begun = self.create_future()
-        self.call_soon(_settle, begun)
+        self.call_soon(wake, begun)
         try:
             await begun
         except BaseException:
@@ -267,6 +263,7 @@ class VirtualLoop(Timeline):
         return endpoint, protocol
 
 
-def _settle(waiter: asyncio.Future[None]) -> None:
+def wake(waiter: asyncio.Future[None]) -> None:
+    """Complete the future unless it is done or cancelled."""
     if not waiter.done():
         waiter.set_result(None)

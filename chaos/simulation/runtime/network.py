@@ -15,8 +15,9 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.simulation.runtime.endpoint import FIN, Endpoint
-from chaos.simulation.runtime.hosts import Host, Scheduler
-from chaos.simulation.runtime.links import Links
+from chaos.simulation.runtime.hosts import Host
+from chaos.simulation.runtime.links import Links, timed_out
+from chaos.simulation.runtime.timeline import Timeline
 
 _SPLIT = 0.1
 _TAPE = 1 << 10
@@ -87,7 +88,7 @@ class Network(Links):
         recordings: port → the first bytes of a connection to that port.
     """
 
-    def __init__(self, loop: Scheduler, latency: tuple[float, float], tcp_timeout: float) -> None:
+    def __init__(self, loop: Timeline, latency: tuple[float, float], tcp_timeout: float) -> None:
         super().__init__(loop, latency, tcp_timeout)
         self.trace = 0
         self.watch: Watch | None = None
@@ -139,12 +140,10 @@ class Network(Links):
             data = data[:at]
         if source.tape is not None:
             self._record(source, source.tape, data)
-        faulty = self._faulty or source.is_late or bool(source.held)
-        deliver = self._deliver if faulty else _hand_over
         if data:
-            deliver(source, data, sent)
+            self._deliver(source, data, sent)
         if whole and not parts[-1]:
-            deliver(source, FIN, sent)
+            self._deliver(source, FIN, sent)
 
     def _record(self, source: Endpoint, tape: bytearray, data: bytes) -> None:
         tape += data
@@ -216,7 +215,7 @@ class Network(Links):
             if tries < _SYN_TRIES:
                 self._loop.later(again, self.connect, host, context, port, connected, tries + 1)
             else:
-                self._fail_connect(connected, TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
+                self._fail_connect(connected, timed_out())
             return
         back = self._loop.time() + self._latency(owner, host.name)
         if listener is None:
@@ -262,7 +261,3 @@ class Network(Links):
     def _new_port(self) -> int:
         self._ports += 1
         return self._ports
-
-
-def _hand_over(source: Endpoint, data: bytes, sent: float) -> None:
-    source.peer.receive(data, sent)

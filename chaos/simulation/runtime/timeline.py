@@ -153,7 +153,7 @@ class Timeline(BareLoop):
         self._network_context = contextvars.Context()
         self._network_context.run(CURRENT.set, self._network_host)
 
-    # The hosts.Scheduler interface.
+    # Events of the network and the nemesis.
 
     def later(self, when: float, event: Callable[..., object], *args: Any) -> None:
         """Schedule a network event, which runs regardless of the hosts' state."""
