@@ -1,4 +1,4 @@
-"""Shrinking keeps exactly what a violation needs."""
+"""Shrinking keeps exactly the faults, clients and workloads that a violation needs."""
 
 from dataclasses import dataclass
 

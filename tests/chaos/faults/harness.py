@@ -1,90 +1,129 @@
-"""A small simulated cluster into which tests inject faults by name."""
+"""A small simulated cluster into which tests inject faults by name, and its symptoms."""
 
-from __future__ import annotations
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import permutations
 
+from chaos.history import Result
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.observer import Observer
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import PROFILES, replace
+from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis
+from raftcoord.consensus.node import Node
+
+POLL = 0.05
 
 
-class Lifecycle(Observer):
-    """Record of process starts, opens and stops, with the reasons for the stops."""
-
-    def __init__(self) -> None:
-        self.lives: list[tuple[str, str, int]] = []
-        self.why: list[str] = []
-
-    def started(self, time: float, member: str, life: int) -> None:
-        self.lives.append(("started", member, life))
-
-    def opened(
-        self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
-    ) -> None:
-        self.lives.append(("opened", member, life))
-
-    def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        self.lives.append(("stopped", member, life))
-        self.why.append(why)
-
-
-class FaultHarness:
-    """A running cluster with helpers for injecting faults.
-
-    Args:
-        profile: name of a profile.
-        load: operations per virtual second.
-        warmup: virtual seconds to run before the test starts.
+class Cluster(Observer):
+    """A cluster under light load that records what happens to it.
 
     Attributes:
-        reports: (fault, detail) of each reported fault event.
+        leader: the leader before any fault.
+        exits: (member, reason) of each process that has ended.
+        notes: the details that faults have reported.
+        slugs: the errors that clients have received.
+        slowest: the longest time in seconds that bytes took to arrive.
+        snapshots: number of snapshots since the cluster began to run.
+        tail_was_cut: whether a member has dropped the tail of its journal.
     """
 
-    def __init__(
-        self, profile: str = "three", *, seed: int = 1, load: float = 10.0, warmup: float = 2.0
-    ) -> None:
-        self.seen = Lifecycle()
-        self.reports: list[tuple[str, str]] = []
-        self.nemeses: list[Nemesis] = []
-        self.world = World(
-            seed, profile=replace(PROFILES[profile], load=load), observers=(self.seen,)
-        )
-        self.net = self.world.loop.net
-        self.world.begin()
-        self.run(warmup)
-        assert self.world.leader() is not None
+    def __init__(self, profile: str = "three") -> None:
+        self.exits: list[tuple[str, str]] = []
+        self.notes: list[str] = []
+        self.slugs: set[str | None] = set()
+        self.slowest = 0.0
+        self.snapshots = 0
+        self.tail_was_cut = False
+        self._nemeses: list[Nemesis] = []
+        light = replace(PROFILES[profile], clients=2, load=8.0, workloads=("rings",))
+        sizes = {"snapshot": 1 << 20}  # only a fault causes a snapshot
+        self.world = World(1, profile=replace(light, sizes=sizes), observers=[self])
+        self.hosts = self.world.hosts
 
-    def run(self, seconds: float) -> None:
-        """Advance virtual time. Raises the first violation."""
-        self.world.run(seconds)
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Start the cluster for the block. Afterwards, raise a violation unless it recovers."""
+        world = self.world
+        with gc_paused(), deterministic(world.loop.time, 1), world.sizes.in_force():
+            world.begin()
+            world.run(1.0)
+            self.leader, self.snapshots = world.leader(), 0
+            self._began = world.loop.time()
+            self._clocks = [(m.env, m.env.monotonic(), m.env.rate) for m in world.members.values()]
+            yield
+            self.end_faults()
+            settle(world)
+            world.loop.close()
 
-    def try_inject(self, fault: str, *seeds: int) -> bool:
-        """Inject the fault once per seed. Return whether all injections applied."""
-        steps = [Step(0.0, fault, seed) for seed in seeds]
-        nemesis = Nemesis(self.world, steps, lambda *report: self.reports.append(report))
-        self.nemeses.append(nemesis)
-        self.run(0.0)
-        return nemesis.done[fault] == len(steps)
+    def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
+        self.snapshots += operation == "rename" and path.endswith(".snap")
 
-    def inject(self, fault: str, seed: int = 0) -> str:
-        """Inject the fault with the first seed from `seed` on that applies; return its report."""
-        before = len(self.reports)
-        assert any(self.try_inject(fault, tried) for tried in range(seed, seed + 100)), fault
-        return next((detail for name, detail in self.reports[before:] if name == fault), "")
+    def stopped(self, time: float, member: str, life: int, why: str) -> None:
+        self.exits.append((member, why))
 
-    def end(self) -> None:
-        """Undo all faults."""
-        for nemesis in self.nemeses:
+    def fault(self, time: float, name: str, detail: str) -> None:
+        self.notes.append(detail)
+
+    def completed(self, time: float, line: Result) -> None:
+        self.slugs.add(line.slug)
+
+    def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
+        self.slowest = max(self.slowest, time - sent)
+        if target in self.hosts and (node := self.hosts[target].node):
+            self.tail_was_cut |= node.core.log.tail_cut
+
+    def inject(self, fault: str, effect: Callable[["Cluster"], object]) -> None:
+        """Inject the fault with one seed after another until it has the effect."""
+        loop = self.world.loop
+        patience = 8.0 if fault.startswith("flip") else 4.0  # corruption is found at a restart
+        for seed in range(20):
+            nemesis = Nemesis(self.world, [Step(0.0, fault, seed)])
+            self._nemeses.append(nemesis)
+            end = loop.time() + patience
+            while loop.time() < end:
+                self.world.run(POLL)
+                if effect(self):
+                    return
+                if not nemesis.done:
+                    break
+            nemesis.end()
+        raise AssertionError(f"{fault} had no effect: {self.notes}")
+
+    def end_faults(self) -> None:
+        for nemesis in self._nemeses:
             nemesis.end()
 
-    def settle(self) -> None:
-        """Undo all faults and check that the cluster recovers."""
-        self.end()
-        settle(self.world)
+    # Symptoms.
 
-    def blocked(self) -> set[tuple[str, str]]:
-        """Return all blocked (source, target) pairs."""
-        hosts = [*self.world.hosts, *(f"c{n}" for n in range(1, 9))]
-        return {(a, b) for a in hosts for b in hosts if self.net.is_cut(a, b)}
+    def nodes(self) -> list[Node]:
+        return [host.node for host in self.hosts.values() if host.node is not None]
+
+    def exited(self, reason: str) -> list[str]:
+        """Return the member of each exit with this text in its reason."""
+        return [member for member, why in self.exits if reason in why]
+
+    def cuts(self) -> set[tuple[str, str]]:
+        """Return the blocked directions."""
+        pairs = permutations([*self.hosts, "c1", "c2"], 2)
+        return {pair for pair in pairs if self.world.loop.net.is_cut(*pair)}
+
+    def counted(self, prefix: str) -> Counter[str]:
+        """Return the sums of the nodes' counters that have this prefix."""
+        total = Counter[str]()
+        for node in self.nodes():
+            total.update(node.status().counters)
+        return +Counter({name: total[name] for name in total if name.startswith(prefix)})
+
+    def clock_error(self) -> float:
+        """Return the largest number of seconds by which a fault has changed a clock."""
+        elapsed = self.world.loop.time() - self._began
+        return max(abs(env.monotonic() - at - elapsed * rate) for env, at, rate in self._clocks)
+
+    def voters(self) -> set[str]:
+        """Return the committed voters, or none during a change."""
+        known = self.world.configuration()
+        return set() if known is None else set(known.voters)

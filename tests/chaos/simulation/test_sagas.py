@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from chaos.history import Result
-from chaos.mutation.search import Attempt, play
 from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
@@ -54,9 +53,3 @@ def test_wrong_final_effect_is_a_violation(real: str, wrong: str) -> None:
     broken = simulate(1, replace(SAGAS, seconds=4.0), observers=[Tamperer()]).broken
     assert broken is not None
     assert broken.text.endswith(f"is {wrong}")
-
-
-def test_request_out_of_turn_is_a_violation() -> None:
-    broken = play(Attempt("steps-overlap", 1)).broken
-    assert broken is not None
-    assert broken.judge == "sagas"

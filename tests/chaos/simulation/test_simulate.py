@@ -1,100 +1,107 @@
-"""Complete simulated runs."""
+"""Simulated runs reach the hard cases, and report crashes, hangs and bugs."""
 
-from __future__ import annotations
-
+import asyncio
 import gc
+from collections import Counter
+from typing import Any
 
 import pytest
 
-from chaos.checkers.linear import search
-from chaos.simulation.cluster.world import World
+from chaos.simulation.cluster.sizes import sizes_of
+from chaos.simulation.faults import FAULTS
+from chaos.simulation.judges.service.bounds import Bounds
 from chaos.simulation.observer import Observer
-from chaos.simulation.outcome import Outcome
+from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runner.campaign import profile_of
+from chaos.simulation.schedule import draw
 from chaos.simulation.simulate import client_mode, simulate
-from chaos.simulation.violation import Violation
+from raftcoord.commands import Batch
+from raftcoord.server.process import Process
 
 THREE = PROFILES["three"]
-CALM = replace(THREE, seconds=4.0)
+TINY = replace(THREE, seconds=2.0, clients=1, workloads=("rings",))
 
 
-def assert_valid(outcome: Outcome) -> Outcome:
-    """Assert that the run is valid and not trivial."""
-    assert outcome.broken is None, outcome.broken
-    assert outcome.counts["ok"] > 100, "too few operations were acknowledged"
-    assert sum(outcome.done.values()) > 5
-    return outcome
+def test_mixed_seeds_cover_profiles_protocols_faults_and_sizes() -> None:
+    runs = [(seed, PROFILES[name]) for seed in range(1, 201) for name in profile_of(seed, "mixed")]
+    assert {profile.name for _, profile in runs} == PROFILES.keys() - {"access"}
+    ways = {(profile.name, client_mode(seed, profile)) for seed, profile in runs}
+    assert ways >= {(name, way) for name in ("three", "five") for way in ("http", "stream")}
+    mixes = [{step.fault for step in draw(seed, profile)} for seed, profile in runs]
+    assert set().union(*mixes) == FAULTS.keys()
+    assert not set.intersection(*mixes), "each fault must be absent from some runs"
+    sizes = [sizes_of(seed, {}) for seed, _ in runs]
+    for size in ("crowded", "forgetful", "chunk", "checkpoint", "snapshot"):
+        assert len({getattr(drawn, size) for drawn in sizes}) > 1
 
 
-@pytest.mark.parametrize("name", ["three", "five"])
-def test_run_under_all_faults(name: str) -> None:
-    assert_valid(simulate(1, PROFILES[name]))
+class Batches(Observer):
+    """Counter of the features of batches that contain several commands."""
+
+    def __init__(self) -> None:
+        self.seen = Counter[str]()
+
+    def applied(self, time: float, member: str, index: int, *rest: Any) -> None:
+        envelope = rest[3].envelope
+        if envelope and isinstance(envelope.command, Batch) and len(envelope.command.parts) > 1:
+            parts = envelope.command.parts
+            self.seen[envelope.gateway.partition("#")[0]] += 1
+            self.seen["mixed priorities"] += len({part.command.priority for part in parts}) == 2
+            self.seen["keyed"] += any(part.key is not None for part in parts)
+            self.seen.update(type(part.command).__name__ for part in parts)
 
 
-@pytest.mark.parametrize(("seed", "way"), [(61, "http"), (21, "stream")])
-@pytest.mark.slow
-def test_http_and_stream_clients(seed: int, way: str) -> None:
-    assert assert_valid(simulate(seed, THREE)).way == way
-
-
-@pytest.mark.parametrize("way", ["http", "stream"])
-def test_http_and_stream_seeds_are_spread_over_both_profiles(way: str) -> None:
-    coming = [seed for seed in range(1, 401) if client_mode(seed, THREE) == way]
-    assert len(coming) == 200 // THREE.http_every
-    played = [profile_of(seed, "mixed") for seed in coming]
-    assert played.count(("three",)) == played.count(("five",)) == len(coming) // 2
-    assert {client_mode(seed, replace(THREE, http_every=0)) for seed in range(100)} == {"direct"}
-
-
-def test_unknown_verdicts_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(search, "VISITS_PER_STEP", 0)
-    outcome = simulate(1, CALM, steps=())
-    assert sum(outcome.undecided.values()) > 5
+def test_load_without_faults_is_answered_and_batched() -> None:
+    batches, profile = Batches(), replace(THREE, seconds=8.0, sizes={"in_flight": 4096})
+    outcome = simulate(1, profile, steps=(), observers=[batches])
     assert outcome.broken is None
+    answered = outcome.counts["ok"] + outcome.counts["refused"]
+    assert answered > 0.95 * sum(outcome.counts.values())
+    assert answered > 0.75 * profile.load * profile.seconds
+    wanted = {"n1", "n2", "n3", "mixed priorities", "keyed"}
+    assert set(+batches.seen) >= wanted | {"AcquireLock", "ReleaseLock", "KeepAlive"}
 
 
-def test_without_faults_nearly_everything_is_answered() -> None:
-    outcome = simulate(1, CALM, steps=())
-    assert outcome.broken is None
-    assert outcome.counts.get("unknown", 0) < 0.05 * sum(outcome.counts.values())
-    assert outcome.counts.get("never-sent", 0) < 0.02 * sum(outcome.counts.values())
+def test_low_limits_are_reached_and_the_cluster_recovers() -> None:
+    sizes, limits = {"in_flight": 2, "waiting": 2, "queue": 2, "window": 8}, Bounds()
+    profile = replace(THREE, seconds=6.0, load=80.0, sizes=sizes)
+    assert simulate(5, profile, observers=[limits]).broken is None
+    assert limits.met >= {"pending commands", "acquires", "reads", "proposals"}
 
 
-def test_run_that_is_cut_off_does_not_settle() -> None:
-    outcome = simulate(1, THREE, until=2.5)
-    assert outcome.broken is None
-    assert outcome.seconds == pytest.approx(2.5)
+def test_unexpected_exit_is_a_violation() -> None:
+    class FailingDisk(Observer):
+        def tick(self, time: float, world: Any) -> None:
+            world.hosts["n1"].disk.fail_next_sync = True
+
+    assert simulate(1, TINY, steps=(), observers=[FailingDisk()]).broken.judge == "crash"
+
+
+def test_hanging_shutdown_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Process, "stop", lambda _: asyncio.sleep(60))
+    broken = simulate(1, replace(TINY, seconds=10.0, load=2.0), steps=[Step(1.0, "stop", 1)]).broken
+    assert broken.judge == "liveness"
+    assert "SIGTERM" in broken.text
+
+
+def test_bug_in_an_observer_is_raised() -> None:
+    class Faulty(Observer):
+        def resolved(self, *_: Any) -> None:
+            raise KeyError("planted")
+
+    with pytest.raises(KeyError, match="planted"):
+        simulate(1, TINY, observers=[Faulty()])
 
 
 def test_run_leaks_no_objects() -> None:
-    simulate(1, CALM)
+    """Shrinking repeats up to 160 runs in one process."""
+    simulate(1, TINY)
     gc.collect()
     gc.freeze()  # objects of earlier tests are neither counted nor collected
     try:
         for seed in (2, 3):
-            simulate(seed, CALM)
+            simulate(seed, TINY)
         assert len(gc.get_objects()) < 1_000
     finally:
         gc.unfreeze()
-
-
-def test_observer_ends_a_run_at_once() -> None:
-    class Strict(Observer):
-        def tick(self, time: float, world: World) -> None:
-            if time - world.began > 1.9:
-                raise Violation("bounds", "enough")
-
-    outcome = simulate(1, CALM, steps=(), observers=(Strict(),))
-    assert outcome.broken is not None
-    assert (outcome.broken.judge, outcome.broken.text) == ("bounds", "enough")
-    assert outcome.broken.at == pytest.approx(2.0)
-
-
-def test_bug_of_an_observer_is_no_violation() -> None:
-    class Wrong(Observer):
-        def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
-            raise KeyError("wrong")
-
-    with pytest.raises(KeyError, match="wrong"):
-        simulate(1, CALM, steps=(), observers=(Wrong(),))

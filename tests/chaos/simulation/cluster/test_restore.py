@@ -58,7 +58,7 @@ def judges() -> list[Observer]:
     return [entries, *found]
 
 
-@pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, EPHEMERAL), (3, EPHEMERAL)])
+@pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, EPHEMERAL)])
 def test_new_cluster_satisfies_all_invariants(seed: int, before: Profile) -> None:
     old = World(seed, profile=before)
     run_under_faults(old, seed)

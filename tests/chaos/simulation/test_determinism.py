@@ -1,0 +1,87 @@
+"""A seed gives the same trace in every process, under every hash seed and on every Python."""
+
+import os
+import random
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from chaos.simulation.profiles import PROFILES, replace
+from chaos.simulation.simulate import simulate
+from tests.machine.compatibility.test_determinism import ROOT, candidates
+
+RUNS = (("three", "direct", None), ("three", "stream", 3.0), ("five", "http", 3.0))
+"""Profile, protocol and `until`: the slow recovery phase is needed only once."""
+PROGRAM = f"""
+from chaos.simulation.profiles import PROFILES, replace
+from chaos.simulation.simulate import simulate
+for name, way, until in reversed({RUNS}):
+    print(simulate(1, replace(PROFILES[name], seconds=3.0, way=way), until=until).trace)
+"""
+REAL = (
+    *((time, name) for name in ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter")),
+    (os, "urandom"),
+    *((random, name) for name in ("random", "randint", "uniform", "choice", "getrandbits")),
+)
+ALLOWED = {
+    ("chaos.simulation.simulate", "monotonic"),  # measures the real duration of the run
+    ("raftcoord.client.transport.cluster", "uniform"),  # seeded by `deterministic`
+    ("raftcoord.client.transport.retries", "uniform"),
+}
+
+
+@pytest.fixture(scope="module")
+def here() -> tuple[list[str], set[tuple[str, str]]]:
+    """Return the traces in this process, and (module, function) of each real clock or draw."""
+    calls = set()
+
+    def watched(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
+        def record(*arguments: Any) -> Any:
+            calls.add((sys._getframe(1).f_globals["__name__"], name))
+            return real(*arguments)
+
+        return record
+
+    with pytest.MonkeyPatch.context() as patch:
+        for module, name in REAL:
+            patch.setattr(module, name, watched(name, getattr(module, name)))
+        runs = [
+            simulate(1, replace(PROFILES[name], seconds=3.0, way=way), until=until)
+            for name, way, until in RUNS
+        ]
+    for outcome in runs:
+        assert outcome.broken is None
+        assert outcome.done
+    return [outcome.trace for outcome in runs], calls
+
+
+def traces_of(python: str) -> list[str]:
+    """Repeat the runs in another process, in reverse order and with another hash seed."""
+    environment = {**os.environ, "PYTHONHASHSEED": "4242", "PYTHONPATH": str(ROOT)}
+    output = subprocess.check_output([python, "-c", PROGRAM], env=environment, text=True)
+    return output.split()[::-1]
+
+
+def test_run_uses_no_real_clock_or_randomness(here: Any) -> None:
+    _, calls = here
+    assert calls <= ALLOWED
+
+
+def test_another_process_repeats_the_runs(here: Any) -> None:
+    traces, _ = here
+    assert len(set(traces)) == len(RUNS)
+    assert traces_of(sys.executable) == traces
+
+
+@pytest.mark.parametrize("minor", [n for n in range(11, 16) if n != sys.version_info.minor])
+def test_other_pythons_repeat_the_runs(here: Any, minor: int) -> None:
+    probe = f"import sys, aiohttp, msgspec, pysyncobj; assert sys.version_info.minor == {minor}"
+    for python in candidates(minor):
+        if subprocess.run([python, "-c", probe], capture_output=True).returncode == 0:
+            assert traces_of(python) == here[0]
+            return
+    pytest.skip(f"no Python 3.{minor} with all packages is present; see RAFTCOORD_PYTHONS")
