@@ -20,7 +20,7 @@ def prepare() -> None:
 
 
 def enter(group: str) -> None:
-    """Make the pinned packages of `group` ("runtime", "certs" or "tests") importable.
+    """Make the pinned packages of `group` (a key of `environment.GROUPS`) importable.
 
     If they are missing, install them into `.venv` in the project root and re-execute the command
     there. If that fails, exit with a one-line message.

@@ -20,9 +20,19 @@ from pathlib import Path
 from typing import Literal
 
 ROOT = Path(__file__).resolve().parent.parent
-GROUPS = {"runtime": ("runtime",), "certs": ("runtime", "certs"), "tests": ("runtime", "tests")}
+GROUPS = {
+    "runtime": ("runtime",),
+    "certs": ("runtime", "certs"),
+    "report": ("runtime", "report"),
+    "tests": ("runtime", "report", "tests"),
+}
 """Sections of pins.txt that each group requires."""
-OPTIONAL = {"runtime": ("optional",), "certs": ("optional",), "tests": ("optional", "certs")}
+OPTIONAL = {
+    "runtime": ("optional",),
+    "certs": ("optional",),
+    "report": ("optional",),
+    "tests": ("optional", "certs"),
+}
 """Sections that each group also installs if the platform has wheels for them."""
 COMMAND = """#!/bin/sh
 case " $* " in *" --help "*) ;; *" certs init "*)

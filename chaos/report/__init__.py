@@ -1,6 +1,6 @@
 """Reports of a run: `live` progress, a `text` verdict and an HTML `page`.
 
-`series`, `spans` and `windows` compute the data. `timeline`, `tables` and `violations` render parts
+`series`, `spans` and `windows` compute the data. `charts`, `tables` and `violations` render parts
 of the page, using `markup`.
 """
 

@@ -22,21 +22,11 @@ def tag(name: str, *children: str, **attributes: object) -> str:
         for key, value in attributes.items()
         if value is not None
     )
-    if not children:
-        return f"<{name}{shown}/>" if name in _EMPTY else f"<{name}{shown}></{name}>"
     return f"<{name}{shown}>{''.join(children)}</{name}>"
 
 
-_EMPTY = frozenset(("rect", "path", "line", "circle", "input"))
-
-
 def _plain(value: object) -> str:
-    return short(value) if isinstance(value, float) else str(value)
-
-
-def short(value: float) -> str:
-    """Format a coordinate with at most two decimals."""
-    return f"{value:.2f}".rstrip("0").rstrip(".") or "0"
+    return f"{value:.2f}" if isinstance(value, float) else str(value)
 
 
 def escaped(value: object) -> str:
@@ -64,9 +54,9 @@ def seconds(value: float) -> str:
     return f"{hours} h {minutes:02} min"
 
 
-def resource(file: str, package: str = "chaos.report") -> str:
-    """Read a style sheet or script from a package."""
-    return files(package).joinpath(file).read_text(encoding="utf-8")
+def resource(file: str) -> str:
+    """Read a file of this package."""
+    return files("chaos.report").joinpath(file).read_text(encoding="utf-8")
 
 
 def document(title: str, body: str, style: str, script: str) -> str:
@@ -79,14 +69,7 @@ def document(title: str, body: str, style: str, script: str) -> str:
             '<meta name="viewport" content="width=device-width, initial-scale=1"/>',
             '<meta name="color-scheme" content="light dark"/>',
             f"<title>{escaped(title)}</title>",
-            f"<style>{style}</style></head><body>",
-            body,
-            f"<script>{script}</script></body></html>\n",
+            f"<style>{style}</style><script>{script}</script></head>",
+            f"<body>{body}</body></html>\n",
         )
     )
-
-
-def data(identity: str, json: bytes) -> str:
-    """Embed JSON in a script element, escaped so that it cannot close the element."""
-    safe = json.decode().replace("<", "\\u003c")
-    return f'<script type="application/json" id="{identity}">{safe}</script>'

@@ -10,22 +10,9 @@ from chaos.checkers.recovery import Window, windows
 from chaos.history import SECOND, History, Outcome
 from chaos.report.markup import document, escaped, number, resource, seconds, tag
 from chaos.report.series import Series, measure
-from chaos.report.spans import Span, spans
 from chaos.report.tables import counts_table, parameter_list, table, windows_table
-from chaos.report.timeline import picture
 from chaos.report.violations import violations
 from chaos.report.windows import Summary, summaries
-
-CATEGORY_LABELS = {
-    "kill": "process killed",
-    "start": "restarting",
-    "pause": "process paused",
-    "link": "network",
-    "disk": "disk",
-    "clock": "clock",
-    "care": "restart, wipe, membership",
-    "other": "other",
-}
 
 
 def write(file: Path, history: History, verdict: Verdict, parameters: Mapping[str, object]) -> None:
@@ -35,8 +22,9 @@ def write(file: Path, history: History, verdict: Verdict, parameters: Mapping[st
 
 def page(history: History, verdict: Verdict, parameters: Mapping[str, object]) -> str:
     """Render the page."""
+    from chaos.report import charts  # only the commands that write a page install Plotly
+
     series = measure(history)
-    found = spans(history)
     done = windows(history)
     by_kind = summaries(done)
     cards = list(violations(history, verdict))
@@ -45,19 +33,13 @@ def page(history: History, verdict: Verdict, parameters: Mapping[str, object]) -
         _tiles(series, len(done), by_kind),
         _section("Violations", *cards, class_="bad") if cards else "",
         _section("Undecided", *_undecided(verdict)) if verdict.undecided else "",
-        _section("Timeline", _above(found), _figure(history, series, found)),
-        _section(
-            "Recovery times",
-            tag("p", "Time from the start of each fault until a write sent after it "
-                "was accepted. The longest gap is the time without any accepted write during or "
-                "just after the fault.", class_="note"),
-            windows_table(by_kind),
-        ) if by_kind else "",
+        _section("Timeline", _timeline(charts.timeline(history, series), series)),
+        _recovery_times(charts.recovery_times(by_kind), by_kind) if by_kind else "",
         _section("Operations", counts_table(verdict.counts)),
         _section("Run parameters", parameter_list({**parameters, **_run(history, parameters)})),
-    ]  # fmt: skip
+    ]
     title = f"{verdict.summary.capitalize()}: a run of {seconds(series.seconds)}"
-    return document(title, tag("main", *sections), resource("page.css"), resource("page.js"))
+    return document(title, tag("main", *sections), resource("page.css"), charts.script())
 
 
 def _section(title: str, *parts: str, class_: str | None = None) -> str:
@@ -120,50 +102,19 @@ def _tile(name: str, value: str, below: str) -> str:
     return tag("div", tag("span", name), tag("b", escaped(value)), tag("small", escaped(below)))
 
 
-def _legend(found: list[Span]) -> str:
-    used = {span.category for span in found}
-    categories = [
-        (category, CATEGORY_LABELS[category]) for category in CATEGORY_LABELS if category in used
-    ]
-    lines = [
-        ("ok", "accepted"),
-        ("refused", "refused"),
-        ("unknown", "unknown"),
-        ("never-sent", "never sent"),
-        ("median", "median"),
-        ("high", "99th percentile"),
-        ("longest", "longest"),
-    ]
-    marks = [
-        tag("li", tag("i", class_=f"mark {name}"), text) for name, text in [*categories, *lines]
-    ]
-    return tag("ul", *marks, class_="legend")
-
-
-def _above(found: list[Span]) -> str:
-    buttons = [
-        tag("button", text, type="button", data_zoom=what, aria_label=label)
-        for what, text, label in (
-            ("in", "+", "zoom in"),
-            ("out", "−", "zoom out"),
-            ("back", "◀", "earlier"),
-            ("on", "▶", "later"),
-            ("all", "all", "show all"),
-        )
-    ]
-    zoom = tag("div", *buttons, class_="buttons", hidden="")
-    return tag("div", _legend(found), zoom, class_="above")
-
-
-def _figure(history: History, series: Series, found: list[Span]) -> str:
+def _timeline(chart: str, series: Series) -> str:
     width = seconds(series.width / SECOND)
     caption = f"One step is {width}. Drag over the chart to zoom in; double-click to reset."
-    return tag(
-        "figure",
-        tag("div", picture(history, series, found), class_="scroll"),
-        tag("div", id="tip", hidden=""),
-        tag("figcaption", caption),
+    return tag("figure", chart, tag("figcaption", caption))
+
+
+def _recovery_times(chart: str, by_kind: list[Summary]) -> str:
+    note = (
+        "Time from the start of each fault until a write sent after it was accepted. The longest"
+        " gap is the time without any accepted write during or just after the fault."
     )
+    parts = (tag("p", note, class_="note"), windows_table(by_kind), tag("figure", chart))
+    return _section("Recovery times", *parts)
 
 
 def _run(history: History, parameters: Mapping[str, object]) -> dict[str, object]:

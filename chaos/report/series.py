@@ -42,6 +42,11 @@ class Series:
         """Total duration of all buckets."""
         return self.size * self.width / SECOND
 
+    @property
+    def centres(self) -> list[float]:
+        """Middle of each bucket, in seconds since `begin`."""
+        return [(bucket + 0.5) * self.width / SECOND for bucket in range(self.size)]
+
     def rate(self, outcome: Outcome, bucket: int) -> float:
         """Return the operations per second."""
         return self.counts[outcome][bucket] * SECOND / self.width

@@ -10,30 +10,45 @@ LINKS = "links"
 CLIENTS = "clients"
 CLUSTER = "cluster"
 
-_CATEGORIES = {
-    "kill": ("kill", "crash", "power"),
-    "disk": ("disk", "sync", "read", "flip", "full", "space", "torn", "write"),
-    "care": (
-        *("rolling", "restart", "wipe", "rejoin", "transfer", "member", "snapshot", "remove"),
+
+@dataclass(frozen=True)
+class Category:
+    """A group of faults with one colour. Their names contain one of the `words`."""
+
+    label: str
+    colour: str
+    words: str = ""
+
+
+CATEGORIES = {
+    "kill": Category("process killed", "#c93434", "kill crash power"),
+    "start": Category("restarting", "#e6b0aa"),
+    "disk": Category("disk", "#a35c05", "disk sync read flip full space torn write"),
+    "care": Category(
+        "restart, wipe, membership",
+        "#64748b",
+        "rolling restart wipe rejoin transfer member snapshot remove",
     ),
-    "link": (
-        *("partition", "isolat", "split", "halves", "one-way", "one_way", "cut", "mute", "deaf"),
-        *("link", "delay", "loss", "reset", "stall", "storm", "network", "garbage", "flapping"),
-        *("late", "segment"),
+    "link": Category(
+        "network",
+        "#13808a",
+        "partition isolat split halves one-way one_way cut mute deaf link delay loss reset stall"
+        " storm network garbage flapping late segment",
     ),
-    "clock": ("clock", "drift", "leap"),
-    "pause": ("pause", "suspend"),
+    "clock": Category("clock", "#4453c4", "clock drift leap"),
+    "pause": Category("process paused", "#7a55c7", "pause suspend"),
+    "other": Category("other", "#8a8f98"),
 }
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Span:
     """The period during which a fault was active.
 
     Args:
         lane: a node, `links`, `clients`, or `cluster` for anything else.
         name: name of the fault.
-        category: determines the colour; see `category_of`. `start` marks a restarting node.
+        category: a key of `CATEGORIES`. `start` marks a restarting node.
         begin: start in nanoseconds.
         end: end in nanoseconds, or None if not recorded.
         detail: additional information.
@@ -49,11 +64,10 @@ class Span:
 
 def category_of(name: str) -> str:
     """Return the category of a fault name."""
-    lowered = name.lower()
-    return next(
-        (category for category, words in _CATEGORIES.items() if any(w in lowered for w in words)),
-        "other",
-    )
+    for key, category in CATEGORIES.items():
+        if any(word in name.lower() for word in category.words.split()):
+            return key
+    return "other"
 
 
 def spans(history: History) -> list[Span]:
@@ -72,23 +86,31 @@ def lanes(history: History, found: list[Span]) -> list[str]:
     return [*nodes, LINKS, *(lane for lane in others[1:] if lane in used)]
 
 
-def levels(found: list[Span]) -> dict[int, tuple[int, int]]:
-    """Stack overlapping spans: map each span's index to its level and the number of levels."""
-    placed: dict[int, tuple[int, int]] = {}
+@dataclass(frozen=True)
+class Level:
+    """The place of a span among `count` overlapping ones. `number` starts at 0."""
+
+    number: int
+    count: int
+
+
+def levels(found: list[Span]) -> dict[Span, Level]:
+    """Stack the spans that overlap in a lane."""
+    placed: dict[Span, Level] = {}
     for lane in {span.lane for span in found}:
-        group: list[tuple[int, int]] = []
+        group: list[tuple[Span, int]] = []
         ends: list[float] = []
-        for number, span in enumerate(found):
+        for span in found:
             if span.lane != lane:
                 continue
             if all(end <= span.begin for end in ends):
-                placed.update({one: (level, len(ends)) for one, level in group})
+                placed.update({one: Level(level, len(ends)) for one, level in group})
                 group, ends = [], []
             free = (level for level, end in enumerate(ends) if end <= span.begin)
             level = next(free, len(ends))
             ends[level : level + 1] = [float("inf") if span.end is None else span.end]
-            group.append((number, level))
-        placed.update({one: (level, len(ends)) for one, level in group})
+            group.append((span, level))
+        placed.update({one: Level(level, len(ends)) for one, level in group})
     return placed
 
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from chaos.checkers import Verdict, Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
 from chaos.report.markup import escaped, tag
-from chaos.report.spans import category_of
-from chaos.report.tables import table
+from chaos.report.spans import CATEGORIES, category_of
+from chaos.report.tables import right, table
 from chaos.report.text import brief, excerpt, time_of
 
 SHOWN = 40
@@ -53,11 +53,11 @@ def _row(history: History, item: Operation | Fault, begin: int, length: int) -> 
     if isinstance(item, Fault):
         actor = ", ".join(item.nodes) or "–"
         name = " ".join(filter(None, (item.what, item.role)))
-        mark = tag("rect", class_=f"span {category_of(item.role or item.what)}", x=first, y=0.0,
-                   width=2.0, height=16.0)  # fmt: skip
+        colour = CATEGORIES[category_of(item.role or item.what)].colour
+        mark = tag("rect", fill=colour, x=first, y=0.0, width=2.0, height=16.0)
         detail = f"{item.seconds:.3f} s {item.detail}" if item.seconds is not None else item.detail
         return [
-            _right(at),
+            right(at),
             "",
             escaped(actor),
             tag("b", escaped(name)),
@@ -66,7 +66,7 @@ def _row(history: History, item: Operation | Fault, begin: int, length: int) -> 
         ]
     ends = "…" if item.end == FOREVER else f"{(item.end - history.begin) / SECOND:.6f}"
     last = BAR if item.end == FOREVER else (item.end - begin) / length * BAR
-    mark = tag("rect", class_=f"op {item.outcome}", x=first, y=3.0, width=max(last - first, 2.0),
+    mark = tag("rect", class_=item.outcome, x=first, y=3.0, width=max(last - first, 2.0),
                height=10.0, rx=2)  # fmt: skip
     what = tag("b", escaped(item.kind)) + f" {escaped(brief(item.arguments))}"
     reason = item.why or item.slug or ""
@@ -74,11 +74,7 @@ def _row(history: History, item: Operation | Fault, begin: int, length: int) -> 
     outcome = tag("b", escaped(item.outcome), class_=item.outcome)
     outcome += escaped(f" {reason}{revision} {brief(item.answer)}".rstrip())
     actor = f"{item.id} at {item.node}"
-    return [_right(at), _right(ends), escaped(actor), what, outcome, _svg(mark)]
-
-
-def _right(text: str) -> str:
-    return tag("td", text, class_="right")
+    return [right(at), right(ends), escaped(actor), what, outcome, _svg(mark)]
 
 
 def _svg(mark: str) -> str:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from cluster.environment import ROOT, Environment
 
-TOOL_EXTRAS = ("bench", "docs")
+TOOL_EXTRAS = ("bench", "chaos", "docs")
 """Extras that the product does not import."""
 TEST_TOOLS = (
     *("pytest", "pytest-timeout", "pytest-xdist", "hypothesis"),

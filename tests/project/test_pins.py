@@ -49,6 +49,7 @@ def project() -> dict[str, list[Requirement]]:
         "runtime": [Requirement(text) for text in table["dependencies"]],
         "optional": [Requirement(text) for text in table["optional-dependencies"]["fast"]],
         "certs": [Requirement(text) for text in table["optional-dependencies"]["certs"]],
+        "report": [Requirement(text) for text in table["optional-dependencies"]["chaos"]],
     }
 
 
@@ -90,6 +91,7 @@ def test_only_the_tested_minor_version_of_aiohttp_is_declared() -> None:
 
 def test_every_dependency_has_a_lowest_version_to_test() -> None:
     declared = {each.name for section in project().values() for each in section}
+    declared -= {each.name for each in project()["report"]}  # the product does not import it
     assert set(lowest_versions()) >= declared | {"psycopg", "tooz", "opentelemetry-sdk"}
 
 
@@ -97,7 +99,9 @@ def test_pins_match_the_transitive_dependencies() -> None:
     declared = {requirement.name for requirement in project()["runtime"]}
     runtime = names(PINS["runtime"])
     assert closure(declared) - UNUSED_BY_TABLES == runtime
-    assert closure(TOOLS | INTEGRATIONS | BROWSER) - runtime == names(PINS["tests"])
+    report = closure({requirement.name for requirement in project()["report"]})
+    assert report == names(PINS["report"])
+    assert closure(TOOLS | INTEGRATIONS | BROWSER) - runtime - report == names(PINS["tests"])
 
 
 def test_optional_pins_match_their_dependencies() -> None:
@@ -124,5 +128,5 @@ def test_the_used_parts_of_rich_work_without_its_dependencies() -> None:
 
 
 def test_installed_versions_match_the_pins() -> None:
-    for pin in [*PINS["runtime"], *PINS["tests"]]:
+    for pin in [*PINS["runtime"], *PINS["report"], *PINS["tests"]]:
         assert importlib.metadata.version(pin.name) == pin.version

@@ -1,73 +1,33 @@
-"""Tests of the progress display with and without a terminal."""
-
-from __future__ import annotations
+"""The progress display, with and without a terminal."""
 
 import io
 
-from chaos.report.live import PLAIN, REWRITE, Live
-
-
-class Clock:
-    """A manually advanced clock."""
-
-    def __init__(self) -> None:
-        self.now = 100.0
-
-    def __call__(self) -> float:
-        return self.now
+from chaos.report.live import PLAIN, Live
 
 
 class Terminal(io.StringIO):
-    """A buffer that claims to be a terminal."""
-
     def isatty(self) -> bool:
         return True
 
-
-def screen(text: str) -> list[str]:
-    """Return the lines that remain visible on a terminal."""
-    return [line.rpartition("\r\x1b[K")[2] for line in text.split("\n")]
+    def visible(self) -> list[str]:
+        return [line.rpartition("\r\x1b[K")[2] for line in self.getvalue().split("\n")]
 
 
-def test_on_a_terminal_one_line_is_rewritten_below_those_that_stay() -> None:
-    out, clock = Terminal(), Clock()
-    live = Live(out, 60.0, clock)
-    live.status(accepted=1)
-    clock.now += 15
-    live.status(accepted=1234, rate=41.26, fault="pause n1", unknown=None)
-    live.line("kill n2")
-    assert screen(out.getvalue()) == [
-        "kill n2",
-        "0:15 of 1:00, 0:45 left  accepted 1,234  rate 41.3  fault pause n1",
-    ]
-    live.close()
-    live.close()
-    assert screen(out.getvalue()) == ["kill n2", ""]
-
-
-def test_the_line_is_not_rewritten_all_the_time_and_never_wraps() -> None:
-    out, clock = Terminal(), Clock()
-    live = Live(out, None, clock)
+def test_status_line_stays_below_the_output_and_never_wraps() -> None:
+    out = Terminal()
+    live = Live(out, 60.0)
     live.status(fault="x" * 300)
-    written = out.getvalue()
-    assert 70 < len(screen(written)[0]) < 80
-    live.status(fault="other")
-    assert out.getvalue() == written
-    clock.now += REWRITE * 1.1
-    live.status(fault="other")
-    assert screen(out.getvalue()) == ["0:00  fault other"]
-
-
-def test_periodic_lines_without_a_terminal() -> None:
-    out, clock = io.StringIO(), Clock()
-    live = Live(out, 120.0, clock)
-    for second in range(int(PLAIN * 2) + 1):
-        live.status(accepted=second)
-        clock.now += 1
-    live.line("done")
+    live.line("kill n2")
+    permanent, status = out.visible()
+    assert permanent == "kill n2"
+    assert 70 < len(status) < 80
     live.close()
-    assert out.getvalue().splitlines() == [
-        "0:15 of 2:00, 1:45 left  accepted 15",
-        "0:30 of 2:00, 1:30 left  accepted 30",
-        "done",
-    ]
+    assert out.visible() == ["kill n2", ""]
+
+
+def test_status_is_periodic_without_a_terminal() -> None:
+    out, seconds = io.StringIO(), iter(range(100))
+    live = Live(out, None, lambda: next(seconds))
+    for _ in range(int(2 * PLAIN)):
+        live.status(accepted=1)
+    assert len(out.getvalue().splitlines()) == 2

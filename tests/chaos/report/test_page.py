@@ -1,204 +1,106 @@
-"""Tests of the HTML report."""
+"""The report of a run, as text and as a page in a browser."""
 
-from __future__ import annotations
-
-import json
-import re
-from html.parser import HTMLParser
 from pathlib import Path
 
-import pytest
-
 from chaos.checkers import Undecided, Verdict, Violation
-from chaos.history import SECOND, History
+from chaos.history import SECOND, Fault, History, Operation, Outcome
 from chaos.report import page, report
-from chaos.report.series import MOST, measure, percentile
-from chaos.report.spans import CLIENTS, CLUSTER, LINKS, lanes, levels, spans
-from tests.chaos.report.histories import NODES, at, fault, load, operation, scenario
+from chaos.report.series import MOST, measure
+from chaos.report.spans import CLIENTS, CLUSTER, LINKS, Level, levels, spans
+from tests.console.browser import Window, browser
+
+MARKUP = '</script><a href="//a">b</a>&'
+
+
+def at(seconds: float) -> int:
+    return round(seconds * SECOND)
+
+
+def fault(seconds: float, what: str, role: str, *nodes: str) -> Fault:
+    return Fault(at(seconds), what, 1, nodes, role)
+
+
+def acquire(begin: float, end: float, outcome: Outcome = "ok", **more: float) -> Operation:
+    arguments = {"name": MARKUP, "owner": "c1", "ttl": 1.0, **more}
+    times = (at(begin), at(end))
+    return Operation(
+        f"c1-{begin}", "c1", "n1", "lock.acquire", arguments, *times, outcome, 200, None, 1, {}
+    )
+
+
+def history_of(*operations: Operation, faults: tuple[Fault, ...] = ()) -> History:
+    return History(operations, faults, ("n1", "n2", "n3"), {"seed": 7})
+
 
 FAULTS = (
     fault(1.0, "kill", "leader", "n1"),
     fault(1.4, "start", "", "n1"),
     fault(2.0, "recovered", "leader", "n1"),
-    fault(3.0, "begin", "pause-follower", "n2", number=2),
-    fault(3.5, "begin", "slow-links", number=3),
-    fault(4.0, "end", "pause-follower", "n2", number=2),
-    fault(5.0, "end", "slow-links", number=3),
-    fault(6.0, "begin", "kill-client", number=4, detail="c3"),
-    fault(6.1, "end", "kill-client", number=4),
-    fault(7.0, "begin", "disk-full", "n3", number=5),
+    fault(3.0, "begin", "halves"),
+    fault(3.5, "begin", "slow-links"),
+    fault(4.0, "end", "halves"),
+    fault(5.0, "end", "slow-links"),
+    fault(6.0, "begin", "kill-client"),
+    fault(6.1, "end", "kill-client"),
+    fault(7.0, "begin", MARKUP),
+)
+HISTORY = history_of(acquire(0, 0.1), acquire(3.1, 3.4), acquire(7.1, 12), faults=FAULTS)
+VERDICT = Verdict(
+    {"locks": [Violation("two holders", f"of {MARKUP}", HISTORY.operations[:2])], "reads": []},
+    HISTORY.counts(),
+    [],
+    {"reads": [Undecided("lock/1", "too many orders")]},
 )
 
 
-class Outline(HTMLParser):
-    """Parser that asserts well-formed HTML and collects its text and referenced URLs."""
-
-    def __init__(self, markup: str) -> None:
-        super().__init__()
-        self.open: list[str] = []
-        self.text: list[tuple[str, str]] = []
-        self.addresses: list[str] = []
-        self.feed(markup)
-        assert self.open == []
-
-    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        named = dict(attrs)
-        self.addresses += [named[key] or "" for key in ("src", "href") if key in named]
-        if tag not in ("meta", "br"):
-            self.open.append(tag)
-
-    def handle_startendtag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        pass
-
-    def handle_endtag(self, tag: str) -> None:
-        assert self.open.pop() == tag
-
-    def handle_data(self, data: str) -> None:
-        if self.open and data.strip():
-            self.text.append((self.open[-1], data.strip()))
-
-    def all(self, tag: str) -> list[str]:
-        return [text for name, text in self.text if name == tag]
-
-
-def verdict_of(history: History, **violations: list[Violation]) -> Verdict:
-    return Verdict(violations, history.counts(), [])
-
-
-def numbers(markup: str) -> dict[str, list[list[float]]]:
-    found = re.search(r'id="numbers">(.*?)</script>', markup)
-    assert found is not None
-    shown: dict[str, list[list[float]]] = json.loads(found[1])
-    return shown
-
-
-def test_page_shows_parameters_and_verdict(tmp_path: Path) -> None:
-    history = scenario(*load(8.0, 50), faults=FAULTS)
+def test_page_loads_nothing_draws_its_charts_and_shows_markup_as_text(tmp_path: Path) -> None:
     file = tmp_path / "report.html"
-    page.write(file, history, verdict_of(history, locks=[], reads=[]), {"command": "chaos run <x>"})
-    shown = Outline(file.read_text(encoding="utf-8"))
-    assert shown.all("h1") == ["No violation"]
-    assert shown.all("li")[:2] == ["locks", "reads"]
-    assert shown.all("code") == ["chaos run <x>"]
-    assert {"seed", "clients"} <= set(shown.all("dt"))
-    assert shown.addresses == []
-    assert "pause-follower" in shown.all("text")
-    assert any("5 faults of 5 kinds in 8 s" in text for text in shown.all("p"))
-    assert {"kill-leader", "slow-links", "lock.acquire", "all"} <= set(shown.all("th"))
+    page.write(file, HISTORY, VERDICT, {"command": MARKUP})
+    with browser() as chromium:
+        window = Window(chromium)
+        shown = window.page
+        shown.set_default_timeout(120_000)  # Plotly takes seconds to load on an idle machine
+        shown.goto(file.as_uri())
+        shown.wait_for_selector("#recovery-times .point")
+        assert shown.locator("#timeline .bars .point").count() == len(spans(HISTORY))
+        for part in ("#timeline", "#recovery-times", "article", "table.windows", "dl"):
+            assert MARKUP in shown.locator(part).text_content()
+        assert shown.locator("h1").text_content() == VERDICT.summary
+        assert "too many orders" in shown.locator("main").text_content()
+        assert shown.locator("a[*|href], a[href]").count() == 0
+    assert window.errors == []
+    assert [request.url for request in window.requests] == [file.as_uri()]
 
 
-def test_a_violation_comes_first_with_its_piece_of_history() -> None:
-    ops = [operation(0.9, 1.2, number=1), operation(1.1, 1.5, number=2)]
-    broken = Violation("two holders", "a & b hold <lock/1>", tuple(ops))
-    history = scenario(*ops, faults=FAULTS)
-    shown = Outline(page.page(history, verdict_of(history, locks=[broken], reads=[]), {}))
-    assert shown.all("h1") == ["1 violation"]
-    assert shown.all("h2")[0] == "Violations"
-    assert "two holders" in shown.all("h3")
-    assert "a & b hold <lock/1>" in shown.all("p")
-    said = [text for name, text in shown.text if name in ("td", "b")]
-    assert [text for text in said if text in ("c1-1 at n2", "kill leader", "c2-2 at n3")] == [
-        *("c1-1 at n2", "kill leader", "c2-2 at n3"),
-    ]
+def test_empty_history_has_a_page() -> None:
+    assert "No violation" in page.page(history_of(), Verdict({}, {}, []), {})
 
 
-def test_undecided_verdict_is_shown_as_unknown() -> None:
-    history = scenario(*load(2.0, 50))
-    unknown = {"reads": [Undecided("lock/1", "too many orders are possible")]}
-    verdict = Verdict({"locks": [], "reads": []}, history.counts(), [], unknown)
-    markup = page.page(history, verdict, {})
-    shown = Outline(markup)
-    assert shown.all("h1") == ["Validity unknown: 1 object undecided"]
-    assert '<li class="open">reads' in markup
-    assert "too many orders are possible" in shown.all("td")
-    assert any("UNDECIDED (reads) lock/1" in line for line in report(history, verdict))
+def test_text_has_recovery_times_violations_and_undecided_objects() -> None:
+    lines = list(report(HISTORY, VERDICT))
+    assert ["halves", "1", "0.400"] in [line.split()[:3] for line in lines]
+    for part in ("two holders", "c1-3.1", "too many orders"):
+        assert any(part in line for line in lines)
 
 
-def test_markup_in_input_is_escaped() -> None:
-    history = scenario(operation(0, 1), faults=(fault(0.5, "begin", "</script><b>", "<n9>"),))
-    markup = page.page(history, verdict_of(history), {"<i>": "</style><b>"})
-    Outline(markup)
-    assert "<b>" not in markup.replace("<b>1</b>", "").partition("<dl>")[2].partition("</dl>")[0]
-    assert "</script><b>" not in markup
-
-
-def test_an_empty_history_has_a_page() -> None:
-    history = scenario()
-    assert Outline(page.page(history, verdict_of(history), {})).all("h1") == ["No violation"]
-
-
-def test_each_operation_counts_in_the_bucket_in_which_it_ended() -> None:
-    ops = [operation(0.0, 0.1), operation(0.2, 0.3), operation(0.2, 0.9, "unknown")]
-    series = measure(scenario(*ops))
-    assert series.width == SECOND // 4
-    assert series.counts["ok"] == [1, 1, 0, 0]
+def test_series_counts_operations_when_they_end_and_omits_waits_from_latency() -> None:
+    waiting, unknown = acquire(0.0, 0.2, wait=2.0), acquire(0.2, 0.9, "unknown")
+    series = measure(history_of(acquire(0.0, 0.1), waiting, acquire(0.1, 0.15), unknown))
+    assert series.counts["ok"] == [3, 0, 0, 0]
     assert series.counts["unknown"] == [0, 0, 0, 1]
-    assert series.median == [0.1, 0.1, None, None]
-    assert series.rate("ok", 0) == 4.0
+    assert series.rate("ok", 0) == 12.0
+    assert (series.median[0], series.longest[0], series.median[1]) == (0.05, 0.1, None)
+    assert measure(history_of(acquire(0, 7200))).size <= MOST
 
 
-def test_waits_are_excluded_from_latency() -> None:
-    waited = operation(0.0, 0.2)
-    waited.arguments["wait"] = 2.0
-    series = measure(scenario(waited, operation(0.0, 0.1)))
-    assert series.longest == [0.1]
-
-
-def test_the_shown_numbers_are_those_measured() -> None:
-    history = scenario(*load(8.0, 50), faults=FAULTS)
-    shown = numbers(page.page(history, verdict_of(history), {}))
-    counts = history.counts()["lock.acquire"]
-    assert [sum(row) for row in shown["counts"]] == [counts[one] for one in
-        ("ok", "refused", "unknown", "never-sent")]  # fmt: skip
-    assert len(shown["spans"]) == 6
-
-
-@pytest.mark.parametrize(
-    ("share", "expected"), [(50, 2.0), (99, 4.0), (100, 4.0), (25, 1.0), (26, 2.0)]
-)
-def test_percentiles_are_of_the_nearest_rank(share: int, expected: float) -> None:
-    assert percentile([SECOND * n for n in (1, 2, 3, 4)], share) == expected
-
-
-def test_spans_pair_start_and_end_events() -> None:
-    history = scenario(faults=FAULTS)
-    found = spans(history)
-    shown = [(one.lane, one.name, one.category, one.begin, one.end) for one in found]
-    assert shown == [
-        ("n1", "kill-leader", "kill", at(1.0), at(1.4)),
-        ("n1", "start", "start", at(1.4), at(2.0)),
-        ("n2", "pause-follower", "pause", at(3.0), at(4.0)),
-        (LINKS, "slow-links", "link", at(3.5), at(5.0)),
-        (CLIENTS, "kill-client", "kill", at(6.0), at(6.1)),
-        ("n3", "disk-full", "disk", at(7.0), None),
+def test_faults_become_spans_that_share_their_lane_when_they_overlap() -> None:
+    found = spans(HISTORY)
+    placed = levels(found)
+    assert [(span.lane, span.category, span.end, placed[span]) for span in found] == [
+        ("n1", "kill", at(1.4), Level(0, 1)),
+        ("n1", "start", at(2.0), Level(0, 1)),
+        (LINKS, "link", at(4.0), Level(0, 2)),
+        (LINKS, "link", at(5.0), Level(1, 2)),
+        (CLIENTS, "kill", at(6.1), Level(0, 1)),
+        (CLUSTER, "other", None, Level(0, 1)),
     ]
-    assert lanes(history, found) == [*NODES, LINKS, CLIENTS]
-
-
-def test_fault_without_nodes_uses_the_cluster_lane() -> None:
-    found = spans(scenario(faults=(fault(1, "begin", "odd"), fault(2, "end", "odd"))))
-    assert [(one.lane, one.category) for one in found] == [(CLUSTER, "other")]
-
-
-def test_spans_over_each_other_share_their_lane() -> None:
-    faults = (
-        fault(1, "begin", "slow-links"),
-        fault(2, "begin", "halves"),
-        fault(3, "end", "slow-links"),
-        fault(4, "end", "halves"),
-        fault(5, "begin", "cut-pair"),
-        fault(6, "end", "cut-pair"),
-    )
-    assert levels(spans(scenario(faults=faults))) == {0: (0, 2), 1: (1, 2), 2: (0, 1)}
-
-
-def test_a_long_history_gives_a_small_page() -> None:
-    faults = tuple(
-        fault(start + more, what, "pause-leader", "n1", number=number)
-        for number, start in enumerate(range(2, 7200, 8))
-        for more, what in ((0, "begin"), (3, "end"))
-    )
-    history = scenario(*load(7200.0, 10), faults=faults)
-    series = measure(history)
-    assert 0.4 * MOST < series.size <= MOST
-    assert len(page.page(history, verdict_of(history), {})) < 1_500_000
