@@ -110,4 +110,5 @@ def _play(
                 raise Violation(name, f"{found[0].rule}: {found[0].text}")
     except Violation as violation:
         return Failure(violation.judge, violation.text, world.loop.time() - world.began)
+    world.clients.raise_error()  # last, because a violation may be its cause
     return None

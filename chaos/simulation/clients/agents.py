@@ -300,6 +300,12 @@ class Clients:
         """Whether all agents have finished."""
         return all(task.done() for task in self._tasks)
 
+    def raise_error(self) -> None:
+        """Raise the exception that ended an agent's workload, if any."""
+        for task in self._tasks:
+            if task.done():
+                task.result()
+
     def _note(self, line: Invoke | Result) -> None:
         if isinstance(line, Invoke):
             self.waiting[line.id] = line
