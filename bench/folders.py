@@ -10,8 +10,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from bench.errors import BenchError
 from bench.machine_info import file_system, in_memory
-from bench.systems.processes import BenchError
 
 DATA = Path(__file__).resolve().parent.parent / ".bench"
 """Default parent of the data folders."""

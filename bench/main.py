@@ -22,8 +22,8 @@ from bench.scenarios.stages import STAGES
 from bench.scenarios.stalls.measure import report, stalls
 from bench.smoke import smoke, smoke_stalls
 from bench.systems import KINDS
-from bench.systems.processes import BenchError
 from bench.versus import CASES, commit_of, comparison, versus
+from cluster.errors import ClusterError
 
 ONLY_IF_SELECTED = ("crowds",)
 """Scenarios that would take half the time of a complete run."""
@@ -38,7 +38,7 @@ def main(argv: list[str]) -> int:
     signal.signal(signal.SIGTERM, _interrupt)
     try:
         return _go(options)
-    except (BenchError, OSError, ValueError) as error:
+    except (ClusterError, OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

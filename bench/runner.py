@@ -20,7 +20,7 @@ from bench.scenarios import Case, Plan, Scenario
 from bench.scenarios.stages import STAGES, stages
 from bench.systems import KINDS, System
 from bench.systems.nodes import running
-from bench.systems.processes import BenchError
+from cluster.errors import ClusterError
 
 Say = Callable[[str], None]
 _IDLE = 1.0
@@ -170,7 +170,7 @@ class _Scheduler:
                     self._say(f"{scenario.name}: {case.label}, {number + 1} of {case.times}")
                     try:
                         self._measure(scenario, case, number)
-                    except (BenchError, OSError) as error:
+                    except (ClusterError, OSError) as error:
                         # Later failures are mostly consequences of the first.
                         label = f"{scenario.name}, {case.label}"
                         self._results.failed.setdefault(label, str(error))

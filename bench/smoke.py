@@ -15,12 +15,12 @@ from itertools import count
 from pathlib import Path
 from time import monotonic, process_time
 
+from bench.errors import BenchError
 from bench.folders import data_folder
 from bench.load.jobs import EMPTY_WINDOW, Job
 from bench.load.process import generate
 from bench.scenarios.stalls.measure import stalls
 from bench.systems.nodes import HOST, System, running
-from bench.systems.processes import BenchError
 from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
 from raftcoord.commands import AcquireLock, Envelope, Granted, ReleaseLock, encode
 from raftcoord.hashring import HashRing, Table

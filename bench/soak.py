@@ -24,6 +24,7 @@ if __name__ == "__main__":
 import msgspec
 from msgspec import Struct, field
 
+from bench.errors import BenchError
 from bench.folders import DATA, data_folder
 from bench.load.participants import participants
 from bench.machine_info import describe
@@ -36,7 +37,7 @@ from bench.scenarios.steady.preload import PreloadedRaftcoord
 from bench.scenarios.steady.traffic import OVERDUE, Traffic
 from bench.stats import median
 from bench.systems.nodes import HOST, Node, System, fetch_json, running
-from bench.systems.processes import BenchError
+from cluster.errors import ClusterError
 
 SAMPLING = 0.5
 """Seconds between two measurements of the memory."""
@@ -280,7 +281,7 @@ def main(argv: Sequence[str]) -> int:
         else:
             table("three nodes under load", grid(found), 0, console())
             print(sentence(found))
-    except (BenchError, OSError, ValueError) as error:
+    except (ClusterError, OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

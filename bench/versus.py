@@ -15,6 +15,7 @@ from pathlib import Path
 
 from msgspec import structs
 
+from bench.errors import BenchError
 from bench.machine_info import BUSY
 from bench.report.results import OURS, Figure, Results, Sample, ratio
 from bench.report.tables import Grid, number
@@ -22,8 +23,8 @@ from bench.runner import Say, describe_run, run
 from bench.scenarios import Case, Plan, Scenario
 from bench.systems import KINDS
 from bench.systems.nodes import System
-from bench.systems.processes import ROOT, BenchError
 from bench.systems.raftcoord import Raftcoord
+from cluster.environment import ROOT
 
 CASES = {
     "locks": {"leader, 1", "leader, 64", "follower, 64"},

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from chaos.exit_status import BUG, INTERRUPTED, UNAVAILABLE, UNREADABLE, USAGE
 from chaos.history import Unreadable
 from chaos.inputs import CannotRead
+from cluster.errors import ClusterError
 
 if TYPE_CHECKING:
     from chaos.simulation.profiles import Profile
@@ -32,6 +33,8 @@ def main(argv: Sequence[str]) -> int:
         return _failed(str(error), UNREADABLE)
     except KeyboardInterrupt:
         return _failed("interrupted", INTERRUPTED)
+    except ClusterError as error:
+        return _failed(str(error), UNAVAILABLE)
     except OSError as error:
         return _failed(f"{error.filename or 'chaos'}: {error.strerror or error}", UNAVAILABLE)
     except Exception as error:  # noqa: BLE001

@@ -27,8 +27,9 @@ from typing import Any, Final, Literal
 import msgspec
 from msgspec import Struct
 
-from chaos.connect import ConnectOptions
+from chaos.exit_status import BUG
 from chaos.history import FORMAT, Header, Invoke, Result, Writer
+from cluster.harness.connect import ConnectOptions
 from raftcoord.client import Client, Member, RaftcoordError, Range
 from raftcoord.hashring import position
 
@@ -39,7 +40,6 @@ LONGEST_FLUSH: Final = 0.8
 """Seconds that `on_revoked` may take."""
 LONGEST_WORK: Final = 0.3
 """Seconds that a `serving` block may take."""
-BROKEN: Final = 70
 
 Ending = Literal["leave", "drain", "update", "close", "exit"]
 """How the process ends by itself; `update` starts a drain and leaves without waiting for it."""
@@ -175,7 +175,7 @@ def _keys_in(ranges: Iterable[Range]) -> list[tuple[str, int | None]]:
 def _broken(failed: threading.ExceptHookArgs) -> None:
     """Exit when a thread crashes, so that the run does not silently test less."""
     traceback.print_exception(failed.exc_type, failed.exc_value, failed.exc_traceback)
-    os._exit(BROKEN)
+    os._exit(BUG)
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Starting node processes, and identifying processes despite reused process ids."""
+"""Identifying processes despite reused process ids, and tying children to their parent."""
 
 from __future__ import annotations
 
@@ -64,25 +64,6 @@ def birth(pid: int) -> str | None:
         ["ps", "-o", "lstart=", "-p", str(pid)], capture_output=True, text=True, check=False
     )
     return shown.stdout.strip() or None
-
-
-def spawn(command: list[str], cwd: Path, log: Path) -> subprocess.Popen[bytes]:
-    """Start a node with its output in `log`.
-
-    The node gets its own session, so that Ctrl-C reaches only the supervisor. On Linux it is killed
-    when the supervisor dies. The caller must not run threads, because `preexec_fn` could deadlock.
-    """
-    with open(log, "ab") as out:
-        return subprocess.Popen(
-            command,
-            cwd=cwd,
-            env=node_environment(),
-            stdin=subprocess.DEVNULL,
-            stdout=out,
-            stderr=out,
-            start_new_session=True,
-            preexec_fn=signalled_with_parent(signal.SIGKILL),  # noqa: PLW1509
-        )
 
 
 def node_environment() -> dict[str, str]:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from dataclasses import asdict
 from pathlib import Path
 
+from bench.errors import BenchError
 from bench.load.jobs import CONNECT, DRAIN, Job, Outcome
-from bench.systems.processes import ROOT, BenchError, die_with_parent
+from cluster.environment import ROOT
+from cluster.processes import signalled_with_parent
 
 _START = 10.0
 """Seconds a Python process may take to start and to end on a busy machine."""
@@ -35,7 +38,7 @@ def generate(job: Job, source: Path = ROOT) -> Outcome:
             cwd=source,
             timeout=bound,
             start_new_session=True,
-            preexec_fn=die_with_parent,
+            preexec_fn=signalled_with_parent(signal.SIGKILL),
             check=False,
         )
     except subprocess.TimeoutExpired as error:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import math
+import signal
 import subprocess
 import sys
 import threading
@@ -18,12 +19,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO, Any, cast
 
+from bench.errors import BenchError
 from bench.load.crowd import State
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import HOST, System, running
-from bench.systems.processes import BenchError, die_with_parent
 from bench.systems.raftcoord import Raftcoord
+from cluster.processes import signalled_with_parent
 
 TIMEOUT = 300.0
 """Seconds for one case."""
@@ -46,7 +48,8 @@ class _Clients:
                     bufsize=0,
                     cwd=source,
                     start_new_session=True,
-                    preexec_fn=die_with_parent,  # noqa: PLW1509  # there is no other thread yet
+                    # There is no other thread yet.
+                    preexec_fn=signalled_with_parent(signal.SIGKILL),  # noqa: PLW1509
                 )
             )
             for _ in range(count)

@@ -12,13 +12,13 @@ from tempfile import TemporaryDirectory
 from time import monotonic
 from typing import Literal
 
+from bench.errors import BenchError
 from bench.load.dialects import DIALECTS, RING
 from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import HOST, System, fetch_json, running
-from bench.systems.processes import BenchError
 
 Where = Literal["leader", "follower"]
 CALLERS = (1, 16, 64, 256)

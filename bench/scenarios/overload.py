@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from bench.errors import BenchError
 from bench.load.arrivals import ArrivalResults, Arrivals
 from bench.load.generator import run_fast
 from bench.load.jobs import Job
@@ -22,7 +23,6 @@ from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.scenarios.sessions import StreamKeeper, Tally
 from bench.stats import percentile
 from bench.systems.nodes import HOST, Node, System
-from bench.systems.processes import BenchError
 
 CALLERS = 64
 CONNECTIONS = 2_000

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from bench.errors import BenchError
 from bench.report.results import Sample
 from bench.scenarios.loads import LEADER_CHANGED, Operation, Where
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System
-from bench.systems.processes import BenchError
 from bench.systems.tls import TlsEtcd, TlsRaftcoord
 
 WITH_TLS: dict[str, type[System]] = {kind.name: kind for kind in (TlsRaftcoord, TlsEtcd)}

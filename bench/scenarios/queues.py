@@ -11,11 +11,11 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from time import perf_counter
 
+from bench.errors import BenchError
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.stream_client import Reply, StreamClient
 from bench.systems.nodes import HOST, System
-from bench.systems.processes import BenchError
 
 WAITING = (10, 1_000, 9_000)
 FEWEST = 500

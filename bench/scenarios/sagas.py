@@ -19,7 +19,7 @@ class CallbackRaftcoord(Raftcoord):
     """Nodes that may call participants on loopback."""
 
     def __init__(self, folder: Path) -> None:
-        self._secret = folder / "callback-secret"
+        self._secret = folder / "callbacks.secret"
         callbacks = (
             f'[callbacks]\nallow = ["http://{HOST}:*/"]\nprivate = ["{HOST}/32"]\n'
             f'secret_file = "{self._secret}"\n'

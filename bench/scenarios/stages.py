@@ -12,8 +12,8 @@ from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.scenarios.scenario import Plan
 from bench.systems.nodes import HOST, Node, running
-from bench.systems.processes import wait_for
 from bench.systems.raftcoord import Raftcoord
+from cluster.harness.waiting import wait_for
 
 STAGES = "processor time of a lock+unlock by part of the node, 64 clients of the leader"
 CALLERS = 64
@@ -38,7 +38,7 @@ class Sampled(Raftcoord):
         file = self.counts(node.child.name)
         file.unlink(missing_ok=True)
         node.child.signal(signal.SIGUSR2)
-        wait_for(f"the sums of {node.child.name}", file.exists, TIMEOUT)
+        wait_for(file.exists, f"the sums of {node.child.name}", TIMEOUT)
         found: dict[str, float] = json.loads(file.read_text(encoding="utf-8"))
         return found
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from msgspec import structs
 
+from bench.errors import BenchError
 from bench.load.backups import download
 from bench.load.dialects import encoded
 from bench.load.sequential import SequentialClient
@@ -26,7 +27,8 @@ from bench.report.results import Sample
 from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import HOST, System, fetch_json
-from bench.systems.processes import ROOT, BenchError, Child, wait_for
+from cluster.harness.child import Child
+from cluster.harness.waiting import wait_for
 
 OVERLOADED = 503
 PAUSE, TRIES = 0.05, 200
@@ -175,8 +177,8 @@ def restart(plan: Plan, system: System, number: int) -> Sample:
     begun = perf_counter()
     node.child.start()
     wait_for(
-        f"{system.name}: a response of a node that starts with {plan.locks:,} locks",
         lambda: _knows(system.name, node.port, _name(plan.locks - 1)),
+        f"{system.name}: a response of a node that starts with {plan.locks:,} locks",
         STARTED,
     )
     return Sample(perf_counter() - begun)
@@ -225,10 +227,10 @@ def pause_with_backups(plan: Plan, system: System, number: int) -> Sample:
     leader, _ = system.roles()
     log = leader.child.log.with_name(f"backups-{os.getpid()}-{number}.log")
     command = [sys.executable, "-m", "bench.load.backups", system.name, str(leader.port)]
-    backups = Child("the backups", command, log, ROOT)
+    backups = Child("the backups", command, log)
     backups.start()
     try:
-        wait_for("the beginning of a backup", lambda: bool(backups.log_tail()), STARTED)
+        wait_for(backups.log_tail, "the beginning of a backup", STARTED)
         sample = Operation("lock", 16).measure(plan, system, number)
         if not backups.alive:
             sample.errors[f"no backup: {backups.log_tail()}"] = 1

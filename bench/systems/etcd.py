@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.systems.nodes import HOST, Node, System, View, fetch_json
-from bench.systems.processes import Child
+from cluster.harness.child import Child
 
 PROGRAM = "etcd"
 

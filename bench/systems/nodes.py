@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import http.client
 import json
-import ssl
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -14,11 +12,16 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from bench.systems.processes import ROOT, BenchError, Child, free_ports, wait_for
+from bench.errors import BenchError
+from cluster.data.layout import free_port
+from cluster.environment import ROOT
+from cluster.harness.child import Child, stop_all
+from cluster.harness.connect import ConnectOptions
+from cluster.harness.waiting import wait_for
 
 HOST = "127.0.0.1"
-READY = 60.0
-"""Seconds a cluster may take until all nodes follow one leader."""
+_STOP = 5.0
+"""Seconds that the nodes have to exit before they are killed."""
 _SETUP = 30.0
 """Seconds that a request for setting up access control may take."""
 _CLOSE = 100
@@ -52,29 +55,17 @@ def fetch_json(
     authorization: str = "",
     timeout: float = 2.0,
 ) -> Any:
-    """Return the JSON body of a 200 response, or None after any failure.
+    """Return the JSON body of a successful response, or None after any failure.
 
     Args:
         ca: file of the CA that signed the node's certificate; "" for HTTP without TLS.
         authorization: value of the Authorization header; "" for none.
         timeout: seconds to wait for the node.
     """
-    connection = http.client.HTTPConnection(HOST, port, timeout=timeout)
-    if ca:
-        context = ssl.create_default_context(cafile=ca)
-        connection = http.client.HTTPSConnection(HOST, port, timeout=timeout, context=context)
-    try:
-        headers = {"Content-Type": "application/json"} if body is not None else {}
-        if authorization:
-            headers["Authorization"] = authorization
-        connection.request(method, path, body=body, headers=headers)
-        response = connection.getresponse()
-        content = response.read()
-        return json.loads(content) if response.status == 200 else None
-    except (OSError, http.client.HTTPException, ValueError):
-        return None
-    finally:
-        connection.close()
+    headers = {"Authorization": authorization} if authorization else {}
+    return ConnectOptions(bool(ca), ca).fetch_json(
+        method, f"{HOST}:{port}", path, body, headers=headers, timeout=timeout
+    )
 
 
 class System(ABC):
@@ -166,9 +157,11 @@ class System(ABC):
         return response
 
     def start(self) -> None:
-        """Start all nodes and wait until they are settled. Raises BenchError."""
+        """Start all nodes and wait until they are settled. Raises OSError or ClusterError."""
         self.folder.mkdir(parents=True)
-        self.nodes = self._prepare(free_ports(self.ports * self.size))
+        count = self.ports * self.size
+        first = free_port(count)
+        self.nodes = self._prepare(range(first, first + count))
         for node in self.nodes:
             node.child.start()
         self.settle()
@@ -176,32 +169,22 @@ class System(ABC):
 
     def stop(self) -> None:
         """Stop all nodes; never raises for one that is already gone."""
-        for node in self.nodes:
-            node.child.terminate()
-        for node in self.nodes:
-            node.child.stop()
+        stop_all((node.child for node in self.nodes), _STOP)
 
     def settle(self) -> Node:
         """Wait until all nodes follow one leader and have caught up, and return the leader.
 
         Raises:
-            BenchError: a node exited, or the wait timed out.
+            BenchError: a node exited.
+            TimedOut: the nodes did not settle.
         """
-        found: list[Node] = []
-
-        def settled() -> bool:
-            for node in self.nodes:
-                if not node.child.alive:
-                    raise BenchError(
-                        f"{node.child.name} exited; its log ends with:\n{node.child.log_tail()}"
-                    )
-            found[:] = self._leaders()
-            return bool(found)
-
-        wait_for(f"{self.name}: {self.size} nodes that follow one leader", settled, READY)
-        return found[0]
+        leaders = wait_for(self._leaders, f"{self.name}: {self.size} nodes that follow one leader")
+        return leaders[0]
 
     def _leaders(self) -> list[Node]:
+        for child in (node.child for node in self.nodes):
+            if not child.alive:
+                raise BenchError(f"{child.name} exited; its log ends with:\n{child.log_tail()}")
         views = [self.view(node) for node in self.nodes]
         known = [view for view in views if view is not None]
         if len(known) < len(views) or len({view.leader for view in known}) != 1:

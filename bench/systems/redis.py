@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Sequence
 
 from bench.systems.nodes import HOST, Node, System, View
-from bench.systems.processes import Child
+from cluster.harness.child import Child
 
 PROGRAM = "redis-server"
 

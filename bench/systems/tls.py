@@ -7,10 +7,11 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from bench.errors import BenchError
 from bench.systems.etcd import Etcd
 from bench.systems.nodes import Node
-from bench.systems.processes import ROOT, BenchError
 from bench.systems.raftcoord import Raftcoord
+from cluster.environment import ROOT
 
 
 def create_certificates(folder: Path, nodes: Sequence[Node]) -> None:

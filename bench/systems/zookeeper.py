@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.systems.nodes import HOST, Node, System, View
-from bench.systems.processes import Child
+from cluster.harness.child import Child
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 _MODE = re.compile(r"Mode: (\w+)")

@@ -3,5 +3,5 @@
 - `fault`, `registry`, `schedule`: the base class, all faults by name, and their timing.
 - `processes`, `clocks`, `network`, `disks`: the faults.
 - `faulty`: a wrapper that gives a node a controllable disk and clock.
-- `members`, `nodes`: status queries and process control for the cluster under test.
+- `namespace`: the Linux namespaces that some network and disk faults need.
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 
 from chaos.nemesis.fault import Fault
-from chaos.nemesis.faulty.wrapping import WrappedNodeFault, control_of
+from chaos.nemesis.faulty.wrapping import WrappedNodeFault
 
 RATE = (0.004, 0.008)
 """Range of the drift; below the checkers' limit to leave a margin for rounding."""
@@ -30,13 +30,11 @@ class FastClock(WrappedNodeFault):
 
     def start(self) -> None:
         self.choose(leader=0.7)
-        rate = 1 + self.sign * self.random.uniform(*RATE)
-        self.control.set_rate(rate)
-        self.detail = f"{(rate - 1) * 100:+.2f} %"
+        self.control.drift = drift = self.sign * self.random.uniform(*RATE)
+        self.detail = f"{drift * 100:+.2f} %"
 
     def stop(self) -> None:
-        if self.nodes:
-            self.control.set_rate(1.0)
+        self.control.drift = 0.0
 
 
 class SlowClock(FastClock):
@@ -61,7 +59,7 @@ class ClockJump(WrappedNodeFault):
     def start(self) -> None:
         self.choose(leader=0.5)
         seconds = self.random.uniform(*JUMP)
-        self.control.jump(seconds)
+        self.control.jumped += seconds
         # Taken after the jump, so that all later requests see the new clock.
         self.at = time.monotonic_ns()
         self.detail = f"{seconds:.1f} s"
@@ -82,14 +80,14 @@ class WallClock(WrappedNodeFault):
         offsets = []
         for node in self.nodes:
             seconds = self.random.uniform(-WALL, WALL)
-            control_of(self.context, node).set_wall(seconds)
+            self.control_of(node).wall_offset = seconds
             offsets.append(f"{seconds / 3600:+.0f} h")
         self.detail = ", ".join(offsets)
 
     def stop(self) -> None:
         """Reset the wall clocks, which is another jump."""
         for node in self.nodes:
-            control_of(self.context, node).set_wall(0.0)
+            self.control_of(node).wall_offset = 0.0
 
 
 CLOCKS: tuple[type[Fault], ...] = (FastClock, SlowClock, ClockJump, WallClock)

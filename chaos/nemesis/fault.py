@@ -1,29 +1,34 @@
-"""The base class of faults and the interfaces that they act on.
+"""The base class of faults and the context that they act on.
 
 `start` injects a fault and `stop` heals it. Both may wait only through `context.wait` and
 `context.sleep`, so that the runner keeps monitoring clients and nodes. All randomness derives from
 `pick`, a number in the schedule step.
+
+A fault raises NotReached if the cluster misbehaves, which is a violation. It raises ClusterError or
+OSError if it cannot be injected, which is not.
 
 `chaos.nemesis.registry` lists all faults.
 """
 
 from __future__ import annotations
 
-import os
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, ClassVar, Literal, Protocol
+from typing import ClassVar, Literal, Protocol, TypeVar
 
-from msgspec import Struct
+from chaos.nemesis.links import Links
+from cluster.harness.child import Child
+from cluster.harness.nodes import Members, Nodes
+from cluster.harness.waiting import POLL_INTERVAL, TimedOut, wait_for
 
-if TYPE_CHECKING:
-    from chaos.nemesis.members import Members
-    from chaos.nemesis.nodes import Nodes
-
+T = TypeVar("T")
 Needs = Literal["nothing", "root"]
+Target = Literal["leader", "follower", "all"]
 Span = tuple[float, float]
 
 
@@ -31,122 +36,85 @@ class NotReached(Exception):
     """Raised when the cluster does not reach an expected state in time; this is a violation."""
 
 
-class CannotInject(Exception):
-    """Raised when a fault cannot be injected; this is not a violation."""
-
-
-class Waiting(Protocol):
-    """Waiting methods for faults. Both raise NotReached if a node exits unexpectedly."""
-
-    def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
-        """Wait until `reached()`. Raises NotReached with the message `what` on timeout."""
-
-    def sleep(self, seconds: float) -> None:
-        """Sleep while monitoring the nodes."""
-
-
-class Rule(Struct, frozen=True):
-    """Treatment of traffic from `source` to `target`, whichever side dialled.
-
-    Args:
-        hold: deliver nothing until the rule is removed.
-        delay: added latency in seconds.
-        jitter: maximum additional random latency in seconds.
-        loss: fraction of chunks that are lost and retransmitted; later data waits, as in TCP.
-        reset: fraction of chunks that reset the connection.
-        storm: seconds between resets of all connections of the pair; 0 disables this.
-    """
-
-    source: str
-    target: str
-    hold: bool = False
-    delay: float = 0.0
-    jitter: float = 0.0
-    loss: float = 0.0
-    reset: float = 0.0
-    storm: float = 0.0
-
-
-class Network(Protocol):
-    """Control over the links between nodes."""
-
-    nodes: tuple[str, ...]
-
-    def apply_rules(self, owner: object, rules: Iterable[Rule]) -> object:
-        """Apply rules until `heal(owner)` is called. Raises CannotInject."""
-
-    def heal(self, owner: object) -> object:
-        """Remove the owner's rules. Raises CannotInject."""
-
-    def pairs(self, *nodes: str) -> list[tuple[str, str]]:
-        """Return the directed links that touch these nodes, or all links if none are given."""
-
-
 class ClientControl(Protocol):
-    """Control over the run's client processes, by name."""
+    """Control over the run's client processes."""
 
     @property
-    def working(self) -> tuple[str, ...]:
-        """The clients that may be hit."""
+    def working(self) -> Mapping[str, Child]:
+        """The clients that may be hit, by name."""
 
-    def kill(self, client: str) -> None:
+    def replace(self, client: str) -> None:
         """Kill a client and start a replacement with a new name."""
-
-    def pause(self, client: str) -> None:
-        """Send SIGSTOP."""
-
-    def resume(self, client: str) -> None:
-        """Send SIGCONT if the client is still running."""
 
 
 @dataclass
 class FaultContext:
-    """Everything that faults act on.
+    """Everything that faults act on, and the polling loop of a run.
 
     Args:
         folder: scratch folder of this run.
-        members: status queries for the nodes.
-        own: the node processes, if the run started them.
+        members: the cluster; an instance of `Nodes` if the run started it.
+        timeout: default timeout of `wait` in seconds.
         links: the network, if the run includes network faults.
+        hooks: called at every poll.
+        cleanup: closed after all nodes have stopped, however the run ended.
     """
 
     folder: Path
     members: Members
     clients: ClientControl
-    waiting: Waiting
-    own: Nodes | None = None
-    links: Network | None = None
+    timeout: float
+    links: Links | None = None
+    hooks: list[Callable[[], None]] = field(default_factory=list)
+    cleanup: ExitStack = field(default_factory=ExitStack)
 
     @property
     def nodes(self) -> Nodes:
         """The node processes; `nodes.launch[node]` controls how each is started."""
-        assert self.own is not None, "only processes that the run started are touched"
-        return self.own
+        assert isinstance(self.members, Nodes), "only processes that the run started are touched"
+        return self.members
 
-    def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
-        """See `Waiting.wait`."""
-        self.waiting.wait(reached, what, seconds)
+    def poll(self) -> None:
+        """Call the hooks. Raises NotReached if a node has exited unexpectedly."""
+        for hook in self.hooks:
+            hook()
+        if isinstance(self.members, Nodes) and (problem := self.members.unexpected_exit()):
+            raise NotReached(problem)
+
+    def wait(self, reached: Callable[[], T | None], failure: str, seconds: float = 0.0) -> T:
+        """Poll until `reached` returns a true value, and return that value.
+
+        Args:
+            failure: message of the NotReached that a timeout raises.
+            seconds: the timeout; 0 for the default.
+        """
+
+        def poll() -> T | None:
+            self.poll()
+            return reached()
+
+        seconds = seconds or self.timeout
+        try:
+            return wait_for(poll, failure, seconds)
+        except TimedOut:
+            raise NotReached(f"{failure} within {seconds:g} s") from None
 
     def sleep(self, seconds: float) -> None:
-        """See `Waiting.sleep`."""
-        self.waiting.sleep(seconds)
+        """Sleep while polling. Raises NotReached."""
+        until = time.monotonic() + seconds
+        while (left := until - time.monotonic()) > 0:
+            time.sleep(min(POLL_INTERVAL, left))
+            self.poll()
 
     def leader(self) -> str:
         """Wait for a leader and return it. Raises NotReached."""
-        found: list[str] = []
+        return self.wait(self.members.leader, "no leader was elected")
 
-        def lead() -> bool:
-            leader = self.members.leader()
-            found.extend([] if leader is None else [leader])
-            return leader is not None
-
-        self.wait(lead, "no leader was elected")
-        return found[-1]
-
-    def until_ready(self, *nodes: str) -> None:
-        """Wait until these nodes (by default all) are ready. Raises NotReached."""
-        selected = nodes or self.members.ids
-        self.wait(lambda: self.members.ready(*selected), f"{', '.join(selected)}: not ready")
+    def rejoin(self, node: str) -> None:
+        """Start a wiped node as a learner and wait until it is a voter. Raises NotReached."""
+        self.leader()
+        self.nodes.start(node)
+        self.wait(lambda: self.nodes.note_joined(node), f"{node} did not become a voter again")
 
 
 class Fault(ABC):
@@ -157,6 +125,7 @@ class Fault(ABC):
         description: one line for `--kinds list`.
         needs: required privileges.
         default: whether a run without `--kinds` may include it.
+        target: the nodes that `victims` selects.
         disables_node: it makes a node unavailable; two such faults never overlap.
         exclusive: it waits for the cluster itself, so no other fault may overlap it.
         durations: ranges of its duration in seconds; its first occurrence uses the first.
@@ -177,6 +146,7 @@ class Fault(ABC):
     description: ClassVar[str]
     needs: ClassVar[Needs] = "nothing"
     default: ClassVar[bool] = True
+    target: ClassVar[Target] = "leader"
     disables_node: ClassVar[bool] = False
     exclusive: ClassVar[bool] = False
     durations: ClassVar[tuple[Span, ...]] = ((0.3, 1.5),)
@@ -197,8 +167,6 @@ class Fault(ABC):
     @classmethod
     def unsupported_reason(cls) -> str | None:
         """Return why this machine cannot inject the fault, or None if it can."""
-        if cls.needs != "nothing" and os.geteuid() != 0:
-            return "it needs root"
         return None
 
     @classmethod
@@ -206,18 +174,13 @@ class Fault(ABC):
         """Set up once before the nodes first start, if the run includes this fault."""
         return
 
-    @classmethod
-    def clear(cls, context: FaultContext) -> None:
-        """Undo `prepare` after all nodes have stopped, however the run ended."""
-        return
-
     @abstractmethod
     def start(self) -> None:
-        """Inject the fault. Raises NotReached or CannotInject."""
+        """Inject the fault."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Heal the fault so that the cluster can recover. Raises NotReached or CannotInject."""
+        """Heal the fault so that the cluster can recover."""
 
     def abort(self) -> None:
         """Clean up instead of `stop` if the run ends during the fault.
@@ -226,16 +189,22 @@ class Fault(ABC):
         """
         return
 
-    def leader(self) -> str:
-        """Wait for a leader and return it."""
-        return self.context.leader()
+    def victims(self) -> tuple[str, ...]:
+        """Wait for a leader, and return the nodes that `target` names."""
+        if self.target == "follower":
+            return (self.follower(),)
+        leader = self.context.leader()
+        return (leader,) if self.target == "leader" else self.context.members.ids
 
     def follower(self) -> str:
         """Return the follower selected by `pick`."""
-        leader = self.leader()
+        leader = self.context.leader()
         others = [node for node in self.context.members.ids if node != leader]
         return others[min(int(self.pick * len(others)), len(others) - 1)]
 
-    def random_node(self) -> str:
-        """Return a random node."""
-        return self.random.choice(self.context.members.ids)
+    def choose(self, *, leader: float) -> str:
+        """Select the one affected node: the leader with probability `leader`, or a follower."""
+        node = self.context.leader() if self.random.random() < leader else self.follower()
+        self.nodes = (node,)
+        self.at = time.monotonic_ns()
+        return node

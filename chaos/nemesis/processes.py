@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import signal
 import time
+from functools import partial
 from typing import ClassVar
 
 from chaos.nemesis.fault import Fault, Span
@@ -22,38 +24,23 @@ class _Kill(Fault):
     def stop(self) -> None:
         self.context.nodes.start(*self.nodes)
 
-    def victims(self) -> tuple[str, ...]:
-        """Return the nodes to kill."""
-        raise AssertionError
-
 
 class KillLeader(_Kill):
     name = "kill-leader"
-    role = "leader"
+    role = target = "leader"
     description = "SIGKILL to the leader, then restart"
-
-    def victims(self) -> tuple[str, ...]:
-        return (self.leader(),)
 
 
 class KillFollower(_Kill):
     name = "kill-follower"
-    role = "follower"
+    role = target = "follower"
     description = "SIGKILL to a follower, then restart"
-
-    def victims(self) -> tuple[str, ...]:
-        return (self.follower(),)
 
 
 class KillAll(_Kill):
     name = "kill-all"
-    role = "all"
+    role = target = "all"
     description = "SIGKILL to all nodes at once, then restart"
-
-    def victims(self) -> tuple[str, ...]:
-        """Return all nodes, once there is a leader."""
-        self.leader()
-        return self.context.nodes.ids
 
 
 class RollingRestart(Fault):
@@ -66,14 +53,14 @@ class RollingRestart(Fault):
 
     def start(self) -> None:
         """Restart the followers first, as an operator would; the timeout applies per node."""
-        leader = self.leader()
+        leader = self.context.leader()
         others = [node for node in self.context.nodes.ids if node != leader]
         self.random.shuffle(others)
         self.nodes = (*others, leader)
         for node in self.nodes:
             self.context.nodes.stop(node)
             self.context.nodes.start(node)
-            self.context.until_ready(node)
+            self.context.wait(partial(self.context.nodes.ready, node), f"{node} was not ready")
 
     def stop(self) -> None:
         """Do nothing: all nodes are running again."""
@@ -88,19 +75,12 @@ class WipedNode(Fault):
     durations = ((0.1, 1.0),)
 
     def start(self) -> None:
-        node = self.leader() if self.random.random() < 0.3 else self.follower()
-        self.nodes = (node,)
+        node = self.choose(leader=0.3)
         self.at = self.context.nodes.kill(node)
         self.context.nodes.wipe(node)
 
     def stop(self) -> None:
-        """Start the node with --join and wait until it is a voter."""
-        (node,) = self.nodes
-        self.context.leader()
-        self.context.nodes.start(node)
-        self.context.wait(
-            lambda: self.context.nodes.note_joined(node), f"{node} did not become a voter again"
-        )
+        self.context.rejoin(*self.nodes)
 
 
 BRIEF: Span = (0.05, 0.4)
@@ -117,15 +97,11 @@ class _Pause(Fault):
 
     def start(self) -> None:
         self.nodes = self.victims()
-        self.context.nodes.pause(*self.nodes)
+        self.context.nodes.send(signal.SIGSTOP, *self.nodes)
         self.at = time.monotonic_ns()
 
     def stop(self) -> None:
-        self.context.nodes.resume(*self.nodes)
-
-    def victims(self) -> tuple[str, ...]:
-        """Return the nodes to pause."""
-        raise AssertionError
+        self.context.nodes.send(signal.SIGCONT, *self.nodes)
 
 
 class PauseLeader(_Pause):
@@ -134,29 +110,20 @@ class PauseLeader(_Pause):
     name = "pause-leader"
     description = "SIGSTOP to the leader, for less or more than an election timeout, or than leases"
 
-    def victims(self) -> tuple[str, ...]:
-        return (self.leader(),)
-
 
 class PauseFollower(_Pause):
     name = "pause-follower"
+    target = "follower"
     description = "SIGSTOP to a follower, for the same durations as pause-leader"
-
-    def victims(self) -> tuple[str, ...]:
-        return (self.follower(),)
 
 
 class PauseAll(_Pause):
     """Pause of all nodes, which also stops cluster time."""
 
     name = "pause-all"
+    target = "all"
     description = "SIGSTOP to all nodes"
     durations = (BRIEF, ELECTION)
-
-    def victims(self) -> tuple[str, ...]:
-        """Return all nodes, once there is a leader."""
-        self.leader()
-        return self.context.nodes.ids
 
 
 class KillClient(Fault):
@@ -168,9 +135,8 @@ class KillClient(Fault):
     external = True
 
     def start(self) -> None:
-        client = self.random.choice(self.context.clients.working)
-        self.detail = client
-        self.context.clients.kill(client)
+        self.detail = self.random.choice(list(self.context.clients.working))
+        self.context.clients.replace(self.detail)
 
     def stop(self) -> None:
         """Do nothing: the replacement is already running."""
@@ -185,8 +151,9 @@ class PauseClient(Fault):
     external = True
 
     def start(self) -> None:
-        self.detail = self.random.choice(self.context.clients.working)
-        self.context.clients.pause(self.detail)
+        self._client = self.random.choice(list(self.context.clients.working.values()))
+        self._client.signal(signal.SIGSTOP)
+        self.detail = self._client.name
 
     def stop(self) -> None:
-        self.context.clients.resume(self.detail)
+        self._client.signal(signal.SIGCONT)

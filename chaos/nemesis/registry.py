@@ -4,53 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from chaos.nemesis import processes
 from chaos.nemesis.clocks import CLOCKS
 from chaos.nemesis.disks import DISKS
 from chaos.nemesis.fault import Fault
-from chaos.nemesis.network.faults import (
-    CutPair,
-    DeafLeader,
-    Halves,
-    IsolateFollower,
-    IsolateLeader,
-    LossyLinks,
-    MuteLeader,
-    ReconnectStorm,
-    SlowLinks,
-)
-from chaos.nemesis.processes import (
-    KillAll,
-    KillClient,
-    KillFollower,
-    KillLeader,
-    PauseAll,
-    PauseClient,
-    PauseFollower,
-    PauseLeader,
-    RollingRestart,
-    WipedNode,
-)
+from chaos.nemesis.network.faults import NETWORK
 
+# Changing the order changes the schedule of every seed.
 _KINDS: tuple[type[Fault], ...] = (
-    KillLeader,
-    KillFollower,
-    KillAll,
-    PauseLeader,
-    PauseFollower,
-    PauseAll,
-    IsolateLeader,
-    IsolateFollower,
-    Halves,
-    CutPair,
-    MuteLeader,
-    DeafLeader,
-    SlowLinks,
-    LossyLinks,
-    ReconnectStorm,
-    RollingRestart,
-    WipedNode,
-    KillClient,
-    PauseClient,
+    processes.KillLeader,
+    processes.KillFollower,
+    processes.KillAll,
+    processes.PauseLeader,
+    processes.PauseFollower,
+    processes.PauseAll,
+    *NETWORK,
+    processes.RollingRestart,
+    processes.WipedNode,
+    processes.KillClient,
+    processes.PauseClient,
     *DISKS,
     *CLOCKS,
 )
@@ -63,7 +35,7 @@ def default_faults() -> dict[str, type[Fault]]:
     return {
         name: kind
         for name, kind in FAULTS.items()
-        if kind.default and kind.needs == "nothing" and kind.unsupported_reason() is None
+        if kind.default and kind.unsupported_reason() is None
     }
 
 
@@ -78,8 +50,15 @@ def parse_kinds(text: str, known: Mapping[str, type[Fault]]) -> dict[str, type[F
     if not names:
         raise ValueError(f"no kind of fault is named; choose from {', '.join(known)}")
     for name in names:
-        if name not in known:
-            raise ValueError(f"unknown fault {name}; choose from {', '.join(known)}")
-        if (reason := known[name].unsupported_reason()) is not None:
-            raise ValueError(f"{name} is not supported here: {reason}")
+        if problem := unusable(name, known):
+            raise ValueError(problem)
     return {name: known[name] for name in names}
+
+
+def unusable(name: str, known: Mapping[str, type[Fault]]) -> str | None:
+    """Return an error message if the fault is unknown or unsupported on this machine."""
+    if name not in known:
+        return f"unknown fault {name}; choose from {', '.join(known)}"
+    if (reason := known[name].unsupported_reason()) is not None:
+        return f"{name} is not supported here: {reason}"
+    return None

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from chaos.history import Unreadable, read_checked
 from chaos.nemesis.fault import Fault, Span
+from chaos.nemesis.registry import unusable
 
 ALL_EVERY = 11
 """Interval of `kill-all` in rounds, in runs that only kill."""
@@ -101,11 +102,8 @@ def write(file: Path, steps: Iterable[Step]) -> None:
 
 
 def _problem(step: Step, before: list[Step], known: Mapping[str, type[Fault]]) -> str | None:
-    kind = known.get(step.fault)
-    if kind is None:
-        return f"unknown fault `{step.fault}`; choose from {', '.join(known)}"
-    if (reason := kind.unsupported_reason()) is not None:
-        return f"`{step.fault}` is not supported here: {reason}"
+    if problem := unusable(step.fault, known):
+        return problem
     for field in ("before", "lasts"):
         if not 0 <= getattr(step, field) <= LONGEST:
             return f"`{field}` must be 0 to {LONGEST:g} seconds"

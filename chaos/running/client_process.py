@@ -17,36 +17,35 @@ from random import Random
 import msgspec
 from msgspec import Struct
 
-from chaos.connect import PLAINTEXT, ConnectOptions
+from chaos.exit_status import BUG
 from chaos.history import FORMAT, Header, Writer
 from chaos.workloads import Probe, Workload, workload
 from chaos.workloads.driver.agent import Agent, drive
-
-BROKEN = 70
+from cluster.harness.connect import ConnectOptions
 
 
 class Plan(Struct, frozen=True, forbid_unknown_fields=True):
     """Configuration of a client process.
 
     Args:
-        client: its name.
         seed: the run's seed; combined with the name to seed each agent.
         ports: each node's local port or "host:port".
         workloads: workload names, one agent each; "probe" starts one agent per node.
         pause: minimum seconds between an agent's operations.
-        history: path of its history file.
         name_prefix: see `Caller`.
         connect: connection options.
+        client: its name.
+        history: path of its history file.
     """
 
-    client: str
     seed: int
     ports: dict[str, int | str]
     workloads: tuple[str, ...]
     pause: float
-    history: str
-    name_prefix: str = ""
-    connect: ConnectOptions = PLAINTEXT
+    name_prefix: str
+    connect: ConnectOptions
+    client: str = ""
+    history: str = ""
 
 
 def main() -> int:
@@ -97,7 +96,7 @@ def _broken(failed: threading.ExceptHookArgs) -> None:
     """Exit when a workload crashes, so that the run does not silently test less."""
     traceback.print_exception(failed.exc_type, failed.exc_value, failed.exc_traceback)
     sys.stderr.flush()
-    os._exit(BROKEN)
+    os._exit(BUG)
 
 
 if __name__ == "__main__":

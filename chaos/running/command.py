@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos import history
-from chaos.connect import PLAINTEXT, ConnectOptions
+from chaos.checkers import Verdict
 from chaos.exit_status import INTERRUPTED, UNAVAILABLE, USAGE, VALID
 from chaos.inputs import reading
 from chaos.judge_command import exit_code, verdict
@@ -27,18 +27,18 @@ from chaos.nemesis.registry import FAULTS, default_faults, parse_kinds
 from chaos.nemesis.schedule import Step
 from chaos.report import page
 from chaos.report.live import Live
-from chaos.running.external_cluster import ExternalCluster, address_of, injected
+from chaos.running.external_cluster import address_of, attach, injected
 from chaos.running.local_cluster import LocalCluster
-from chaos.running.run import Run
-from chaos.running.settings import CannotRun, Settings
+from chaos.running.run import SCHEDULE, Run
+from chaos.running.settings import Settings
 from chaos.workloads import DEFAULT_WORKLOADS, workload
 from cluster.data.folder import held
 from cluster.data.layout import LAST_PORT, ClusterLayout
-from cluster.errors import ClusterError
+from cluster.harness.connect import PLAINTEXT, ConnectOptions
+from cluster.harness.nodes import Members
 from raftcoord.client.transport.addresses import CA, CREDENTIAL
 
-PROGRAM = "RAFTCOORD_NODE_PROGRAM"
-REPORT, HISTORY, SCHEDULE = "report.html", "history.jsonl", "schedule.jsonl"
+REPORT, HISTORY = "report.html", "history.jsonl"
 KEPT = frozenset((REPORT, HISTORY, SCHEDULE))
 SECONDS_PER_FAULT = 3.5
 """Average seconds per fault, including recovery."""
@@ -77,7 +77,12 @@ def register(commands: Any) -> None:
         action="store_true",
         help="use TLS everywhere and require client credentials",
     )
-    run.add_argument("--clients", type=_from(1), default=6, help="client processes (default 6)")
+    run.add_argument(
+        "--clients",
+        type=_from(1),
+        default=Settings.clients,
+        help="client processes (default %(default)s)",
+    )
     run.add_argument(
         "--workloads",
         default=",".join(DEFAULT_WORKLOADS),
@@ -86,8 +91,8 @@ def register(commands: Any) -> None:
     run.add_argument(
         "--rate",
         type=_above(0.0),
-        default=300.0,
-        help="operations per second of all clients (default 300)",
+        default=Settings.rate,
+        help="operations per second of all clients (default %(default)g)",
     )
     run.add_argument("--report", type=Path, help="path of the HTML report")
     run.add_argument("--history", type=Path, help="where to save the history")
@@ -106,8 +111,8 @@ def register(commands: Any) -> None:
     run.add_argument(
         "--patience",
         type=_above(0.0),
-        default=60.0,
-        help="recovery timeout in seconds; exceeding it is a violation (default 60)",
+        default=Settings.patience,
+        help="recovery timeout in seconds; exceeding it is a violation (default %(default)g)",
     )
     run.add_argument(
         "--cluster", metavar="URL,URL,…", help="test this running cluster instead of starting one"
@@ -122,7 +127,7 @@ def register(commands: Any) -> None:
 
 
 def go(options: argparse.Namespace) -> int:
-    """Run the command and return its exit code."""
+    """Run the command and return its exit status. Raises ClusterError if it cannot run."""
     if options.kinds == LIST:
         for name, kind in FAULTS.items():
             needs = "" if kind.needs == "nothing" else f" (needs {kind.needs})"
@@ -132,65 +137,53 @@ def go(options: argparse.Namespace) -> int:
         settings = _settings(options)
     except ValueError as error:
         return _failed(str(error), USAGE)
-    return _RunCommand(options, settings).go()
-
-
-class _RunCommand:
-    """One run with its folder, its verdict and its report."""
-
-    def __init__(self, options: argparse.Namespace, settings: Settings) -> None:
-        self._options = options
-        self._settings = settings
-        self._code = UNAVAILABLE
-
-    def go(self) -> int:
-        settings = self._settings
-        _log(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
-        try:
-            with self._cluster() as cluster:
-                live = Live(sys.stdout, _total(settings))
-                ended = Run(settings, cluster, live).go()
-            if ended.loaded:
-                if ended.interrupted:
-                    _log("all processes stopped; checking the history")
-                self._check(interrupted=ended.interrupted)
-        except (CannotRun, ClusterError) as error:
-            return _failed(str(error), UNAVAILABLE)
-        finally:
-            self._tidy()
-        if not ended.loaded:
+    _log(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
+    status = UNAVAILABLE
+    try:
+        with _cluster(settings) as cluster:
+            run = Run(settings, cluster, Live(sys.stdout, _total(settings)))
+            run.go()
+        if not run.loaded:
             return _failed("interrupted before the workload started; nothing to check", INTERRUPTED)
-        _log(f"seed {settings.seed}, {len(ended.steps)} faults")
-        return self._code
+        if run.interrupted:
+            _log("all processes stopped; checking the history")
+        status = exit_code(_check(settings, options.report), interrupted=run.interrupted)
+    finally:
+        _tidy(settings.folder, keep=status != VALID or options.keep or options.data is not None)
+    _log(f"seed {settings.seed}, {run.recovered} faults")
+    return status
 
-    @contextlib.contextmanager
-    def _cluster(self) -> Iterator[LocalCluster | ExternalCluster]:
-        if self._settings.addresses:
-            yield ExternalCluster(self._settings.addresses, self._settings.connect)
-            return
-        with held(ClusterLayout(self._settings.folder), make=True) as data:
-            yield LocalCluster(self._settings, data)
 
-    def _check(self, *, interrupted: bool) -> None:
-        settings = self._settings
-        found = history.load(settings.history)
-        result = verdict(found, [settings.history])
-        file = self._options.report or settings.folder / REPORT
-        page.write(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
-        _log(f"report: {file}")
-        self._code = exit_code(result, interrupted=interrupted)
+@contextlib.contextmanager
+def _cluster(settings: Settings) -> Iterator[Members]:
+    if settings.addresses:
+        yield attach(settings.addresses, settings.connect)
+        return
+    with held(ClusterLayout(settings.folder), make=True) as data:
+        yield LocalCluster(settings, data)
 
-    def _tidy(self) -> None:
-        folder = self._settings.folder
-        if self._code != VALID or self._options.keep or self._options.data is not None:
-            _log(f"logs, history and schedule are in {folder}")
-            return
-        for entry in folder.iterdir():
-            if entry.is_dir():
-                shutil.rmtree(entry)
-            elif entry.name not in KEPT:
-                entry.unlink()
-        _log(f"history and schedule are in {folder}")
+
+def _check(settings: Settings, report: Path | None) -> Verdict:
+    """Check the saved history, print the verdict and write the report."""
+    found = history.load(settings.history)
+    result = verdict(found, [settings.history])
+    file = report or settings.folder / REPORT
+    page.write(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
+    _log(f"report: {file}")
+    return result
+
+
+def _tidy(folder: Path, *, keep: bool) -> None:
+    """Remove the nodes' data and all logs, unless `keep` is set."""
+    if keep:
+        _log(f"logs, history and schedule are in {folder}")
+        return
+    for entry in folder.iterdir():
+        if entry.is_dir():
+            shutil.rmtree(entry)
+        elif entry.name not in KEPT:
+            entry.unlink()
+    _log(f"history and schedule are in {folder}")
 
 
 def _total(settings: Settings) -> float | None:
@@ -240,7 +233,6 @@ def _settings(options: argparse.Namespace) -> Settings:
         port=options.port,
         minutes=options.minutes,
         seconds=options.seconds_max,
-        program=shlex.split(os.environ.get(PROGRAM, "")) or [sys.executable, "-m", "raftcoord"],
         patience=options.patience,
         secure=options.secure,
         namespaces=options.namespaces,

@@ -14,58 +14,27 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from chaos.connect import ConnectOptions
 from chaos.history import Invoke, Line, Result
-from chaos.nemesis.fault import CannotInject, Fault, FaultContext
-from chaos.nemesis.members import Members, status_of
-from chaos.running.settings import CannotRun
+from chaos.nemesis.fault import Fault, FaultContext
+from cluster.errors import ClusterError
+from cluster.harness.connect import ConnectOptions
+from cluster.harness.nodes import Members
 
 COMMAND_TIMEOUT = 120.0
 """Seconds that the user's command may take."""
 
 
-class ExternalCluster:
-    """An already running cluster. Raises CannotRun if a node does not respond.
-
-    Args:
-        addresses: "host:port" of each node.
-        connect: connection options.
-    """
-
-    fresh = False
-    nodes = None
-    links = None
-
-    def __init__(self, addresses: Iterable[str], connect: ConnectOptions) -> None:
-        found: dict[str, str] = {}
-        for address in addresses:
-            status = status_of(address, 5.0, connect)
-            node = status.get("node")
-            if not isinstance(node, str):
-                raise CannotRun(f"{address} does not respond as a raftcoord node")
-            if node in found:
-                raise CannotRun(f"{address} and {found[node]} are the same node, {node}")
-            found[node] = address
-        self.connect = connect
-        self.members = Members(found, connect)
-        self.ports: dict[str, int | str] = dict(found)
-        self.shown = ", ".join(f"{node} at {address}" for node, address in found.items())
-
-    def start(self) -> None:
-        """Do nothing: the cluster is already running."""
-
-    def require_credentials(self) -> None:
-        """Do nothing: the operator controls authentication."""
-
-    def ended(self) -> str | None:
-        """Return None: the processes are not monitored."""
-        return None
-
-    def stop(self, timeout: float = 0.0) -> None:
-        """Leave the cluster running."""
-
-    def kill_now(self) -> None:
-        """Leave the cluster running."""
+def attach(addresses: Iterable[str], connect: ConnectOptions) -> Members:
+    """Identify the running node at each "host:port". Raises ClusterError if one is silent."""
+    found: dict[str, str] = {}
+    for address in addresses:
+        node = connect.status(address, 5.0).get("node")
+        if not isinstance(node, str):
+            raise ClusterError(f"{address} does not respond as a raftcoord node")
+        if node in found:
+            raise ClusterError(f"{address} and {found[node]} are the same node, {node}")
+        found[node] = address
+    return Members(found, connect)
 
 
 class Injected(Fault):
@@ -90,7 +59,7 @@ class Injected(Fault):
 
     def abort(self) -> None:
         """Undo the fault, which would otherwise outlast the run."""
-        with contextlib.suppress(CannotInject):
+        with contextlib.suppress(ClusterError):
             self.stop()
 
     def _call(self, word: str) -> None:
@@ -100,9 +69,9 @@ class Injected(Fault):
                 command, stdin=subprocess.DEVNULL, timeout=COMMAND_TIMEOUT, check=False
             )
         except (OSError, subprocess.TimeoutExpired) as error:
-            raise CannotInject(f"{' '.join(command)}: {error}") from error
+            raise ClusterError(f"{' '.join(command)}: {error}") from error
         if ended.returncode != 0:
-            raise CannotInject(f"{' '.join(command)} ended with {ended.returncode}")
+            raise ClusterError(f"{' '.join(command)} ended with {ended.returncode}")
 
 
 def injected(name: str, command: Iterable[str]) -> type[Fault]:
@@ -149,10 +118,7 @@ def filter_own_objects(lines: list[Line], name_prefix: str) -> Iterator[Line]:
     """
     kinds = {line.id: line.kind for line in lines if isinstance(line, Invoke)}
     known = _known(lines, kinds)
-    dropped: set[str] = set()
-    for line in lines:
-        if isinstance(line, Invoke) and _is_foreign(line, known):
-            dropped.add(line.id)
+    dropped = {line.id for line in lines if isinstance(line, Invoke) and _is_foreign(line, known)}
     keeps: dict[str, tuple[str, Callable[[dict[str, Any]], bool]]] = {
         "locks.list": ("locks", lambda item: str(item.get("name")).startswith(name_prefix)),
         "rings.list": ("rings", lambda item: str(item.get("name")).startswith(name_prefix)),

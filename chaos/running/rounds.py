@@ -11,7 +11,6 @@ from chaos.history import Fault as Note
 from chaos.nemesis.fault import Fault, FaultContext, NotReached
 from chaos.nemesis.schedule import Step
 from chaos.running.clients import Clients
-from chaos.running.monitor import Monitor
 
 
 @dataclass
@@ -26,6 +25,11 @@ class ActiveFault:
     ended: int | None = None
     stopping: bool = False
 
+    def event(self, at: int, what: str, seconds: float | None = None, detail: str = "") -> Note:
+        """Return an event of this fault for the history."""
+        fault = self.fault
+        return Note(at, what, self.number, fault.nodes, fault.role or fault.name, seconds, detail)
+
 
 class Rounds:
     """Executor of schedule steps.
@@ -39,21 +43,19 @@ class Rounds:
     def __init__(
         self,
         context: FaultContext,
-        monitor: Monitor,
         clients: Clients,
         kinds: Mapping[str, type[Fault]],
         note: Callable[[Note], None],
         log: Callable[[str], None],
     ) -> None:
         self._context = context
-        self._monitor = monitor
         self._clients = clients
         self._kinds = kinds
         self._note = note
         self._log = log
         self._active: list[ActiveFault] = []
         self.last = ""
-        monitor.hooks.append(self._stop_due_faults)
+        context.hooks.append(self._stop_due_faults)
 
     def execute(self, number: int, steps: list[Step]) -> bool:
         """Run a step and any step overlapping it; return whether the cluster recovered.
@@ -61,23 +63,25 @@ class Rounds:
         Args:
             number: round number of the first step.
 
-        Raises CannotInject or OSError, after which the caller must call `abort`.
+        Raises ClusterError or OSError, after which the caller must call `abort`.
         """
         try:
             for offset, step in enumerate(steps):
                 self._begin(number + offset, step)
             while any(active.ended is None for active in self._active):
-                self._monitor.sleep(0.005)
+                self._context.sleep(0.005)
             self._recover()
         except NotReached as problem:
-            latest = self._active[-1].number if self._active else number
-            detail = str(problem)
-            self._note(Note(time.monotonic_ns(), "no-recovery", latest, detail=detail))
-            self._log(f"round {latest}: no recovery: {detail}")
+            self.note_no_recovery(self._active[-1].number if self._active else number, problem)
             self.abort()
             return False
         self._active.clear()
         return True
+
+    def note_no_recovery(self, number: int, problem: NotReached) -> None:
+        """Record the violation that ends the run in this round."""
+        self._note(Note(time.monotonic_ns(), "no-recovery", number, detail=str(problem)))
+        self._log(f"round {number}: no recovery: {problem}")
 
     def abort(self) -> None:
         """Abort all active faults. If interrupted, the next call continues with the rest."""
@@ -88,7 +92,7 @@ class Rounds:
             self._active.pop()
 
     def _begin(self, number: int, step: Step) -> None:
-        self._monitor.sleep(step.before)
+        self._context.sleep(step.before)
         fault = self._kinds[step.fault](self._context, step.pick)
         self._clients.forget_writes()
         begun = time.monotonic_ns()
@@ -96,9 +100,8 @@ class Rounds:
         self._active.append(active)
         self.last = step.fault
         fault.start()
-        active.begun = begun = fault.at or begun
-        role = fault.role or fault.name
-        self._note(Note(begun, fault.events[0], number, fault.nodes, role, detail=fault.detail))
+        active.begun = fault.at or begun
+        self._note(active.event(active.begun, fault.events[0], detail=fault.detail))
         active.due = time.monotonic() + step.lasts
 
     def _stop_due_faults(self) -> None:
@@ -107,22 +110,18 @@ class Rounds:
                 active.stopping = True
                 active.fault.stop()
                 active.ended = time.monotonic_ns()
-                fault = active.fault
-                role = fault.role or fault.name
-                self._note(Note(active.ended, fault.events[1], active.number, fault.nodes, role))
+                self._note(active.event(active.ended, active.fault.events[1]))
 
     def _recover(self) -> None:
         ended = max(active.ended or 0 for active in self._active)
-        self._monitor.wait(
+        self._context.wait(
             lambda: self._clients.write_accepted(ended) is not None, "no write was accepted"
         )
-        self._monitor.wait(self._context.members.ready, "not all nodes were ready")
+        self._context.wait(self._context.members.ready, "not all nodes were ready")
         now = time.monotonic_ns()
         for active in self._active:
-            fault = active.fault
-            role = fault.role or fault.name
             seconds = self._clients.write_accepted(active.begun)
-            self._note(Note(now, "recovered", active.number, fault.nodes, role, seconds))
+            self._note(active.event(now, "recovered", seconds))
             self._log(self._line(active, seconds, now))
 
     def _line(self, active: ActiveFault, seconds: float | None, now: int) -> str:

@@ -1,17 +1,15 @@
-"""Settings and result of a run."""
+"""Settings of a run."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
-from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
 from chaos.workloads import DEFAULT_WORKLOADS
-
-NODES = 3
+from cluster.harness.connect import PLAINTEXT, ConnectOptions
 
 
 @dataclass(frozen=True)
@@ -27,7 +25,6 @@ class Settings:
         rate: maximum operations per second of all clients, excluding probes.
         minutes: no step starts after this time.
         seconds: no step starts if the longest round so far plus shutdown would exceed this time.
-        program: command that runs a node, without `serve --config …`.
         patience: seconds within which a write must succeed and all nodes must be ready again.
         secure: use TLS between all processes and require credentials.
         namespaces: cut links in the kernel (`chaos.nemesis.network.namespaces`) instead of a proxy.
@@ -48,30 +45,9 @@ class Settings:
     port: int | None = None
     minutes: float | None = None
     seconds: float | None = None
-    program: list[str] = field(default_factory=list)
     patience: float = 60.0
     secure: bool = False
     namespaces: bool = False
     name_prefix: str = ""
     addresses: tuple[str, ...] = ()
     connect: ConnectOptions = PLAINTEXT
-
-
-class CannotRun(Exception):
-    """Raised when a run cannot be completed for a reason other than a violation."""
-
-
-@dataclass
-class RunResult:
-    """Result of a run.
-
-    Args:
-        steps: steps that were executed and recovered from.
-        loaded: the cluster started and accepted a write.
-        broken: the run ended because the cluster did not recover.
-    """
-
-    steps: list[Step] = field(default_factory=list)
-    loaded: bool = False
-    interrupted: bool = False
-    broken: bool = False

@@ -29,12 +29,14 @@ class NodeLayout:
     Attributes:
         port: the HTTP port. The peer port is PEER_OFFSET higher.
         secure: whether the node uses TLS.
+        moved_data: its data folder, if that is not in the cluster's folder.
     """
 
     number: int
     folder: Path
     port: int
     secure: bool = False
+    moved_data: Path | None = None
 
     @property
     def id(self) -> str:
@@ -42,7 +44,7 @@ class NodeLayout:
 
     @property
     def data(self) -> Path:
-        return self.folder / self.id
+        return self.moved_data or self.folder / self.id
 
     @property
     def config(self) -> Path:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal
 
 from cluster.data.layout import NodeLayout
+from cluster.harness.child import Child
 
 Phase = Literal["down", "starting", "ready", "waiting", "refused"]
 
@@ -38,7 +38,7 @@ class Member:
     def __init__(self, place: NodeLayout) -> None:
         self.place = place
         self.id = place.id
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Child | None = None
         self.phase: Phase = "down"
         self.paused = False
         self.stopping = False
@@ -64,7 +64,7 @@ class Member:
     def signal(self, number: signal.Signals) -> None:
         """Signal the node. Its process id cannot have been reused, because it is not reaped yet."""
         if self.process is not None:
-            self.process.send_signal(number)
+            self.process.signal(number)
 
     def forget_timer(self) -> None:
         if self.timer is not None:
@@ -96,18 +96,6 @@ class Member:
         except TimeoutError:
             return False
         return True
-
-
-def last_line(log: Path) -> str:
-    """Return the last non-empty line of a log, cut to 400 characters."""
-    try:
-        with open(log, "rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - 8_192))
-            lines = file.read().decode(errors="replace").splitlines()
-    except OSError:
-        return ""
-    output = [line.strip() for line in lines if line.strip()]
-    return output[-1][:400] if output else ""
 
 
 def trim(log: Path) -> None:

@@ -15,10 +15,10 @@ from collections.abc import Callable
 
 from cluster.data.folder import DataFolder
 from cluster.data.state import write_whole
-from cluster.environment import ROOT
 from cluster.errors import ClusterError
-from cluster.processes import Identity, describe_end, spawn
-from cluster.supervision.member import FATAL_EXITS, Member, last_line, trim
+from cluster.harness.child import Child
+from cluster.processes import Identity, describe_end, node_environment
+from cluster.supervision.member import FATAL_EXITS, Member, trim
 from cluster.supervision.monitor import Monitor, Say
 
 GRACE = 10.0
@@ -123,8 +123,10 @@ class Supervisor:
         member.paused = member.stopping = member.silent = False
         member.status, member.reason = None, ""
         member.phase, member.started = "starting", time.monotonic()
+        child = Child(member.id, command, member.place.log, environment=node_environment())
         try:
-            member.process = spawn(command, ROOT, member.place.log)
+            child.start()
+            member.process = child
         except OSError as error:
             self._try_again(member, f"{member.id} cannot be started: {error}")
         self._note_running()
@@ -148,13 +150,13 @@ class Supervisor:
     def _reap(self) -> None:
         """Reap all children that have exited. One SIGCHLD can stand for several."""
         for member in self.members:
-            if member.process is not None and (code := member.process.poll()) is not None:
+            if (child := member.process) is not None and (code := child.exit_code) is not None:
                 member.process = None
-                self._ended(member, code)
+                self._ended(member, code, child.last_line())
                 member.notify()
         self._note_running()
 
-    def _ended(self, member: Member, code: int) -> None:
+    def _ended(self, member: Member, code: int, last_line: str) -> None:
         self.folder.note_data(member.place)
         self.monitor.lost(member)
         lived = time.monotonic() - member.ready_since if member.phase == "ready" else 0.0
@@ -164,7 +166,7 @@ class Supervisor:
             self.say(f"{member.id} stopped")
             return
         member.died = time.monotonic()
-        reason = last_line(member.place.log) if code > 0 else ""
+        reason = last_line if code > 0 else ""
         if code in FATAL_EXITS:
             self._refuse(member, f"{describe_end(code)}: {reason or 'it gave no reason'}")
             return

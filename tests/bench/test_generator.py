@@ -8,12 +8,13 @@ from collections.abc import Iterator
 
 import pytest
 
+from bench.errors import BenchError
 from bench.load import generator
 from bench.load.dialects import Conversation, EtcdDialect, RaftcoordDialect, UnexpectedResponse
 from bench.load.jobs import Job, Outcome
 from bench.load.process import generate
 from bench.load.wire import Connection
-from bench.systems.processes import BenchError, free_ports
+from cluster.data.layout import free_port
 from tests.bench.stub import HANG_UP, SILENCE, Answer, LockServer, Misbehave, response
 
 
@@ -210,6 +211,6 @@ def test_runs_as_a_process_of_its_own(server: LockServer) -> None:
 
 
 def test_unreachable_server_is_reported() -> None:
-    (port,) = free_ports(1)
+    port = free_port(1)
     with pytest.raises(BenchError, match=f"cannot reach raftcoord at 127.0.0.1:{port}"):
         generate(job(port))

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from bench.errors import BenchError
 from bench.load import generator
 from bench.load.jobs import Job
 from bench.report.results import Sample
 from bench.scenarios import Plan, production
 from bench.scenarios.loads import Operation
 from bench.systems.nodes import HOST, fetch_json, running
-from bench.systems.processes import BenchError
 from bench.systems.raftcoord import Raftcoord
 from tests.bench.stub import LockServer
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench import folders, runner
+from bench.errors import BenchError
 from bench.folders import data_folder
 from bench.machine_info import in_memory
 from bench.main import main
@@ -16,8 +17,8 @@ from bench.report.results import Sample, read
 from bench.scenarios import ALL, Case, Plan, Scenario
 from bench.systems import KINDS
 from bench.systems.nodes import Node
-from bench.systems.processes import BenchError, Child
 from bench.systems.raftcoord import Raftcoord
+from cluster.harness.child import Child
 from tests.bench.samples import results
 
 ROOT = Path(__file__).resolve().parent.parent.parent

@@ -10,10 +10,11 @@ import pytest
 from msgspec import structs
 
 from bench import folders
+from bench.errors import BenchError
 from bench.main import main
 from bench.report.results import OURS, read
-from bench.systems.processes import ROOT, BenchError
 from bench.versus import check_import, commit_of, comparison, extract
+from cluster.environment import ROOT
 from tests.bench.samples import figure, results
 from tests.released import FIRST
 

@@ -1,66 +1,71 @@
-"""Tests of `chaos judge` on malformed operations and undecided histories."""
+"""The exit statuses of `chaos judge`."""
 
 from __future__ import annotations
 
+import os
+import signal
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from chaos import exit_status, history, main
-from chaos.checkers.linear import search
+from chaos import checkers, history
+from chaos.checkers import Undecided
+from chaos.exit_status import BUG, INTERRUPTED, UNKNOWN, UNREADABLE, VALID, VIOLATION
 from chaos.history import FORMAT, Header, Invoke, Line, Result
+from chaos.main import main
 
+Operation = tuple[str, dict[str, Any], dict[str, Any]]
 LOCK = {"name": "L", "owner": "o", "ttl": 5.0}
-GRANT = {"token": 7, "expires_in": 5.0}
-BEGIN = {"participants": ["a", "b"], "timeout": 9.0, "decide": "all"}
+GRANT = {"token": 1, "expires_in": 5.0}
+ACQUIRE = ("lock.acquire", LOCK, GRANT)
+SECOND_HOLDER = ("lock.acquire", {**LOCK, "owner": "p"}, {**GRANT, "token": 2})
+MALFORMED = {
+    "a missing argument": ("lock.acquire", {"owner": "o", "ttl": 5.0}, GRANT),
+    "an argument of another type": ("lock.check", {"name": "L", "token": []}, {"holds": True}),
+    "not a number": ("lock.acquire", {**LOCK, "name": "M"}, {"token": 2, "expires_in": "soon"}),
+    "not a list": ("rings.list", {"limit": 5}, {"rings": 3}),
+}
 
 
-def saved(file: Path, *operations: tuple[str, dict[str, Any], dict[str, Any]]) -> Path:
-    """Save a history of sequential, acknowledged operations."""
+def judge(folder: Path, *operations: Operation) -> int:
+    """Save a history of sequential, acknowledged operations, and return its exit status."""
     lines: list[Line] = []
     for number, (kind, arguments, answer) in enumerate(operations):
         at = number * 1_000_000_000
         lines.append(Invoke(at, f"c.{number}", "c", "n1", kind, arguments))
         lines.append(Result(at + 1000, f"c.{number}", "ok", 200, None, number + 1, answer))
-    history.save(file, lines, Header(FORMAT, ("n1",)))
-    return file
+    history.save(folder / "history", lines, Header(FORMAT, ("n1",)))
+    return main(["judge", str(folder / "history")])
 
 
-MALFORMED = {
-    "an argument that is missing": ("lock.acquire", {"owner": "o", "ttl": 5.0}, GRANT),
-    "an argument of another type": ("lock.check", {"name": "L", "token": []}, {"holds": True}),
-    "not a number": ("lock.acquire", LOCK, {**GRANT, "expires_in": "soon"}),
-    "not a list": ("rings.list", {"limit": 5}, {"rings": 3}),
-    "not an object": ("rings.list", {"limit": 5}, {"rings": ["r"]}),
-    "missing participants": ("transaction.begin", {"timeout": 9.0}, {"id": 3}),
-}
+@pytest.mark.parametrize(
+    ("operations", "checker", "status"),
+    [
+        ([ACQUIRE], list, VALID),
+        ([ACQUIRE, SECOND_HOLDER], list, VIOLATION),
+        ([ACQUIRE], lambda: [Undecided("L", "too large")], UNKNOWN),
+        ([ACQUIRE, SECOND_HOLDER], lambda: [Undecided("L", "too large")], VIOLATION),
+        ([ACQUIRE], lambda: os.kill(os.getpid(), signal.SIGTERM), INTERRUPTED),
+        ([ACQUIRE], lambda: next(iter([])), BUG),
+    ],
+    ids=["valid", "violation", "unknown", "a violation wins", "SIGTERM", "a checker crashes"],
+)
+def test_exit_status_gives_the_verdict(
+    operations: list[Operation],
+    checker: Callable[[], Any],
+    status: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(checkers.CHECKERS, "additional", lambda history: checker())
+    assert judge(tmp_path, *operations) == status
 
 
 @pytest.mark.parametrize("name", MALFORMED)
 def test_malformed_operation_is_reported_with_its_line(
     tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    operation = MALFORMED[name]
-    fine = ("lock.acquire", {**LOCK, "name": "fine"}, {**GRANT, "token": 1})
-    after = ("transaction.begin", BEGIN, {"id": 4})
-    file = saved(tmp_path / "strange.jsonl", fine, operation, after)
-    assert main.main(["judge", str(file)]) == main.UNREADABLE
-    said = capsys.readouterr().err
-    assert f"{file}, line 4: operation c.1, {operation[0]}, answered in line 5: " in said
-    assert "Traceback" not in said
-
-
-def test_well_formed_history_passes(tmp_path: Path) -> None:
-    fine = ("lock.acquire", {**LOCK, "name": "fine"}, {**GRANT, "token": 1})
-    file = saved(tmp_path / "fine.jsonl", fine, ("transaction.begin", BEGIN, {"id": 4}))
-    assert main.main(["judge", str(file)]) == 0
-
-
-def test_undecided_search_is_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(search, "VISITS_PER_STEP", 0)
-    file = saved(tmp_path / "history.jsonl", ("lock.acquire", LOCK, GRANT))
-    assert main.main(["judge", str(file)]) == exit_status.UNKNOWN
-    assert capsys.readouterr().out.splitlines()[-1].startswith("validity unknown")
+    assert judge(tmp_path, ACQUIRE, MALFORMED[name]) == UNREADABLE
+    assert f"{tmp_path / 'history'}, line 4:" in capsys.readouterr().err

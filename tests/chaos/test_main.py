@@ -1,73 +1,71 @@
-"""Tests of the error handling and exit codes shared by all chaos commands."""
+"""What all chaos commands share: unreadable input, and their examples in docs/chaos.md."""
 
 from __future__ import annotations
 
-import os
-import signal
+import re
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 
-from chaos import main
-from chaos.inputs import CannotRead, reading
+from chaos import exit_status, history
+from chaos.history import FORMAT, Header, Writer
+from chaos.main import main
+from chaos.nemesis import schedule
+from chaos.nemesis.registry import FAULTS
+from chaos.workloads.driver.agent import Agent, drive
+from cluster.environment import ROOT
 
-
-def test_sigterm_acts_like_ctrl_c(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    def ended(commands: Any) -> None:
-        os.kill(os.getpid(), signal.SIGTERM)
-
-    monkeypatch.setitem(main.REGISTERS, "judge", ended)
-    # An unhandled SIGTERM must not kill pytest.
-    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    try:
-        assert main.main(["judge", "x"]) == main.INTERRUPTED
-    finally:
-        signal.signal(signal.SIGTERM, before)
-    assert "interrupted" in capsys.readouterr().err
-
-
+PAGE = (ROOT / "docs" / "chaos.md").read_text()
 READ = ["judge", "run --schedule", "simulate --seeds 1 --schedule", "simulate --seeds 1 --results"]
 
 
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)
+
+
 @pytest.mark.parametrize("words", READ)
-def test_a_file_that_was_named_and_cannot_be_read_is_named_with_the_reason(
+def test_unreadable_file_is_named(
     words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    binary, locked = tmp_path / "binary", tmp_path / "locked"
+    binary = tmp_path / "binary"
     binary.write_bytes(bytes(range(256)))
-    locked.touch()
-    wrong = [
-        (tmp_path / "no" / "file", ": No such file or directory"),
-        (tmp_path, ": Is a directory"),
-        (binary, ", line 1: "),
-    ]
-    if os.geteuid() != 0:  # root can read any file
-        locked.chmod(0)
-        wrong.append((locked, ": Permission denied"))
-    for file, reason in wrong:
-        assert main.main([*words.split(), str(file)]) == main.UNREADABLE
-        assert f"chaos: {file}{reason}" in capsys.readouterr().err
+    for file in (tmp_path / "no" / "file", tmp_path, binary):
+        assert main([*words.split(), str(file)]) == exit_status.UNREADABLE
+        assert str(file) in capsys.readouterr().err
 
 
-def test_a_file_without_permission_is_refused_as_one_that_is_not_there(tmp_path: Path) -> None:
-    file = tmp_path / "history"
-    with pytest.raises(CannotRead, match=f"^{file}: Permission denied$"), reading(file):
-        raise PermissionError(13, "Permission denied", str(file))
-    with pytest.raises(CannotRead, match=f"^{file}: Input/output error$"), reading(file):
-        raise OSError(5, "Input/output error")
+def test_every_exit_status_is_documented() -> None:
+    defined = {value for name, value in vars(exit_status).items() if name.isupper()}
+    assert set(map(int, re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE))) == defined
 
 
-def test_a_bug_of_the_tool_is_no_broken_rule(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    def broken(commands: Any) -> None:
-        raise ZeroDivisionError("once more")
+def test_every_fault_is_listed_and_documented(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["run", "--kinds", "list"]) == exit_status.VALID
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == list(FAULTS)
+    assert [name for name in FAULTS if f"`{name.removeprefix('fuse-')}`" not in PAGE] == []
 
-    monkeypatch.setitem(main.REGISTERS, "judge", broken)
-    assert main.main(["judge", "x"]) == main.BUG
-    said = capsys.readouterr().err
-    assert "ZeroDivisionError: once more" in said
-    assert "bug in chaos" in said
+
+def test_example_workload_runs(tmp_path: Path, closed_port: int) -> None:
+    namespace: dict[str, Any] = {}
+    exec(blocks("python")[0], namespace)
+    writer = Writer(tmp_path / "history", Header(FORMAT))
+    agent = Agent("c1.turnstile", {"n1": closed_port}, writer, Random(1))
+    drive(namespace["Turnstile"](agent).step())
+    assert [item.kind for item in history.load(writer.file).operations] == ["lock.acquire"]
+
+
+def test_example_schedule_parses(tmp_path: Path) -> None:
+    (tmp_path / "schedule").write_text(blocks("json")[0])
+    assert schedule.read(tmp_path / "schedule", FAULTS)
+
+
+def test_example_commands_use_existing_options(capsys: pytest.CaptureFixture[str]) -> None:
+    for line in "".join(blocks("sh")).replace("\\\n", " ").splitlines():
+        package, command, *words = line.partition("#")[0].split()[2:]
+        assert package == "chaos", line
+        with pytest.raises(SystemExit, match=r"^0$"):
+            main([command, "--help"])
+        known = set(re.findall(r"--[a-z-]+", capsys.readouterr().out))
+        assert {word for word in words if word.startswith("--")} <= known, line

@@ -10,34 +10,45 @@ import signal
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from cluster.commands.up import PROGRAM
 from cluster.data.layout import free_port
 from cluster.environment import ROOT
+from cluster.harness.waiting import PATIENCE, wait_for
 
-PATIENCE = 60.0
-"""Timeout in seconds, generous enough for a busy machine."""
 CALM = "[raft]\nelection_timeout = 2\n"
 """Prevents elections caused by other load on the machine."""
 FAKE_PROGRAM = shlex.join([sys.executable, "-I", str(Path(__file__).with_name("fake_node.py"))])
 
 
-def wait_for(condition: Callable[[], Any], what: str, seconds: float = PATIENCE) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {seconds} s for: {what}"
-        time.sleep(0.01)
+def processes_of(folder: Path) -> list[int]:
+    """Return the ids of the processes that have the folder, or a path in it, as an argument."""
+    found = []
+    for entry in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            words = (entry / "cmdline").read_bytes().split(b"\0")
+            if any(word.startswith(os.fsencode(folder)) for word in words):
+                found.append(int(entry.name))
+    return found
 
 
 class Screen:
-    """A running command with access to its output so far."""
+    """A running `python3 -m WORDS`, with access to its output so far."""
 
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self.process = process
+    def __init__(self, *words: str, environment: Mapping[str, str] | None = None) -> None:
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", *words],
+            cwd=ROOT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
         self.text = ""
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
@@ -97,17 +108,8 @@ class LocalCluster:
         return self.start_command("up", *arguments)
 
     def start_command(self, *arguments: str) -> Screen:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "cluster", *arguments, "--data", str(self.folder)],
-            cwd=ROOT,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            start_new_session=True,
-        )
-        self.screens.append(Screen(process))
+        words = ("cluster", *arguments, "--data", str(self.folder))
+        self.screens.append(Screen(*words, environment=self.environment))
         return self.screens[-1]
 
     def up(self, *arguments: str) -> Screen:
@@ -139,13 +141,7 @@ class LocalCluster:
 
     def processes(self) -> list[int]:
         """Return the process ids of the supervisor and the nodes."""
-        found = []
-        for entry in Path("/proc").iterdir():
-            with contextlib.suppress(OSError):
-                words = (entry / "cmdline").read_bytes().split(b"\0")
-                if any(word.startswith(os.fsencode(self.folder)) for word in words):
-                    found.append(int(entry.name))
-        return found
+        return processes_of(self.folder)
 
     def close(self) -> None:
         """Stop all processes of the cluster."""

@@ -10,20 +10,33 @@ import threading
 import time
 from typing import Any
 
+from cluster.harness.nodes import Nodes
+from cluster.harness.waiting import PATIENCE, wait_for
 from cluster.http import Reply, request
-from tests.cluster.harness import PATIENCE, LocalCluster, wait_for
+from tests.cluster.harness import LocalCluster
+
+_loads = itertools.count()
 
 
 class Load:
-    """Clients that acquire new locks and keep them. After a rejection, they try the next node."""
+    """Clients that acquire new locks and keep them. After a rejection, they try the next node.
+
+    Args:
+        meta: text to store with each lock.
+        through: numbers of the nodes to send requests to.
+        pause: seconds between a client's requests, which leaves processor time to the nodes.
+    """
 
     def __init__(
         self,
-        cluster: LocalCluster,
+        cluster: LocalCluster | Nodes,
         callers: int = 4,
         meta: str = "",
         through: tuple[int, ...] = (1, 2, 3),
+        pause: float = 0.0,
     ) -> None:
+        self.prefix = f"held-{next(_loads)}-"
+        self._pause = pause
         self._meta = meta
         self.full = False
         self.granted: dict[str, int] = {}
@@ -46,9 +59,9 @@ class Load:
         body = json.dumps({"owner": f"caller-{caller}", "ttl": 3600, "meta": meta})
         connection: http.client.HTTPConnection | None = None
         for number in itertools.count():
-            if self._ended.is_set():
+            if self._ended.wait(self._pause):
                 return
-            name = f"held-{caller}-{number}"
+            name = f"{self.prefix}{caller}-{number}"
             try:
                 if connection is None:
                     connection = http.client.HTTPConnection("127.0.0.1", next(ports), timeout=10)
@@ -122,13 +135,13 @@ def listed(port: int, prefix: str) -> dict[str, int]:
         after = page[-1]["name"]
 
 
-def judged(cluster: LocalCluster, load: Load) -> None:
+def judged(cluster: LocalCluster | Nodes, load: Load) -> None:
     """Check that every node has every acknowledged grant, with its token."""
     load.end()
     assert not load.conflicts, load.conflicts[:3]
     assert len(set(load.tokens)) == len(load.tokens)
     for port in (cluster.port, cluster.port + 1, cluster.port + 2):
-        held = listed(port, "held-")
+        held = listed(port, load.prefix)
         lost = {name: token for name, token in load.granted.items() if held.get(name) != token}
         assert not lost, f"{len(lost)} of {len(load.granted)} grants lost, e.g. {list(lost)[:3]}"
 

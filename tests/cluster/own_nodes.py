@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
+import time
+import urllib.error
+import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -11,9 +15,11 @@ from typing import Any
 from click.testing import CliRunner, Result
 
 from cluster.data.layout import free_port
+from cluster.environment import ROOT
+from cluster.harness.child import Child
+from cluster.harness.nodes import RAFTCOORD
+from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.cli import main
-from tests.cluster.harness import wait_for
-from tests.server.process.test_process import NodeProcess, request
 
 NAMES = ("n1", "n2", "n3")
 CONFIG = """\
@@ -31,6 +37,49 @@ election_timeout = 1
 name = "t"
 """
 MEMBER = '[cluster.members.{}]\npeer = "{}:{}"\nhttp = "{}:{}"\n'
+
+
+class NodeProcess(Child):
+    """A started `raftcoord serve` in its own working directory.
+
+    Args:
+        build: folder with the `raftcoord` package to run.
+    """
+
+    def __init__(self, folder: Path, *arguments: str, build: Path = ROOT) -> None:
+        log = folder / f"log-{time.monotonic_ns()}"
+        environment = {**os.environ, "PYTHONPATH": str(build)}
+        super().__init__("the node", [*RAFTCOORD, "serve", *arguments], log, folder, environment)
+        self.start()
+
+    def ended(self) -> tuple[int, str]:
+        """Wait for the process to exit; return its exit code and output."""
+        return self.process.wait(PATIENCE), self.log.read_text()
+
+    def ready(self, port: int) -> None:
+        """Wait until the node is ready."""
+
+        def is_ready() -> bool:
+            assert self.alive, self.log.read_text()
+            try:
+                return request(port, "/readyz")[0] == 200
+            except OSError:
+                return False
+
+        wait_for(is_ready, f"the node that logs to {self.log}")
+
+
+def request(port: int, path: str, body: Any = None) -> tuple[int, Any]:
+    """Send a GET, or a POST if there is a body. Return the status and the decoded response."""
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json"} if body is not None else {}
+    asked = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
+    try:
+        with urllib.request.urlopen(asked, timeout=PATIENCE) as reply:
+            return reply.status, json.load(reply)
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, json.load(error)
 
 
 class OwnNodes:
@@ -64,15 +113,16 @@ class OwnNodes:
             text = CONFIG.format(name=name, http=http, peer=peer) + members
             (self.folder / f"{name}.toml").write_text(text + self.more.format(name=name))
 
-    def start(self, *names: str, flags: tuple[str, ...] = ()) -> None:
+    def start(self, *names: str, flags: tuple[str, ...] = (), build: Path = ROOT) -> None:
         for name in names:
-            self.running[name] = NodeProcess(self.folder, "--config", f"{name}.toml", *flags)
+            arguments = ("--config", f"{name}.toml", *flags)
+            self.running[name] = NodeProcess(self.folder, *arguments, build=build)
 
     def stop(self, *names: str, how: signal.Signals = signal.SIGKILL) -> None:
         for name in names:
             serving = self.running.pop(name)
-            serving.process.send_signal(how)
-            serving.process.wait(60)
+            serving.signal(how)
+            serving.ended()
 
     def ready(self, *names: str) -> None:
         for name in names:

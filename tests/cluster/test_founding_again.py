@@ -1,10 +1,9 @@
 """Real nodes that found a cluster in place of an earlier one, or together with a released build."""
 
 import shutil
-import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,9 +13,8 @@ from cluster.data.layout import free_port
 from raftcoord.cli import main
 from raftcoord.client import Client
 from tests.cluster.harness import wait_for
-from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
 from tests.released import LATEST, released_build
-from tests.server.process.test_process import NodeProcess, request
 
 
 @pytest.fixture
@@ -25,23 +23,6 @@ def nodes(tmp_path: Path) -> Iterator[OwnNodes]:
     made.configure()
     yield made
     made.close()
-
-
-@pytest.fixture
-def start_released(nodes: OwnNodes) -> Iterator[Callable[[str, str], subprocess.Popen[bytes]]]:
-    """Return a function that starts a node of the latest release with one flag."""
-    started: list[subprocess.Popen[bytes]] = []
-
-    def start(name: str, flag: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "raftcoord", "serve", "--config", f"{name}.toml", flag]
-        environment = {"PYTHONPATH": str(released_build(LATEST))}
-        started.append(subprocess.Popen(command, cwd=nodes.folder, env=environment))
-        return started[-1]
-
-    yield start
-    for process in started:
-        process.kill()
-        process.wait()
 
 
 def open_session(port: int) -> int:
@@ -129,13 +110,11 @@ def test_first_token_applies_only_to_the_first_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_released_node_that_starts_late_continues_from_the_base(
-    nodes: OwnNodes, start_released: Callable[[str, str], object]
-) -> None:
+def test_a_released_node_that_starts_late_continues_from_the_base(nodes: OwnNodes) -> None:
     nodes.start("n1", "n2", flags=("--init",))
     nodes.ready("n1", "n2")
     first = open_session(nodes.ports["n1"][1])
-    start_released("n3", "--init")
+    nodes.start("n3", flags=("--init",), build=released_build(LATEST))
     wait_for(lambda: is_ready(nodes, "n3") and nodes.status("n3")["level"] == LATEST.level, "n3")
     assert nodes.status("n3")["knows_level"] == LATEST.level
     assert open_session(nodes.ports["n3"][1]) == first + 1 > 2
@@ -144,13 +123,11 @@ def test_a_released_node_that_starts_late_continues_from_the_base(
 
 
 @pytest.mark.slow
-def test_the_founding_file_of_a_released_node_opens(
-    nodes: OwnNodes, start_released: Callable[[str, str], subprocess.Popen[bytes]]
-) -> None:
-    released, file = start_released("n1", "--auto"), nodes.folder / "data-n1" / "founding"
+def test_the_founding_file_of_a_released_node_opens(nodes: OwnNodes) -> None:
+    nodes.start("n1", flags=("--auto",), build=released_build(LATEST))
+    file = nodes.folder / "data-n1" / "founding"
     wait_for(file.exists, "the founding file")
-    released.send_signal(signal.SIGKILL)
-    released.wait()
+    nodes.stop("n1")
     nodes.start(*NAMES, flags=("--auto",))
     nodes.ready(*NAMES)
     assert open_session(nodes.ports["n1"][1]) > 1

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,11 +12,12 @@ from typing import Any
 import pytest
 
 from cluster.data.layout import free_port
-from cluster.environment import ROOT
+from cluster.harness.child import stop_all
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 from tests.cluster.harness import CALM, LocalCluster, wait_for
 from tests.cluster.load import ask
+from tests.cluster.own_nodes import NodeProcess
 from tests.cluster.test_members import command, roles, shown
 
 
@@ -49,18 +48,12 @@ def joined(cluster: LocalCluster, *numbers: int) -> Iterator[None]:
         head = head.replace(f"port = {cluster.port}\n", f"port = {port}\n")
         config = cluster.folder / f"n{number}.toml"
         config.write_text(f"{head}[cluster]\n{members}\n[cluster.members.n{number}]\n{member}")
-        words = ["serve", "--config", str(config), "--join"]
-        with (cluster.folder / f"n{number}.log").open("w") as log:
-            nodes.append(
-                subprocess.Popen([sys.executable, "-m", "raftcoord", *words], cwd=ROOT, stderr=log)
-            )
+        nodes.append(NodeProcess(cluster.folder, "--config", str(config), "--join"))
     try:
         wait_for(lambda: {f"n{number}" for number in numbers} <= voters(cluster), "votes", 60)
         yield
     finally:
-        for node in nodes:
-            node.terminate()
-            node.wait(20)
+        stop_all(nodes)
 
 
 def voters(cluster: LocalCluster, number: int = 1) -> set[str]:

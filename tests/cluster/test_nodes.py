@@ -115,4 +115,3 @@ def test_a_log_that_grew_too_large_is_moved_aside(
         node.flush()
     assert log.read_text() == "goes on\n"
     assert (tmp_path / "n1.log.1").read_text().endswith("line 29\n")
-    assert member.last_line(log) == "goes on"

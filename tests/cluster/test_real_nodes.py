@@ -89,17 +89,9 @@ def test_demo_shows_that_state_survives_the_leader() -> None:
 
 
 def test_interrupted_demo_leaves_no_files(tmp_path: Path) -> None:
-    process = subprocess.Popen(
-        [sys.executable, "-m", "cluster", "demo"],
-        cwd=ROOT,
-        env={"TMPDIR": str(tmp_path)},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
-    screen = Screen(process)
+    screen = Screen("cluster", "demo", environment={"TMPDIR": str(tmp_path)})
     screen.shows("three nodes started")
-    process.send_signal(signal.SIGINT)
+    screen.process.send_signal(signal.SIGINT)
     assert screen.end() == 130
     assert "Traceback" not in screen.text
     assert list(tmp_path.iterdir()) == []

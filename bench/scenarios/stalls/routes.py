@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
+from bench.errors import BenchError
 from bench.scenarios.stalls.run import EITHER, JSON, MSGPACK, REJECTION, Call, Run
-from bench.systems.processes import BenchError
 from raftcoord.commands import bounds
 from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.context import MAX_PAGE_SIZE

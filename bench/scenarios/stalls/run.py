@@ -16,8 +16,8 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from bench.errors import BenchError
 from bench.systems.nodes import HOST, Node
-from bench.systems.processes import BenchError
 from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
 
 CONCURRENCY = 64
@@ -35,9 +35,8 @@ class TimedCluster(Raftcoord):
         secret.write_text(secrets.token_hex(32), encoding="ascii")
         secret.chmod(0o600)
         self.callback_url = f"http://{HOST}:{ports[0]}/"
-        self.http_keys = "dtm_protocol = true\n"
         self._more = (
-            f"{NO_OVERLOAD_CONTROL}[raft]\nelection_timeout = 2\n"
+            f"{NO_OVERLOAD_CONTROL}[http]\ndtm_protocol = true\n[raft]\nelection_timeout = 2\n"
             f'[callbacks]\nallow = ["{self.callback_url}"]\nsecret_file = "{secret}"\n'
         )
         return super()._prepare(ports)

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+from bench.errors import BenchError
 from bench.load.participants import STEPS
 from bench.scenarios.sagas import CallbackRaftcoord
 from bench.scenarios.steady import mix
 from bench.systems.nodes import HOST, Node
-from bench.systems.processes import BenchError
 from raftcoord import commands as c
 from raftcoord.consensus.bootstrap.backups import make_data
 from raftcoord.consensus.environment import RealEnvironment
@@ -145,7 +145,7 @@ class PreloadedRaftcoord(CallbackRaftcoord):
             raise BenchError(f"the preload failed:\n{done.stderr}")
         self.records = json.loads(done.stdout)
         for node in nodes:
-            node.child.start_again_as(self._command(node.child.name))
+            node.child.command = self._command(node.child.name)
         return nodes
 
 

@@ -3,7 +3,7 @@
 - `io`: failing or slow syncs and reads, and full disks.
 - `corruption`: flipped bits in the files of a stopped node.
 - `power`: power cuts that drop unsynced writes.
-- `tmpfs`, `mounting`: a real file system that fills up; needs root.
+- `tmpfs`: a real file system that fills up; needs root.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from chaos.nemesis.fault import Fault
 
 def _fuse_alias(kind: type[Fault]) -> type[Fault]:
     """Return the same fault under the name `fuse-NAME`, which saved schedules may contain."""
-    fields = {"name": f"fuse-{kind.name}", "about": f"alias of {kind.name}", "default": False}
+    fields = {"name": f"fuse-{kind.name}", "description": f"alias of {kind.name}", "default": False}
     return type(kind.__name__, (kind,), fields)
 
 

@@ -8,25 +8,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from chaos.nemesis.fault import CannotInject, FaultContext
-from chaos.nemesis.faulty.wrapping import WrappedNodeFault, add_flags
+from chaos.nemesis.fault import FaultContext
+from chaos.nemesis.faulty.control import flipped
+from chaos.nemesis.faulty.wrapping import FREQUENT_SNAPSHOTS, WrappedNodeFault, add_flags
+from cluster.errors import ClusterError
 from raftcoord.consensus.environment import RealDisk
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.recovery import recover
 from raftcoord.consensus.storage.segments import Header
-
-SNAPSHOT_EVERY = 256 << 10
-"""Log bytes between snapshots, for faults that need a snapshot early."""
-FEW_ENTRIES = 500
-
-
-def flip_bit(file: Path, bit: int) -> None:
-    """Change one bit of a file. Raises OSError."""
-    with file.open("r+b") as stream:
-        stream.seek(bit // 8)
-        byte = stream.read(1)[0]
-        stream.seek(bit // 8)
-        stream.write(bytes([byte ^ 1 << bit % 8]))
 
 
 def headers(journal: Path) -> dict[Path, Header]:
@@ -65,29 +54,25 @@ class FlippedJournal(WrappedNodeFault):
         node = self.choose(leader=0.3)
         self.context.nodes.kill(node)
         self.detail = self.damage(self.context.nodes.place(node).data)
-        self.context.nodes.start(node)
-        self.context.nodes.expect_exit(node)
-        self.wait_for_exit(" at byte ")
+        self.start_and_expect_refusal(" at byte ")
 
     def stop(self) -> None:
         """Rejoin the node without its data."""
-        if not self.nodes:
-            return  # never started
-        self.context.leader()
-        self.context.nodes.kill(self.node)
         self.context.nodes.wipe(self.node)
-        self.context.nodes.start(self.node)
-        joined = self.context.nodes.note_joined
-        self.context.wait(lambda: joined(self.node), f"{self.node} did not become a voter again")
+        self.context.rejoin(self.node)
 
     def damage(self, data: Path) -> str:
-        """Flip a bit of the journal and describe its location. Raises CannotInject."""
+        """Flip a bit of the journal and describe its location. Raises ClusterError."""
         ends = synced_bytes(data / "journal")
         if not ends:
-            raise CannotInject(f"nothing in the journal of {self.node} was synced")
+            raise ClusterError(f"nothing in the journal of {self.node} was synced")
         file = self.random.choice(sorted(ends))
-        bit = self.random.randrange(ends[file] * 8)
-        flip_bit(file, bit)
+        return self.flip_bit(file, ends[file])
+
+    def flip_bit(self, file: Path, end: int) -> str:
+        """Flip a random bit before byte `end` and describe its location."""
+        bit = self.random.randrange(end * 8)
+        file.write_bytes(flipped(file.read_bytes(), bit))
         return f"{file.name} at byte {bit // 8}"
 
 
@@ -101,16 +86,14 @@ class FlippedSnapshot(FlippedJournal):
     def prepare(cls, context: FaultContext) -> None:
         """Configure frequent snapshots."""
         super().prepare(context)
-        add_flags(context, raft_snapshot_bytes=SNAPSHOT_EVERY, raft_keep_entries=FEW_ENTRIES)
+        add_flags(context, FREQUENT_SNAPSHOTS)
 
     def damage(self, data: Path) -> str:
         """Flip a bit of the newest snapshot, or of the journal if there is none."""
         file = newest_snapshot(data)
         if file is None:
             return super().damage(data)
-        bit = self.random.randrange(file.stat().st_size * 8)
-        flip_bit(file, bit)
-        return f"{file.name} at byte {bit // 8}"
+        return self.flip_bit(file, file.stat().st_size)
 
 
 def newest_snapshot(data: Path) -> Path | None:

@@ -6,11 +6,9 @@ A node reads its data at startup, so read faults restart it.
 from __future__ import annotations
 
 from chaos.nemesis.fault import FaultContext
-from chaos.nemesis.faulty.control import JOURNAL
-from chaos.nemesis.faulty.wrapping import WrappedNodeFault, add_flags
+from chaos.nemesis.faulty.control import JOURNAL, OTHER_FILES
+from chaos.nemesis.faulty.wrapping import SMALL_SEGMENTS, WrappedNodeFault, add_flags
 
-SEGMENT = 64 << 10
-"""Size of a journal file in bytes, small enough to run into a full disk quickly."""
 SLOW = (0.005, 0.15)
 """Range of the added sync latency in seconds."""
 
@@ -24,8 +22,8 @@ class FailedSync(WrappedNodeFault):
     durations = ((0.1, 1.0),)
 
     def start(self) -> None:
-        self.context.nodes.expect_exit(self.choose(leader=0.5))
-        self.control.fail_syncs(times=1, where=JOURNAL)
+        self.context.nodes.allow_exit(self.choose(leader=0.5))
+        self.control.failing_sync = True
         self.wait_for_exit("the journal cannot be synced", "a journal file cannot be made")
 
 
@@ -38,8 +36,7 @@ class SlowSync(WrappedNodeFault):
 
     def start(self) -> None:
         self.choose(leader=0.6)
-        seconds = self.random.uniform(*SLOW)
-        self.control.slow_syncs(seconds)
+        self.control.sync_delay = seconds = self.random.uniform(*SLOW)
         self.detail = f"{seconds * 1000:.0f} ms"
 
 
@@ -53,7 +50,7 @@ class StalledSync(WrappedNodeFault):
 
     def start(self) -> None:
         self.choose(leader=0.6)
-        self.control.stall_syncs()
+        self.control.stalled = JOURNAL | OTHER_FILES
 
 
 class FullDisk(WrappedNodeFault):
@@ -68,11 +65,11 @@ class FullDisk(WrappedNodeFault):
     def prepare(cls, context: FaultContext) -> None:
         """Configure small journal files, so that nodes allocate space often."""
         super().prepare(context)
-        add_flags(context, raft_segment_bytes=SEGMENT)
+        add_flags(context, SMALL_SEGMENTS)
 
     def start(self) -> None:
         self.choose(leader=0.6)
-        self.control.limit_space(0)
+        self.control.full = True
 
 
 class ReadError(WrappedNodeFault):
@@ -84,12 +81,9 @@ class ReadError(WrappedNodeFault):
     durations = ((0.1, 0.5),)
 
     def start(self) -> None:
-        node = self.choose(leader=0.3)
-        self.context.nodes.kill(node)
-        self.control.fail_reads(where=JOURNAL)
-        self.context.nodes.start(node)
-        self.context.nodes.expect_exit(node)
-        self.wait_for_exit("cannot continue")
+        self.context.nodes.kill(self.choose(leader=0.3))
+        self.control.failing_reads = True
+        self.start_and_expect_refusal("cannot continue")
 
 
 class FlippedRead(WrappedNodeFault):
@@ -101,10 +95,7 @@ class FlippedRead(WrappedNodeFault):
     durations = ((0.1, 0.5),)
 
     def start(self) -> None:
-        node = self.choose(leader=0.3)
-        self.context.nodes.kill(node)
+        self.context.nodes.kill(self.choose(leader=0.3))
         # Hit the header, which every file has in its first bytes.
-        self.control.flip_reads(self.random.randrange(64 * 8), where=JOURNAL)
-        self.context.nodes.start(node)
-        self.context.nodes.expect_exit(node)
-        self.wait_for_exit(" at byte ")
+        self.control.flipped_bit = 1 + self.random.randrange(64 * 8)
+        self.start_and_expect_refusal(" at byte ")

@@ -7,7 +7,7 @@ import time
 from chaos.nemesis.fault import FaultContext
 from chaos.nemesis.faulty.control import JOURNAL
 from chaos.nemesis.faulty.unsynced import UnsyncedChanges
-from chaos.nemesis.faulty.wrapping import WrappedNodeFault, control_of
+from chaos.nemesis.faulty.wrapping import WrappedNodeFault
 
 SYNC_TIMEOUT = 0.5
 """Seconds within which a node under load starts a sync."""
@@ -31,7 +31,7 @@ class PowerCut(WrappedNodeFault):
     def prepare(cls, context: FaultContext) -> None:
         super().prepare(context)
         for node, launch in context.nodes.launch.items():
-            if launch.data is None and TRACK not in launch.program:
+            if launch.place.moved_data is None and TRACK not in launch.program:
                 launch.program[-1:-1] = [TRACK, str(context.nodes.place(node).data)]
 
     def start(self) -> None:
@@ -44,16 +44,18 @@ class PowerCut(WrappedNodeFault):
         self.context.nodes.start(*self.nodes)
 
     def _tracked(self, nodes: tuple[str, ...]) -> list[str]:
-        return [node for node in nodes if self.context.nodes.launch[node].data is None]
+        return [node for node in nodes if self.context.nodes.place(node).moved_data is None]
 
     def _cut(self) -> None:
-        controls = {node: control_of(self.context, node) for node in self._tracked(self.nodes)}
+        controls = {node: self.control_of(node) for node in self._tracked(self.nodes)}
         deadline = time.monotonic() + SYNC_TIMEOUT
         for control in controls.values():
-            control.stall_syncs(where=JOURNAL)
+            control.stalled = JOURNAL
 
         def stalled() -> bool:
-            return time.monotonic() > deadline or all(each.hits for each in controls.values())
+            return time.monotonic() > deadline or all(
+                control.delayed_syncs for control in controls.values()
+            )
 
         self.context.wait(stalled, "no sync was stalled")
         self.at = self.context.nodes.kill(*self.nodes)
@@ -61,7 +63,7 @@ class PowerCut(WrappedNodeFault):
         for node, control in controls.items():
             lost = UnsyncedChanges(self.context.nodes.place(node).data).drop(self.random)
             details.append(f"{node} lost {lost} pages or names")
-            control.clear()
+            control.heal_disk()
         self.detail = ", ".join(details)
 
 
@@ -69,9 +71,9 @@ class PowerCutAll(PowerCut):
     """Simultaneous power cut of all nodes, once the cluster has a leader."""
 
     name = "power-cut-all"
+    target = "all"
     description = "kill all nodes at once and drop their unsynced writes"
 
     def start(self) -> None:
-        self.leader()
-        self.nodes = self.context.nodes.ids
+        self.nodes = self.victims()
         self._cut()

@@ -1,31 +1,73 @@
 """A real full file system: a small tmpfs. Needs root.
 
-The module is also the mount helper: `python3 -m chaos.nemesis.disks.tmpfs FOLDER BYTES`.
+It is mounted in a namespace that only its node enters. The runner reaches the files through
+/proc/PID/root (proc(5)).
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
-import signal
-import sys
 from pathlib import Path
 
-from chaos.nemesis.disks import mounting
-from chaos.nemesis.disks.corruption import FEW_ENTRIES, SNAPSHOT_EVERY
-from chaos.nemesis.disks.io import SEGMENT
-from chaos.nemesis.disks.mounting import Helper
+from chaos.nemesis import namespace
 from chaos.nemesis.fault import Fault, FaultContext
-from chaos.nemesis.faulty.wrapping import add_flags, other_program
+from chaos.nemesis.faulty.wrapping import (
+    FREQUENT_SNAPSHOTS,
+    SMALL_SEGMENTS,
+    add_flags,
+    other_program,
+)
+from chaos.nemesis.namespace import Namespace
 
 SIZE = 64 << 20
 PIECE = 1 << 16
 
-_helpers: dict[Path, Helper] = {}
+
+class FullTmpfs(Fault):
+    """A ballast file that fills the small tmpfs holding the last node's data."""
+
+    name = "full-tmpfs"
+    description = "the last node's file system, a small tmpfs, is temporarily full"
+    needs = "root"
+    default = False
+    disables_node = True
+    durations = ((1.0, 2.5), (2.5, 6.0))
+
+    @classmethod
+    def unsupported_reason(cls) -> str | None:
+        return other_program() or namespace.unsupported_reason("mount", "mount")
+
+    @classmethod
+    def prepare(cls, context: FaultContext) -> None:
+        """Mount the tmpfs and place the last node's data on it. The run saves that data."""
+        add_flags(context, SMALL_SEGMENTS | FREQUENT_SNAPSHOTS)
+        folder = context.folder / "tmpfs"
+        folder.mkdir()
+        mounts = Namespace("mount", context.folder / "tmpfs.log")
+        context.cleanup.callback(mounts.stop)
+        mounts.start()
+        options = f"size={SIZE},mode=700,nosuid,nodev"
+        namespace.run([*mounts.inside, "mount", "-t", "tmpfs", "-o", options, "tmpfs", str(folder)])
+        node = context.nodes.ids[-1]
+        data = Path(f"/proc/{mounts.pid}/root{folder}/{node}")
+        data.mkdir(mode=0o700)
+        context.cleanup.callback(_save, data, context.folder / "data-of-tmpfs" / node)
+        launch = context.nodes.launch[node]
+        launch.move_data(data)
+        launch.before += mounts.inside
+        launch.flags += ["--data", str(folder / node)]
+
+    def start(self) -> None:
+        self.nodes = (self.context.nodes.ids[-1],)
+        self._ballast = self.context.nodes.place(*self.nodes).data.with_name("ballast")
+        self.detail = f"{_fill(self._ballast) >> 20} MiB of ballast"
+
+    def stop(self) -> None:
+        self._ballast.unlink()
 
 
-def fill(file: Path) -> int:
+def _fill(file: Path) -> int:
     """Write a file until the disk is full and return its size."""
     size = 0
     with file.open("wb", buffering=0) as stream:
@@ -36,75 +78,7 @@ def fill(file: Path) -> int:
     return size
 
 
-class FullTmpfs(Fault):
-    """A ballast file that fills the small tmpfs holding the last node's data."""
-
-    name = "full-tmpfs"
-    description = "the last node's file system, a small tmpfs, is temporarily full"
-    needs = "root"
-    disables_node = True
-    durations = ((1.0, 2.5), (2.5, 6.0))
-
-    @classmethod
-    def unsupported_reason(cls) -> str | None:
-        return other_program() or super().unsupported_reason()
-
-    @classmethod
-    def prepare(cls, context: FaultContext) -> None:
-        """Mount the tmpfs and place the last node's data on it."""
-        node = context.nodes.ids[-1]
-        folder = context.folder / "tmpfs"
-        add_flags(
-            context,
-            raft_segment_bytes=SEGMENT,
-            raft_snapshot_bytes=SNAPSHOT_EVERY,
-            raft_keep_entries=FEW_ENTRIES,
-        )
-        _helpers[folder] = Helper("chaos.nemesis.disks.tmpfs", folder, str(SIZE))
-        data = folder / node
-        data.mkdir(mode=0o700)
-        context.nodes.launch[node].data = data
-
-    @classmethod
-    def clear(cls, context: FaultContext) -> None:
-        """Save the data and unmount the tmpfs."""
-        folder = context.folder / "tmpfs"
-        helper = _helpers.pop(folder, None)
-        if helper is not None:
-            (folder / "ballast").unlink(missing_ok=True)
-            save(folder, context.folder / "data-of-tmpfs")
-            helper.close()
-
-    def start(self) -> None:
-        self.nodes = (self.context.nodes.ids[-1],)
-        self.detail = f"{fill(self.context.folder / 'tmpfs' / 'ballast') >> 20} MiB of ballast"
-
-    def stop(self) -> None:
-        (self.context.folder / "tmpfs" / "ballast").unlink(missing_ok=True)
-
-
-def save(folder: Path, to: Path) -> None:
-    """Copy a file system's content for later inspection."""
-    with contextlib.suppress(OSError, shutil.Error):
-        shutil.copytree(folder, to, dirs_exist_ok=True)
-
-
-def main() -> int:
-    """Keep the tmpfs mounted until stdin closes. Return 74 if mounting fails."""
-    folder, size = Path(sys.argv[1]), sys.argv[2]
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_IGN)
-    try:
-        mounting.mount(folder, "tmpfs", f"size={size},mode=700")
-    except OSError as error:
-        print(f"tmpfs: {folder}: {error}", file=sys.stderr)
-        return 74
-    print("ready", flush=True)
-    while os.read(sys.stdin.fileno(), 4096):
-        continue
-    mounting.unmount(folder)
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def _save(folder: Path, to: Path) -> None:
+    """Copy a folder for later inspection, if possible."""
+    with contextlib.suppress(OSError):
+        shutil.copytree(folder, to)

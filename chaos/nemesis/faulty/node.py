@@ -19,7 +19,7 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
-from chaos.nemesis.faulty.control import Control, file_kind
+from chaos.nemesis.faulty.control import JOURNAL, OTHER_FILES, Control, flipped
 from chaos.nemesis.faulty.unsynced import UnsyncedChanges
 from raftcoord.consensus.environment import RealDisk, RealEnvironment, RealFile
 
@@ -31,6 +31,10 @@ def _error(number: int, what: str) -> OSError:
     return OSError(number, f"{os.strerror(number)} (injected by the nemesis: {what})")
 
 
+def _kind(path: str) -> int:
+    return JOURNAL if os.path.basename(path).startswith("journal") else OTHER_FILES
+
+
 class FaultyFile(RealFile):
     """A real file with injectable faults."""
 
@@ -40,12 +44,11 @@ class FaultyFile(RealFile):
         super().__init__(path, create)
         self._control = control
         self._unsynced = unsynced
-        self._kind = file_kind(path)
+        self._kind = _kind(path)
         self._at = 0
 
     def write(self, data: bytes) -> None:
-        if self._control.armed:
-            self._grow(self._at + len(data))
+        self._grow(self._at + len(data))
         with self._writing(self._at, self._at + len(data)):
             super().write(data)
         self._at += len(data)
@@ -55,11 +58,11 @@ class FaultyFile(RealFile):
         self._at = offset
 
     def write_durable(self, offset: int, data: bytes) -> None:
-        if not self._control.armed:
+        self._grow(offset + len(data))
+        if not self._control.affects_syncs:
             with self._writing(offset, offset + len(data), durable=True):
                 super().write_durable(offset, data)
             return
-        self._grow(offset + len(data))
         # Mimic a failed fsync: the data is written but may not be durable.
         with self._writing(offset, offset + len(data)):
             os.pwrite(self._fd, data, offset)
@@ -67,16 +70,16 @@ class FaultyFile(RealFile):
 
     def read(self, offset: int, size: int) -> bytes:
         data = super().read(offset, size)
-        if not self._control.armed:
+        if self._kind != JOURNAL:
             return data
-        number = self._control.read_error(self._kind)
-        if number:
-            raise _error(number, "reads fail")
-        return self._control.flipped(self._kind, data)
+        if self._control.failing_reads:
+            raise _error(errno.EIO, "reads fail")
+        if self._control.flipped_bit and (written := len(data.rstrip(b"\0"))):
+            return flipped(data, (self._control.flipped_bit - 1) % (written * 8))
+        return data
 
     def allocate(self, size: int) -> None:
-        if self._control.armed:
-            self._grow(size)
+        self._grow(size)
         with self._writing(self.size(), self.size()):
             super().allocate(size)
 
@@ -85,8 +88,7 @@ class FaultyFile(RealFile):
             super().truncate(size)
 
     def sync(self) -> None:
-        if self._control.armed:
-            inject_sync_fault(self._control, self._kind)
+        inject_sync_fault(self._control, self._kind)
         super().sync()
         if self._unsynced is not None:
             self._unsynced.file_synced(self._fd)
@@ -97,19 +99,20 @@ class FaultyFile(RealFile):
         return self._unsynced.writing(self._fd, begin, end, durable=durable)
 
     def _grow(self, size: int) -> None:
-        if not self._control.take_space(size - self.size()):
+        if self._control.full and size > self.size():
             raise _error(errno.ENOSPC, "the disk is full")
 
 
 def inject_sync_fault(control: Control, kind: int) -> None:
     """Delay a sync or raise OSError, as set in the control."""
     begun = time.monotonic()
-    delay = control.sync_delay(kind)
-    while control.armed and time.monotonic() - begun < delay:
-        time.sleep(min(POLL_INTERVAL, delay))
-    number = control.sync_error(kind)
-    if number:
-        raise _error(number, "syncs fail")
+    if control.stalled & kind or control.sync_delay:
+        control.delayed_syncs += 1
+    while control.stalled & kind or time.monotonic() - begun < control.sync_delay:
+        time.sleep(POLL_INTERVAL)
+    if control.failing_sync and kind == JOURNAL:
+        control.failing_sync = False
+        raise _error(errno.EIO, "syncs fail")
 
 
 class FaultyDisk(RealDisk):
@@ -133,8 +136,7 @@ class FaultyDisk(RealDisk):
             super().remove(path)
 
     def sync_dir(self, path: str) -> None:
-        if self._control.armed:
-            inject_sync_fault(self._control, file_kind(path))
+        inject_sync_fault(self._control, _kind(path))
         super().sync_dir(path)
         if log := self._undo_log(path):
             log.folder_synced(path)
@@ -153,27 +155,19 @@ class FaultyEnvironment(RealEnvironment):
     def __init__(self, control: Control, unsynced: UnsyncedChanges | None = None) -> None:
         super().__init__()
         self.disk = FaultyDisk(control, unsynced)
-        self._fields = control.fields
-        self._known = 0
-        self._jumps = self._fields.jumps
-        self._rate = 1.0
-        self._true = self._shown = time.monotonic()
+        self._control = control
+        self._drift = 0.0
+        self._since = time.monotonic()
+        self._gained: float = -control.jumped
+        """Offset at the time `_since`. Jumps before this process started do not count."""
 
     def monotonic(self) -> float:
         now = time.monotonic()
-        if self._fields.clock != self._known:
-            self._apply_settings(now)
-        return self._shown + (now - self._true) * self._rate
-
-    def _apply_settings(self, now: float) -> None:
-        """Apply new clock settings from the current reading on, keeping the clock monotonic."""
-        fields = self._fields
-        self._shown += (now - self._true) * self._rate
-        self._true = now
-        self._known, self._rate = fields.clock, fields.rate
-        if fields.jumps != self._jumps:
-            self._jumps = fields.jumps
-            self._shown += fields.jump
+        if self._control.drift != self._drift:
+            # Keep the offset from the old drift, so that the clock stays monotonic.
+            self._gained += (now - self._since) * self._drift
+            self._since, self._drift = now, self._control.drift
+        return now + self._gained + (now - self._since) * self._drift + float(self._control.jumped)
 
 
 def skew_wall_clock(control: Control) -> None:
@@ -182,15 +176,14 @@ def skew_wall_clock(control: Control) -> None:
     This affects `time.time`, `time.time_ns`, `time.gmtime` and `time.localtime`. `datetime.now` and
     C libraries still see the real time.
     """
-    fields = control.fields
     seconds, nanoseconds = time.time, time.time_ns
     broken_down = {name: getattr(time, name) for name in ("gmtime", "localtime")}
 
     def bent() -> float:
-        return seconds() + float(fields.wall)
+        return seconds() + float(control.wall_offset)
 
     def bent_ns() -> int:
-        return nanoseconds() + int(fields.wall * 1e9)
+        return nanoseconds() + int(control.wall_offset * 1e9)
 
     def bent_parts(name: str, at: Any) -> time.struct_time:
         parts: time.struct_time = broken_down[name](bent() if at is None else at)
@@ -212,10 +205,7 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--control", type=Path, required=True, help="control file of the nemesis")
     parser.add_argument("--track-unsynced", type=Path, help="data folder to prepare for power cuts")
     options = parser.parse_args(argv[:border])
-    try:
-        control = Control(options.control)
-    except (OSError, ValueError) as error:
-        parser.error(str(error))
+    control = Control.open(options.control)
     skew_wall_clock(control)
 
     # Import after patching, so that `from time import time` gets the skewed clock.

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
+from abc import abstractmethod
 
-from chaos.nemesis.fault import Fault, Network, Rule, Span
+from chaos.nemesis.fault import Fault, Span
+from chaos.nemesis.links import Links, Pair, Rule
 
 CUT: tuple[Span, ...] = ((1.2, 2.5), (0.1, 0.8), (4.0, 7.0))
 """Durations: above an election timeout, below it, and beyond TCP timeouts and leases."""
@@ -23,95 +25,89 @@ class _Link(Fault):
         self.links.heal(self)
 
     @property
-    def links(self) -> Network:
+    def links(self) -> Links:
         assert self.context.links is not None, "the run does not control the network"
         return self.context.links
 
+    @abstractmethod
     def rules(self) -> list[Rule]:
         """Return the rules to apply, and set `nodes`."""
-        raise AssertionError
-
-    def cut(self, pairs: list[tuple[str, str]]) -> list[Rule]:
-        """Return rules that block these links."""
-        return [Rule(source, target, hold=True) for source, target in pairs]
 
 
-class IsolateLeader(_Link):
+class _Partition(_Link):
+    """A cut of some of the links that touch the victims; by default, of all of them."""
+
+    disables_node = True
+
+    def rules(self) -> list[Rule]:
+        self.nodes = self.victims()
+        return [Rule(*pair, hold=True) for pair in self.links.pairs(*self.nodes) if self.cuts(pair)]
+
+    def cuts(self, link: Pair) -> bool:
+        """Return whether to cut this directed link."""
+        source, target = link
+        return (source in self.nodes) != (target in self.nodes)
+
+
+class IsolateLeader(_Partition):
     """Partition between the leader and all other nodes."""
 
     name = "isolate-leader"
     description = "no link between the leader and the others"
-    disables_node = True
-
-    def rules(self) -> list[Rule]:
-        self.nodes = (self.leader(),)
-        return self.cut(self.links.pairs(*self.nodes))
 
 
-class IsolateFollower(_Link):
+class IsolateFollower(_Partition):
     """Partition of one follower, which cannot win an election and requests one on its return."""
 
     name = "isolate-follower"
     description = "no link between a follower and the others"
-    disables_node = True
-
-    def rules(self) -> list[Rule]:
-        self.nodes = (self.follower(),)
-        return self.cut(self.links.pairs(*self.nodes))
+    target = "follower"
 
 
-class Halves(_Link):
+class Halves(_Partition):
     """Partition into two random groups of nearly equal size."""
 
     name = "halves"
     description = "partition into two random groups"
-    disables_node = True
 
-    def rules(self) -> list[Rule]:
-        nodes = list(self.context.nodes.ids)
+    def victims(self) -> tuple[str, ...]:
+        nodes = list(self.links.nodes)
         self.random.shuffle(nodes)
-        one = set(nodes[: len(nodes) // 2])
-        self.nodes = tuple(sorted(one))
-        pairs = [pair for pair in self.links.pairs() if (pair[0] in one) != (pair[1] in one)]
-        return self.cut(pairs)
+        return tuple(sorted(nodes[: len(nodes) // 2]))
 
 
-class CutPair(_Link):
+class CutPair(_Partition):
     """Cut between the leader and one follower; the other nodes reach both."""
 
     name = "cut-pair"
     description = "no link between the leader and one follower; the others reach both"
+    disables_node = False
 
-    def rules(self) -> list[Rule]:
-        leader, follower = self.leader(), self.follower()
-        self.nodes = (leader, follower)
-        return self.cut([(leader, follower), (follower, leader)])
+    def victims(self) -> tuple[str, ...]:
+        return (self.context.leader(), self.follower())
+
+    def cuts(self, link: Pair) -> bool:
+        return set(link) == set(self.nodes)
 
 
-class MuteLeader(_Link):
+class MuteLeader(_Partition):
     """One-way partition that blocks the leader's outgoing messages."""
 
     name = "mute-leader"
     description = "one-way cut: nothing that the leader sends arrives"
-    disables_node = True
 
-    def rules(self) -> list[Rule]:
-        leader = self.leader()
-        self.nodes = (leader,)
-        return self.cut([pair for pair in self.links.pairs(leader) if pair[0] == leader])
+    def cuts(self, link: Pair) -> bool:
+        return link[0] in self.nodes
 
 
-class DeafLeader(_Link):
+class DeafLeader(_Partition):
     """One-way partition that blocks the leader's incoming messages."""
 
     name = "deaf-leader"
     description = "one-way cut: nothing arrives at the leader"
-    disables_node = True
 
-    def rules(self) -> list[Rule]:
-        leader = self.leader()
-        self.nodes = (leader,)
-        return self.cut([pair for pair in self.links.pairs(leader) if pair[1] == leader])
+    def cuts(self, link: Pair) -> bool:
+        return link[1] in self.nodes
 
 
 class SlowLinks(_Link):
@@ -124,7 +120,7 @@ class SlowLinks(_Link):
 
     def rules(self) -> list[Rule]:
         delay = self.random.uniform(0.005, 0.15)
-        hit = [self.random_node()] if self.random.random() < 0.5 else []
+        hit = [self.random.choice(self.links.nodes)] if self.random.random() < 0.5 else []
         self.nodes = tuple(hit or self.links.nodes)
         self.detail = f"{delay * 1000:.0f} ms"
         return [Rule(*pair, delay=delay, jitter=delay) for pair in self.links.pairs(*hit)]
@@ -162,3 +158,16 @@ class ReconnectStorm(_Link):
         self.detail = f"every {every * 1000:.0f} ms"
         pairs = [pair for pair in self.links.pairs() if pair[0] < pair[1]]
         return [Rule(*pair, storm=every) for pair in pairs]
+
+
+NETWORK: tuple[type[Fault], ...] = (
+    IsolateLeader,
+    IsolateFollower,
+    Halves,
+    CutPair,
+    MuteLeader,
+    DeafLeader,
+    SlowLinks,
+    LossyLinks,
+    ReconnectStorm,
+)

@@ -3,13 +3,11 @@
     node a ── configured peer address of b ──► proxy ──► port on which b listens
 
 It runs as a separate process (`python -m chaos.nemesis.network.proxy`), so a busy runner does not
-slow the links. It reads a `ProxyConfig` line from stdin, then `Change` lines, and responds to each
-with `Counters`. It exits when stdin closes.
+slow the links. It reads a `ProxyConfig` line from stdin, then lines with all rules, and confirms
+each with an empty line. It exits when stdin closes.
 
 The first bytes of the handshake identify the dialling node; with TLS, the proxy finds its process
-in proc(5) instead. It inspects nothing else. A held direction buffers up to LIMIT bytes and then
-stops reading. To both kernels this looks like packet loss: there is no error, and the data arrives
-late when the link heals. New connections get no response until then.
+in proc(5) instead. It inspects nothing else.
 """
 
 from __future__ import annotations
@@ -18,16 +16,18 @@ import asyncio
 import os
 import sys
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
 
-from chaos.nemesis.fault import Rule
-from chaos.nemesis.network.relay import Counters, Link, Rules
+from chaos.nemesis.links import Links, Pair, Rule
+from chaos.nemesis.network.relay import Rules, relay
+from cluster.data.layout import HOST
+from cluster.harness.child import Helper
 from raftcoord.consensus.transport.handshake import Hello, Refused
 
-HOST = "127.0.0.1"
 HELLO = len(Hello("c", "n", "t", 0, 0, b"").pack())
 """Bytes of the first part of a handshake."""
 TLS = b"\x16"
@@ -43,52 +43,31 @@ class ProxyConfig(Struct, frozen=True):
     """
 
     nodes: dict[str, tuple[int, int]]
-    seed: str = ""
-    markers: dict[str, str] = {}
+    seed: str
+    markers: dict[str, str]
 
 
-class Change(Struct, frozen=True):
-    """A command that replaces all rules and may reset connections.
+class ProxiedLinks(Links):
+    """The runner's interface to the proxy, whose errors go to the file `log`."""
 
-    Args:
-        rules: at most one per directed link.
-        broken: pairs of nodes to disconnect now, whichever side dialled.
-    """
+    def __init__(self, config: ProxyConfig, log: Path) -> None:
+        super().__init__(config.nodes)
+        self._config = config
+        self._proxy = Helper("the link proxy", [sys.executable, "-m", __name__], log)
 
-    rules: tuple[Rule, ...] = ()
-    broken: tuple[tuple[str, str], ...] = ()
+    def start(self) -> None:
+        self._proxy.start()
+        self._send(self._config)
 
+    def stop(self) -> None:
+        self._proxy.stop()
 
-class Incoming(asyncio.Protocol):
-    """A connection from a node not yet identified; a `Link` then takes over."""
+    def _enforce(self, rules: list[Rule]) -> None:
+        self._send(rules)
 
-    def __init__(self, proxy: Proxy, target: str) -> None:
-        self._proxy = proxy
-        self._target = target
-        self._received = b""
-        self._transport: asyncio.Transport | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-
-    def data_received(self, data: bytes) -> None:
-        self._received += data
-        transport = self._transport
-        assert transport is not None
-        if self._received[:1] == TLS:
-            source = self._proxy.identify_peer(transport)
-        elif len(self._received) >= HELLO:
-            try:
-                source = Hello.unpack(self._received[:HELLO]).node
-            except Refused:
-                source = None
-        else:
-            return
-        if source is None:
-            transport.abort()
-        else:
-            self._proxy.link(transport, source, self._target, self._received)
+    def _send(self, message: ProxyConfig | list[Rule]) -> None:
+        self._proxy.send(msgspec.json.encode(message))
+        self._proxy.receive()
 
 
 class Proxy:
@@ -97,51 +76,50 @@ class Proxy:
     def __init__(self, config: ProxyConfig) -> None:
         self._config = config
         self._rules = Rules(config.seed)
-        self._links: set[Link] = set()
+        self._relays: dict[asyncio.Task[None], Pair] = {}
         self._storms: dict[Rule, asyncio.TimerHandle] = {}
 
     async def listen(self) -> None:
         """Listen on the peer ports of all nodes. Raises OSError."""
-        loop = asyncio.get_running_loop()
         for node, (port, _) in self._config.nodes.items():
-            await loop.create_server(lambda node=node: Incoming(self, node), HOST, port)  # type: ignore[misc]
+            await asyncio.start_server(partial(self._accept, node), HOST, port)
 
-    def identify_peer(self, transport: asyncio.Transport) -> str | None:
-        """Return the node at the other end, or None if its process has exited."""
-        port = transport.get_extra_info("peername")[1]
-        return identify_peer(port, transport.get_extra_info("sockname")[1], self._config.markers)
-
-    def link(self, transport: asyncio.Transport, source: str, target: str, received: bytes) -> None:
-        """Start relaying an identified connection."""
-        port = self._config.nodes[target][1]
-        link = Link(self._rules, source, target, (HOST, port), self._links.discard)
-        self._links.add(link)
-        link.begin(transport, received)
-
-    def change(self, change: Change) -> Counters:
+    def change(self, rules: list[Rule]) -> None:
         """Replace the rules."""
-        self._rules.set(change.rules)
-        for pair in change.broken:
-            self._break(pair)
-        for handle in self._storms.values():
-            handle.cancel()
-        self._storms.clear()
-        for rule in change.rules:
-            if rule.storm:
-                self._storm(rule)
-        for link in list(self._links):
-            link.pump()
-        return self._rules.counters
+        self._rules.replace(rules)
+        while self._storms:
+            self._storms.popitem()[1].cancel()
+        for rule in {rule for rule in rules if rule.storm}:
+            self._storm(rule)
+
+    async def _accept(
+        self, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        try:
+            received = await reader.readexactly(1)
+            if received == TLS:
+                port, called = writer.get_extra_info("peername")[1], self._config.nodes[target][0]
+                source = identify_peer(port, called, self._config.markers)
+            else:
+                received += await reader.readexactly(HELLO - 1)
+                source = Hello.unpack(received).node
+        except (OSError, EOFError, Refused):
+            source = None
+        if source is None:
+            writer.transport.abort()
+            return
+        link, address = (source, target), (HOST, self._config.nodes[target][1])
+        task = asyncio.create_task(relay(self._rules, link, received, (reader, writer), address))
+        self._relays[task] = link
+        task.add_done_callback(self._relays.pop)
+        # A task that is cancelled before its first step runs no `finally`.
+        task.add_done_callback(lambda _: writer.close())
 
     def _storm(self, rule: Rule) -> None:
-        self._break((rule.source, rule.target))
-        loop = asyncio.get_running_loop()
-        self._storms[rule] = loop.call_later(rule.storm, self._storm, rule)
-
-    def _break(self, pair: tuple[str, str]) -> None:
-        for link in list(self._links):
-            if {link.source, link.target} == set(pair):
-                link.reset()
+        for task, link in self._relays.items():
+            if set(link) == {rule.source, rule.target}:
+                task.cancel()
+        self._storms[rule] = asyncio.get_running_loop().call_later(rule.storm, self._storm, rule)
 
 
 async def serve() -> None:
@@ -151,20 +129,10 @@ async def serve() -> None:
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     proxy = Proxy(msgspec.json.decode(await reader.readline(), type=ProxyConfig))
     await proxy.listen()
-    _respond(Counters())
-    decoder = msgspec.json.Decoder(Change)
+    print(flush=True)
     while line := await reader.readline():
-        _respond(proxy.change(decoder.decode(line)))
-
-
-def _respond(counters: Counters) -> None:
-    sys.stdout.buffer.write(msgspec.json.encode(counters) + b"\n")
-    sys.stdout.buffer.flush()
-
-
-def program() -> list[str]:
-    """Return the command that runs the proxy from the project's root folder."""
-    return [sys.executable, "-m", "chaos.nemesis.network.proxy"]
+        proxy.change(msgspec.json.decode(line, type=list[Rule]))
+        print(flush=True)
 
 
 PROC = Path("/proc")
@@ -214,5 +182,4 @@ def _has(process: Path, wanted: str) -> bool:
 
 
 if __name__ == "__main__":
-    sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
     asyncio.run(serve())

@@ -9,12 +9,12 @@ from contextlib import suppress
 from random import Random
 from typing import Any, TypeVar
 
-from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.history import Invoke, Result, Writer
 from chaos.workloads.driver.caller import REQUEST_TIMEOUT, Caller, LibraryLock
 from chaos.workloads.driver.connections import Connections
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult
+from cluster.harness.connect import PLAINTEXT, ConnectOptions
 from raftcoord.client import Client, Grant
 from raftcoord.errors import RaftcoordError
 

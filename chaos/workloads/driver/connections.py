@@ -5,9 +5,9 @@ from __future__ import annotations
 import http.client
 from collections.abc import Mapping
 
-from chaos.connect import PLAINTEXT, ConnectOptions, is_closed
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult, parse_response
+from cluster.harness.connect import PLAINTEXT, ConnectOptions, is_closed
 
 HOST = "127.0.0.1"
 

@@ -1,318 +1,282 @@
-"""Tests that process and network faults affect real nodes and that `stop` heals them."""
+"""Every fault has its effect on real nodes, which then recover and lose no acknowledged write."""
 
 from __future__ import annotations
 
-import os
-import signal
-import subprocess
+import contextlib
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
 from chaos.nemesis.fault import Fault, FaultContext, NotReached
-from chaos.nemesis.members import Members
-from chaos.nemesis.network.links import ProxiedLinks
-from chaos.nemesis.registry import FAULTS
+from chaos.nemesis.faulty.node import FaultyEnvironment, skew_wall_clock
+from chaos.nemesis.registry import ALL, FAULTS, parse_kinds
+from chaos.running.client_process import Plan
 from chaos.running.clients import Clients
 from chaos.running.local_cluster import LocalCluster
-from chaos.running.monitor import Monitor
 from chaos.running.settings import Settings
-from chaos.workloads.driver.connections import Connections
-from chaos.workloads.driver.requests import request_for
 from cluster.data.folder import held
 from cluster.data.layout import ClusterLayout
-from cluster.processes import birth
+from cluster.harness.child import Child
+from cluster.harness.waiting import PATIENCE
+from tests.cluster.load import Load, ask, judged
 
-TIMEOUT = 60.0
-PROGRAM = [sys.executable, "-m", "raftcoord"]
+SUPPORTED = parse_kinds(ALL, FAULTS)
 
 
-class Cluster:
-    """Three nodes behind the link proxy, with a `FaultContext`."""
-
-    def __init__(self, own: LocalCluster, folder: Path) -> None:
-        self.own = own
-        self.nodes = own.nodes
+@contextlib.contextmanager
+def prepared(folder: Path, names: Iterable[str]) -> Iterator[FaultContext]:
+    """Yield the context of three nodes that are prepared for these faults, but not started."""
+    kinds = {name: FAULTS[name] for name in names}
+    with held(ClusterLayout(folder)) as data:
+        nodes = LocalCluster(Settings([], kinds, 1, folder, folder / "history"), data)
         clients = Clients(folder)
-        self.monitor = Monitor(clients, own.ended, TIMEOUT)
-        self.context = FaultContext(
-            folder, own.members, clients, self.monitor, own.nodes, own.links
-        )
-        self.connections = Connections(own.ports)
-        assert isinstance(own.links, ProxiedLinks)
-        self.links = own.links
-
-    def fault(self, name: str, pick: float = 0.4) -> Fault:
-        return FAULTS[name](self.context, pick)
-
-    def write(self, node: str, timeout: float = 3.0) -> bool:
-        """Return whether the node accepts a write now."""
-        name = f"write/{time.monotonic_ns()}"
-        request = request_for("lock.acquire", {"name": name, "owner": "me", "ttl": 1.0})
-        return self.connections.ask(node, request, timeout).outcome == "ok"
-
-    def writes(self, node: str) -> None:
-        """Wait until the node accepts a write, which shows that it reaches a leader."""
-        self.until(lambda: self.write(node), f"{node} takes no write")
-
-    def until(self, reached: Callable[[], bool], what: str) -> None:
-        self.monitor.wait(reached, what)
-
-    def leader_but(self, node: str) -> str:
-        """Wait for a leader other than `node` and return it."""
-        found: list[str] = []
-
-        def other() -> bool:
-            status = {one: self.nodes.status(one) for one in self.nodes.ids if one != node}
-            leads = [
-                n for n, what in status.items() if what and what.role == "leader" and what.ready
-            ]
-            found.extend(leads)
-            return bool(leads)
-
-        self.until(other, f"no leader other than {node}")
-        return found[-1]
-
-    def wait_until_healthy(self) -> None:
-        """Wait until all nodes are ready and accept writes."""
-        self.until(self.nodes.ready, "not all ready")
-        for node in self.nodes.ids:
-            self.writes(node)
+        context = FaultContext(folder, nodes, clients, PATIENCE, nodes.links, [clients.follow])
+        with context.cleanup:
+            try:
+                for kind in kinds.values():
+                    kind.prepare(context)
+                yield context
+            finally:
+                clients.stop(timeout=0)
+                nodes.stop_all(timeout=0)
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    folder = tmp_path_factory.mktemp("nemesis")
-    settings = Settings([], {"halves": FAULTS["halves"]}, 1, folder, folder / "h", program=PROGRAM)
-    with held(ClusterLayout(folder), make=True) as data:
-        own = LocalCluster(settings, data)
-        try:
-            own.start()
-            made = Cluster(own, folder)
-            made.wait_until_healthy()
-            yield made
-        finally:
-            own.stop()
+def context(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultContext]:
+    with prepared(tmp_path_factory.mktemp("faults"), SUPPORTED) as context:
+        nodes = context.nodes
+        nodes.start_all()
+        context.clients.start("c1", Plan(1, nodes.addresses, ("locks",), 1.0, "", nodes.connect))
+        nodes.wait_until_ready()
+        for node in nodes.ids:  # a backup makes the node write a snapshot, which a fault can damage
+            with urlopen(f"{nodes.place(node).url}/v1/snapshot", timeout=PATIENCE) as backup:
+                backup.read()
+        yield context
 
 
-@pytest.fixture(autouse=True)
-def undone(cluster: Cluster) -> Iterator[None]:
-    """Heal any fault left by a failed test."""
-    yield
-    links = cluster.links
-    for owner in list(links._rules_by_owner):
-        links.heal(owner)
-    cluster.nodes.resume(*cluster.nodes.ids)
-    for node in cluster.nodes.ids:
-        if not cluster.nodes.running(node):
-            cluster.nodes.start(node)
+@contextlib.contextmanager
+def checked_load(context: FaultContext, *, large: bool = False) -> Iterator[Load]:
+    """Run a load, and check in the end that every node has every acknowledged grant.
+
+    Args:
+        large: write enough data to need new journal files and snapshots soon.
+    """
+    load = Load(context.nodes, callers=3, meta="x" * 2_000 * large, pause=0.02 if large else 0.05)
+    try:
+        load.more(3)
+        yield load
+        context.nodes.wait_until_ready()
+        load.more(3)
+    finally:
+        load.end()
+    judged(context.nodes, load)
 
 
-def state_of(pid: int | None) -> str:
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+class Trial:
+    """A started fault and the state before its start. The methods observe its effects."""
+
+    def __init__(self, fault: Fault) -> None:
+        self.fault, self.nodes = fault, fault.context.nodes
+        self.leader = fault.context.leader()
+        self.pids = {node: child.pid for node, child in self.nodes.children.items()}
+        self.clients = dict(fault.context.clients.working)
+        self.connections = self.connections_made()
+        fault.start()
+        self.node = fault.nodes[-1] if fault.nodes else ""
+
+    def killed(self) -> bool:
+        dead = {node for node, child in self.nodes.children.items() if not child.alive}
+        return dead == set(self.fault.nodes)
+
+    def paused(self) -> bool:
+        paused = {node for node, child in self.nodes.children.items() if is_paused(child)}
+        return paused == set(self.fault.nodes)
+
+    def restarted(self) -> bool:
+        return all(child.pid != self.pids[node] for node, child in self.nodes.children.items())
+
+    def wiped(self) -> bool:
+        return self.killed() and not self.nodes.place(self.node).has_data()
+
+    def client_replaced(self) -> bool:
+        (successor,) = self.fault.context.clients.working.values()
+        return successor.alive and not self.clients[self.fault.detail].alive
+
+    def client_paused(self) -> bool:
+        return is_paused(self.clients[self.fault.detail])
+
+    def deposed(self) -> bool:
+        return self.nodes.leader() not in (None, self.node)
+
+    def falls_behind(self) -> bool:
+        """Return whether the leader commits entries that the node does not acknowledge."""
+        peers = self.nodes.status(self.nodes.leader() or self.node).get("peers", {})
+        return (peers.get(self.node, {}).get("lag") or 0) > 15
+
+    def write_seconds(self) -> float:
+        """Return how long a write through the node takes."""
+        begun = time.monotonic()
+        ask(self.nodes.place(self.node).port, "POST", "/v1/sessions", {"ttl": 2})
+        return time.monotonic() - begun
+
+    def delays_round_trips(self) -> bool:
+        delay = float(self.fault.detail.removesuffix(" ms")) / 1000
+        return min(self.write_seconds() for _ in range(3)) > 2 * delay
+
+    def retransmits(self) -> bool:
+        return self.write_seconds() > 0.2
+
+    def connections_made(self) -> int:
+        return self.nodes.status("n1", PATIENCE)["counters"]["connections"]
+
+    def reconnects(self) -> bool:
+        return self.connections_made() > self.connections + 3
+
+    def delays_syncs(self) -> bool:
+        return self.fault.control.delayed_syncs > 0
+
+    def reports_full_disk(self) -> bool:
+        return self.nodes.status(self.node).get("full") is True
+
+    def exited(self, code: int) -> bool:
+        return self.nodes.children[self.node].exit_code == code
+
+    def refuses_damaged(self, kind: str) -> bool:
+        """Return whether the node has exited with the name of the damaged file."""
+        file = self.fault.detail.split()[0]
+        is_named = file in self.nodes.children[self.node].last_line()
+        return self.exited(65) and is_named and file.startswith(kind)
+
+    def drift(self) -> float:
+        """Return the fraction by which a clock under the node's control runs fast."""
+        clock = FaultyEnvironment(self.fault.control).monotonic
+        begun, shown = time.monotonic(), clock()
+        time.sleep(0.1)
+        return (clock() - shown) / (time.monotonic() - begun) - 1
+
+    def wall_clock_differs(self) -> bool:
+        right = time.time()
+        with pytest.MonkeyPatch.context() as patch:
+            for name in ("time", "time_ns", "gmtime", "localtime"):
+                patch.setattr(time, name, getattr(time, name))  # restores it afterwards
+            skew_wall_clock(self.fault.control)
+            return abs(time.time() - right) > PATIENCE
 
 
-def test_a_kill_takes_the_process_and_stop_brings_it_back(cluster: Cluster) -> None:
-    fault = cluster.fault("kill-leader")
-    before = {node: cluster.nodes.pid(node) for node in cluster.nodes.ids}
-    leader = cluster.nodes.leader()
-    fault.start()
-    assert fault.nodes == (leader,)
-    killed = before[fault.nodes[0]]
-    assert killed is not None
-    assert birth(killed) is None
-    assert cluster.nodes.ended() == {}, "a killed node is not an unexpected exit"
-    cluster.leader_but(fault.nodes[0])
-    fault.stop()
-    cluster.wait_until_healthy()
-    after = {node: cluster.nodes.pid(node) for node in cluster.nodes.ids}
-    assert {node for node in before if before[node] != after[node]} == set(fault.nodes)
+def is_paused(child: Child) -> bool:
+    return Path(f"/proc/{child.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
-@pytest.mark.slow
-def test_all_are_killed_at_once(cluster: Cluster) -> None:
-    fault = cluster.fault("kill-all")
-    fault.start()
-    assert fault.nodes == cluster.nodes.ids
-    assert not any(map(cluster.nodes.running, cluster.nodes.ids))
-    fault.stop()
-    cluster.wait_until_healthy()
+EFFECTS: list[tuple[str, str | None, Callable[[Trial], bool]]] = [
+    # The fault, the role of the node that it must hit, and its effect.
+    # First, because a node that has rejoined may have no snapshot.
+    ("flipped-snapshot", "follower", lambda trial: trial.refuses_damaged("snapshot")),
+    ("kill-leader", "leader", Trial.killed),
+    ("kill-follower", "follower", Trial.killed),
+    ("kill-all", "all", Trial.killed),
+    ("pause-leader", "leader", lambda trial: trial.paused() and trial.deposed()),
+    ("pause-follower", "follower", Trial.paused),
+    ("pause-all", "all", Trial.paused),
+    ("rolling-restart", "all", Trial.restarted),
+    ("wiped-node", "follower", Trial.wiped),
+    ("kill-client", None, Trial.client_replaced),
+    ("pause-client", None, Trial.client_paused),
+    ("isolate-leader", "leader", Trial.deposed),
+    ("mute-leader", "leader", Trial.deposed),
+    ("deaf-leader", "leader", Trial.deposed),
+    ("isolate-follower", "follower", Trial.falls_behind),
+    ("halves", None, Trial.falls_behind),
+    ("cut-pair", None, Trial.falls_behind),
+    ("slow-links", None, Trial.delays_round_trips),
+    ("lossy-links", "all", Trial.retransmits),
+    ("reconnect-storm", "all", Trial.reconnects),
+    ("failed-sync", "leader", lambda trial: trial.exited(70)),
+    ("slow-sync", "leader", Trial.delays_syncs),
+    ("stalled-disk", "follower", Trial.falls_behind),
+    ("full-disk", "leader", lambda trial: trial.reports_full_disk() and trial.deposed()),
+    ("full-disk", "follower", lambda trial: trial.reports_full_disk() and trial.falls_behind()),
+    ("full-tmpfs", None, Trial.reports_full_disk),
+    ("read-error", "follower", lambda trial: trial.exited(74)),
+    ("flipped-read", "follower", lambda trial: trial.exited(65)),
+    ("flipped-journal", "follower", lambda trial: trial.refuses_damaged("journal")),
+    ("power-cut", None, Trial.killed),
+    ("power-cut-all", "all", Trial.killed),
+    ("clock-fast", "leader", lambda trial: 0.003 < trial.drift() < 0.01),
+    ("clock-slow", "leader", lambda trial: 0.003 < -trial.drift() < 0.01),
+    ("clock-jump", "leader", lambda trial: trial.fault.control.jumped > 0.5),
+    ("wall-clock", "all", Trial.wall_clock_differs),
+]
 
 
-def test_a_follower_is_killed_and_pick_says_which(cluster: Cluster) -> None:
-    leader = cluster.context.leader()
-    others = [node for node in cluster.nodes.ids if node != leader]
-    assert [cluster.fault("kill-follower", pick).follower() for pick in (0.0, 0.49, 0.5, 1.0)] == [
-        others[0], others[0], others[1], others[1],
-    ]  # fmt: skip
+def aimed(name: str, context: FaultContext, role: str | None) -> Fault:
+    """Create a fault that hits a node of this role, if it selects its node by chance."""
+    fault = FAULTS[name](context, 0.4)
+    if role is not None:
+        choose = fault.choose
+        fault.choose = lambda leader: choose(leader=float(role == "leader"))
+    return fault
 
 
-def test_a_paused_leader_stands_still_and_wakes_as_a_follower(cluster: Cluster) -> None:
-    fault = cluster.fault("pause-leader")
-    fault.start()
-    (node,) = fault.nodes
-    cluster.until(lambda: state_of(cluster.nodes.pid(node)) == "T", "it goes on")
-    other = cluster.leader_but(node)
-    cluster.writes(other)
-    fault.stop()
-    assert state_of(cluster.nodes.pid(node)) != "T"
-
-    def follows() -> bool:
-        status = cluster.nodes.status(node)
-        return status is not None and status.role == "follower"
-
-    cluster.until(follows, f"{node} does not follow")
-    cluster.wait_until_healthy()
-
-
-def test_a_node_that_is_paused_can_be_stopped(cluster: Cluster) -> None:
-    fault = cluster.fault("pause-follower")
-    fault.start()
-    (node,) = fault.nodes
-    process = cluster.nodes._processes[node]
-    cluster.nodes.stop(node, timeout=TIMEOUT)
-    assert process.returncode == 0, "it had to be killed"
-    assert not cluster.nodes.running(node)
-    fault.stop()  # no effect on a stopped node
-    cluster.nodes.start(*fault.nodes)
-    cluster.wait_until_healthy()
+def test_every_fault_has_an_expected_effect() -> None:
+    assert {name for name, _, _ in EFFECTS} == {name.removeprefix("fuse-") for name in FAULTS}
 
 
 @pytest.mark.parametrize(
-    "name", ["isolate-leader", "mute-leader", pytest.param("deaf-leader", marks=pytest.mark.slow)]
+    ("name", "role", "effect"), EFFECTS, ids=[f"{name}:{role}" for name, role, _ in EFFECTS]
 )
-def test_a_leader_that_is_cut_off_loses_its_place(cluster: Cluster, name: str) -> None:
-    fault = cluster.fault(name)
-    fault.start()
-    (node,) = fault.nodes
-    other = cluster.leader_but(node)
-    cluster.writes(other)
-    assert not cluster.write(node, timeout=0.5), f"{node} is cut off and takes a write"
-    fault.stop()
-    cluster.wait_until_healthy()
-
-
-def test_isolated_follower_rejects_writes_while_the_leader_continues(cluster: Cluster) -> None:
-    leader = cluster.context.leader()
-    fault = cluster.fault("isolate-follower")
-    fault.start()
-    (node,) = fault.nodes
-    assert node != leader
-    cluster.until(lambda: not cluster.write(node, timeout=0.5), f"{node} takes writes")
-    cluster.writes(leader)
-    fault.stop()
-    cluster.wait_until_healthy()
-
-
-def test_halves_and_pairs_are_cut_as_they_say(cluster: Cluster) -> None:
-    links = cluster.links
-    halves, pair = cluster.fault("halves"), cluster.fault("cut-pair")
-    halves.start()
-    held = {(rule.source, rule.target) for rule in links._rules_by_owner[halves]}
-    one, rest = set(halves.nodes), set(cluster.nodes.ids) - set(halves.nodes)
-    assert held == {(a, b) for a in one for b in rest} | {(b, a) for a in one for b in rest}
-    halves.stop()
-    pair.start()
-    first, second = pair.nodes
-    assert {(rule.source, rule.target) for rule in links._rules_by_owner[pair]} == {
-        (first, second), (second, first),
-    }  # fmt: skip
-    pair.stop()
-    assert links._rules_by_owner == {}
-    cluster.wait_until_healthy()
-
-
-def test_a_storm_breaks_connections_and_the_members_find_each_other_again(cluster: Cluster) -> None:
-    links = cluster.links
-    fault, before = cluster.fault("reconnect-storm"), links.counters().resets
-    fault.start()
-    cluster.until(lambda: links.counters().resets > before + 6, "no resets")
-    fault.stop()
-    cluster.wait_until_healthy()
-
-
-def test_slow_and_lossy_links_affect_traffic(cluster: Cluster) -> None:
-    links = cluster.links
-    for name in ("slow-links", "lossy-links"):
-        fault, before = cluster.fault(name, 0.7), links.counters().affected
-        fault.start()
-        cluster.until(lambda before=before: links.counters().affected > before + 10, "all is well")  # type: ignore[misc]
-        fault.stop()
-    cluster.wait_until_healthy()
-    before = links.counters().affected
-    cluster.writes(cluster.context.leader())
-    assert links.counters().affected == before
-
-
-def test_a_wiped_node_comes_back_as_a_voter(cluster: Cluster) -> None:
-    fault = cluster.fault("wiped-node")
-    fault.start()
-    (node,) = fault.nodes
-    place = cluster.nodes.place(node)
-    assert not place.has_data()
-    assert not list(place.folder.glob("*.aside-*")), "its old data takes room"
-    fault.stop()
-    cluster.wait_until_healthy()
-    assert place.has_data()
-    assert cluster.nodes._folder.known.stages[node] == "made", "it would start with --join again"
-    cluster.nodes.kill(node)
-    cluster.nodes.start(node)
-    cluster.wait_until_healthy()
-
-
-@pytest.mark.slow
-def test_a_rolling_restart_takes_all_one_by_one(cluster: Cluster) -> None:
-    before = {node: cluster.nodes.pid(node) for node in cluster.nodes.ids}
-    leader, fault = cluster.nodes.leader(), cluster.fault("rolling-restart")
-    fault.start()
-    assert sorted(fault.nodes) == sorted(cluster.nodes.ids)
-    assert fault.nodes[-1] == leader, "the leader goes last"
-    assert all(cluster.nodes.pid(node) != pid for node, pid in before.items())
-    fault.stop()
-    cluster.wait_until_healthy()
-
-
-def test_a_node_that_ends_by_itself_is_noticed_unless_it_may(cluster: Cluster) -> None:
-    node = cluster.nodes.ids[0]
-    pid = cluster.nodes.pid(node)
-    assert pid is not None
-    os.kill(pid, signal.SIGKILL)
-    with pytest.raises(NotReached, match=f"{node} exited unexpectedly .SIGKILL"):
-        cluster.monitor.sleep(10)
-    cluster.nodes.expect_exit(node)
-    assert cluster.nodes.ended() == {}
-    cluster.nodes.start(node)
-    cluster.wait_until_healthy()
-
-
-def test_only_children_that_were_not_waited_for_are_signalled(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+def test_fault_has_its_effect_and_loses_no_write(
+    context: FaultContext, name: str, role: str | None, effect: Callable[[Trial], bool]
 ) -> None:
-    node = cluster.nodes.ids[0]
-    cluster.nodes.kill(node)
-    sent: list[tuple[int, int]] = []
-    monkeypatch.setattr(os, "kill", lambda pid, number: sent.append((pid, number)))
-    monkeypatch.setattr(
-        subprocess.Popen, "send_signal", lambda self, number: sent.append((self.pid, number))
-    )
-    cluster.nodes.kill(node)
-    cluster.nodes.resume(node)
-    cluster.nodes.stop(node)
-    assert sent == []
-    monkeypatch.undo()
-    cluster.nodes.start(node)
-    cluster.wait_until_healthy()
+    if name not in SUPPORTED:
+        pytest.skip(FAULTS[name].unsupported_reason())
+    with checked_load(context, large=name.startswith("full-")):
+        fault = aimed(name, context, role)
+        trial = Trial(fault)
+        try:
+            context.wait(lambda: effect(trial), f"{name} had no effect")
+        finally:
+            fault.stop()
+    if role == "all":
+        assert sorted(fault.nodes) == sorted(context.nodes.ids)
+    elif role is not None:
+        assert (fault.nodes == (trial.leader,)) == (role == "leader")
 
 
-def test_a_cluster_that_is_not_ours_has_no_processes_to_touch(tmp_path: Path) -> None:
-    clients = Clients(tmp_path)
-    context = FaultContext(tmp_path, Members({}), clients, Monitor(clients, lambda: None, 1.0))
-    with pytest.raises(AssertionError, match="only processes that the run started"):
-        FAULTS["kill-all"](context, 0.5).stop()
-    assert {name for name, kind in FAULTS.items() if kind.external} == {
-        "kill-client",
-        "pause-client",
-    }
+def test_clock_jump_on_a_follower_causes_no_election(context: FaultContext) -> None:
+    def term_survives_a_jump() -> bool:
+        fault = aimed("clock-jump", context, "follower")
+        term = context.nodes.status(context.leader())["term"]
+        fault.start()
+        clock = FaultyEnvironment(fault.control).monotonic
+        fault.control.jumped += 10  # longer than any election timeout
+        assert clock() - time.monotonic() > 9
+        load.more(20)
+        return context.nodes.status(context.leader())["term"] == term
+
+    with checked_load(context) as load:
+        # A busy machine can cause an election too, but not every time.
+        assert any(term_survives_a_jump() for _ in range(3))
+
+
+def test_power_cut_exposes_a_node_that_acknowledges_unsynced_writes(tmp_path: Path) -> None:
+    def cut_power_repeatedly() -> None:
+        for pick in (0.1, 0.2, 0.3, 0.4, 0.5):  # a disk may keep all unsynced pages by chance
+            with checked_load(context) as load:
+                load.more(20)
+                fault = FAULTS["power-cut-all"](context, pick)
+                fault.start()
+                fault.stop()
+                context.wait(context.nodes.ready, "not all nodes were ready")
+
+    with prepared(tmp_path, ["power-cut-all"]) as context:
+        for launch in context.nodes.launch.values():
+            launch.program[:3] = [sys.executable, "-m", "tests.chaos.nemesis.unsynced_node"]
+        context.nodes.start_all()
+        context.nodes.wait_until_ready()
+        # Either grants are missing or a node reports a damaged journal.
+        with pytest.raises((AssertionError, NotReached), match=r"grants lost|exited unexpectedly"):
+            cut_power_repeatedly()

@@ -19,7 +19,7 @@ def pages(letters: str) -> bytes:
 def outcomes(root: Path, change: Callable[[FaultyDisk, RealFile, Path], object]) -> set[str]:
     """Change a synced file `f` with the pages "aa" and return the results of many power cuts."""
     results = set()
-    control = Control(root / "control", create=True)
+    control = Control()
     for seed in range(40):
         data = root / str(seed)
         data.mkdir()

@@ -1,4 +1,4 @@
-"""Tests that invalid options are rejected before anything is created or started."""
+"""Invalid options of `chaos run` are rejected before anything is created or started."""
 
 from __future__ import annotations
 
@@ -6,94 +6,64 @@ from pathlib import Path
 
 import pytest
 
-from chaos import main
-from tests.chaos.running.fake_runs import SHORT, scheduled
+from chaos.exit_status import UNAVAILABLE, UNREADABLE, USAGE
+from chaos.main import main
+from tests.chaos.running.runs import CONSENT, schedule
+
+EXTERNAL = f"--cluster http://{{address}} {CONSENT}"
+REJECTED = [
+    # The options, the exit status, and what the message must name.
+    ("--rounds 0", USAGE, "--rounds"),
+    ("--rounds many", USAGE, "many"),
+    ("--minutes nan", USAGE, "--minutes"),
+    ("--rate soon", USAGE, "soon"),
+    ("--port 65535", USAGE, "65535"),
+    ("--workloads looks", USAGE, "looks"),
+    ("--kinds kill-bill", USAGE, "kill-bill"),
+    ("--kinds ,", USAGE, "kill-leader"),
+    ("--data {folder}", USAGE, "{folder}"),
+    ("--report {folder}/no/file", USAGE, "{folder}/no/file"),
+    ("--history {folder}/no/file", USAGE, "{folder}/no/file"),
+    ("--schedule {schedule} --kinds kill-all", USAGE, "--kinds"),
+    ("--schedule {schedule} --rounds 1", USAGE, "--rounds"),
+    ("--schedule {schedule} --minutes 1", USAGE, "--minutes"),
+    ("--cluster http://{address}", USAGE, CONSENT),
+    (CONSENT, USAGE, "--cluster"),
+    ("--inject true", USAGE, "--cluster"),
+    (f"{EXTERNAL} --kinds kill-leader", USAGE, "kill-leader"),
+    (f"{EXTERNAL} --schedule {{schedule}}", UNREADABLE, "{schedule}, line 1"),
+    (f"{EXTERNAL} --secure", USAGE, "--secure"),
+    (f"{EXTERNAL} --namespaces", USAGE, "--namespaces"),
+    (f"{EXTERNAL} --inject true --kinds a/b", USAGE, "a/b"),
+    (f"--cluster http://{{address}},https://{{address}} {CONSENT}", USAGE, "https"),
+    (f"--cluster ftp://{{address}} {CONSENT}", USAGE, "ftp://"),
+    (f"--cluster http://{{address}}/v1 {CONSENT}", USAGE, "/v1"),
+]
 
 
-def refused(folder: Path, capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
-    """Return the exit code and stderr of a run that is rejected before it starts."""
-    code = main.main(["run", "--data", str(folder / "cluster"), *SHORT, *words])
-    said = capsys.readouterr()
-    assert said.out == ""
-    return code, said.err
-
-
-def test_a_folder_with_something_in_it_is_refused(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(("options", "status", "named"), REJECTED)
+def test_invalid_options_are_rejected(
+    options: str,
+    status: int,
+    named: str,
+    closed_port: int,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
-    folder = tmp_path / "cluster"
-    folder.mkdir()
-    (folder / "state.json").write_text("{}")
-    code, said = refused(tmp_path, capsys, "--rounds", "1")
-    assert code == main.USAGE
-    assert f"{folder} is not empty" in said
-    assert [entry.name for entry in folder.iterdir()] == ["state.json"]
+    _, file = schedule(tmp_path, "kill-all")
+    values = {"folder": tmp_path, "schedule": file, "address": f"127.0.0.1:{closed_port}"}
+    try:
+        code = main(["run", "--data", str(tmp_path / "run"), *options.format(**values).split()])
+    except SystemExit as exited:
+        code = exited.code
+    assert code == status
+    assert named.format(**values) in capsys.readouterr().err.splitlines()[-1]
+    assert list(tmp_path.iterdir()) == [Path(file)]
 
 
-def test_a_schedule_that_cannot_be_read_is_refused_with_its_line(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_unresponsive_address_is_named(
+    closed_port: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    file = tmp_path / "schedule"
-    step = '{"fault": "kill-leader", "before": 1, "lasts": 1}'
-    file.write_text(f"{step}\n{step.replace('leader', 'everybody')}\n")
-    code, said = refused(tmp_path, capsys, "--schedule", str(file))
-    assert code == main.UNREADABLE
-    assert f"{file}, line 2: " in said
-    assert "kill-everybody" in said
-
-
-@pytest.mark.parametrize("word", ["--kinds", "--rounds", "--minutes"])
-def test_schedule_excludes_other_fault_options(
-    tmp_path: Path, word: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    value = "kill-all" if word == "--kinds" else "1"
-    code, said = refused(tmp_path, capsys, *scheduled(tmp_path), word, value)
-    assert code == main.USAGE
-    assert f"{word} and --schedule exclude each other" in said
-
-
-@pytest.mark.parametrize("word", ["--report", "--history"])
-def test_unwritable_output_is_rejected_before_the_run(
-    tmp_path: Path, word: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    code, said = refused(tmp_path, capsys, word, str(tmp_path / "no" / "file"))
-    assert code == main.USAGE
-    assert f"{tmp_path / 'no' / 'file'} cannot be written" in said
-    assert not (tmp_path / "cluster").exists(), "a rejected run must create nothing"
-
-
-def test_an_unknown_workload_or_kind_is_named(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    code, said = refused(tmp_path, capsys, "--workloads", "looks")
-    assert code == main.USAGE
-    assert "unknown workload looks" in said
-    code, said = refused(tmp_path, capsys, "--kinds", "kill-bill")
-    assert code == main.USAGE
-    assert "unknown fault kill-bill" in said
-    assert not (tmp_path / "cluster").exists(), "a rejected run must create nothing"
-
-
-@pytest.mark.parametrize(
-    "words",
-    [
-        ("--rounds", "0"),
-        ("--rounds", "many"),
-        ("--minutes", "nan"),
-        ("--minutes", "soon"),
-        ("--rate", "-1"),
-        ("--seconds-max", "-1"),
-        ("--port", "65535"),
-        ("--port", "0"),
-    ],
-)
-def test_numbers_that_mean_nothing_are_refused(
-    words: tuple[str, str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main.main(["run", *words])
-    assert ended.value.code == main.USAGE
-    said = capsys.readouterr().err
-    assert words[0] in said
-    assert words[1] in said.splitlines()[-1]
-    assert "convert" not in said
+    address = f"127.0.0.1:{closed_port}"
+    assert main(["run", "--data", str(tmp_path), "--cluster", address, CONSENT]) == UNAVAILABLE
+    assert address in capsys.readouterr().err

@@ -1,86 +1,115 @@
-"""Tests of complete runs against fake nodes."""
+"""`chaos run` from start to end, on real nodes that it starts itself."""
 
 from __future__ import annotations
 
+import os
+import shlex
+import signal
 import socket
+import sys
 from pathlib import Path
 
-from chaos import history, main
-from cluster.data.layout import free_port
-from tests.chaos.running.fake_runs import KILLS, processes_of, run, scheduled
+import pytest
+
+from chaos import history
+from chaos.exit_status import INTERRUPTED, UNAVAILABLE, VALID, VIOLATION
+from chaos.main import main
+from chaos.nemesis.network import namespaces
+from cluster.data.layout import HOST, free_port
+from cluster.harness.waiting import wait_for
+from cluster.processes import birth
+from tests.chaos.running.runs import run, schedule, started
+from tests.cluster.harness import processes_of
 
 
-def test_correct_cluster_passes_and_its_saved_history_too(tmp_path: Path) -> None:
-    file = tmp_path / "saved.jsonl"
-    ended = run(tmp_path, *scheduled(tmp_path), "--history", str(file))
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    lines = ended.stdout.splitlines()
-    rounds = [line for line in lines if line.startswith("round ")]
-    assert [line.split()[2] for line in rounds] == ["kill-leader", "kill-follower", "kill-all"]
-    assert all("next write after" in line for line in rounds)
-    assert any(line.startswith("no violation") for line in lines)
-    assert "3 faults" in lines[-1]
+def children_of(pid: int) -> dict[int, str]:
+    """Return the state of each child process, as in proc(5)."""
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    stats = {int(child): Path(f"/proc/{child}/stat").read_text() for child in children}
+    return {child: stat.rpartition(")")[2].split()[0] for child, stat in stats.items()}
+
+
+def test_secure_run_is_valid_and_saves_its_history_schedule_and_report(tmp_path: Path) -> None:
+    faults = schedule(tmp_path, "kill-follower", "isolate-leader", "+kill-client", lasts=0.3)
+    run(tmp_path, VALID, *faults, "--secure")
+    assert processes_of(tmp_path) == []
+    saved = history.load(tmp_path / "run" / "history.jsonl")
+    recovered = [fault.role for fault in saved.faults if fault.what == "recovered"]
+    assert recovered == ["follower", "isolate-leader", "kill-client"]
+    assert {item.node for item in saved.operations if item.client == "final"} == set(saved.nodes)
+    assert main(["judge", str(tmp_path / "run" / "history.jsonl")]) == VALID
+    assert len((tmp_path / "run" / "schedule.jsonl").read_text().splitlines()) == 3
+    assert (tmp_path / "run" / "report.html").stat().st_size
+
+
+def test_partition_between_namespaces_stops_writes_and_leaves_no_link(tmp_path: Path) -> None:
+    if reason := namespaces.unsupported_reason():
+        pytest.skip(reason)
+    with started(
+        tmp_path, "--namespaces", *schedule(tmp_path, "isolate-leader", lasts=1)
+    ) as screen:
+        link = Path(f"/sys/class/net/chaos{screen.process.pid % 1_000_000:x}")
+        wait_for(link.exists, "the link to the namespaces")
+        assert screen.end() == VALID, screen.text
+    wait_for(lambda: not link.exists(), "the link's removal")
+    recovery = history.load(tmp_path / "run" / "history.jsonl").faults[-1]
+    assert recovery.seconds > 0.3
+
+
+@pytest.mark.parametrize(
+    ("at_restart", "fault", "evidence"),
+    [
+        ('rm -r "${3%.toml}"/*; set -- "$@" --init', "kill-all", "lock.acquire("),
+        ("echo damaged-journal; exit 65", "kill-follower", "damaged-journal"),
+    ],
+    ids=["nodes forget their data", "a node does not restart"],
+)
+def test_faulty_nodes_cause_a_violation(
+    tmp_path: Path, at_restart: str, fault: str, evidence: str
+) -> None:
+    node = f'case "$*" in *--init*) ;; *) {at_restart};; esac; exec "$0" -m raftcoord "$@"'
+    program = shlex.join(["sh", "-c", node, sys.executable])
+    output = run(tmp_path, VIOLATION, *schedule(tmp_path, fault), program=program)
+    assert evidence in output.partition("VIOLATION")[2]
     assert processes_of(tmp_path) == []
 
-    saved = history.load(file)
-    assert saved.nodes == ("n1", "n2", "n3")
-    assert saved.run["seed"] == 5
-    assert [fault.what for fault in saved.faults] == ["kill", "start", "recovered"] * 3
-    assert {item.client for item in saved.operations} >= {"c1.locks", "c2.locks", "final"}
-    assert {item.node for item in saved.operations if item.ok} == {"n1", "n2", "n3"}
-    assert main.main(["judge", str(file)]) == 0
+
+def test_interrupted_run_gives_a_verdict_and_leaves_no_process(tmp_path: Path) -> None:
+    with started(tmp_path, *schedule(tmp_path, "pause-all", lasts=600)) as screen:
+        pid = screen.process.pid
+        wait_for(lambda: list(children_of(pid).values()).count("T") == 3, "paused nodes")
+        children = children_of(pid)
+        screen.process.send_signal(signal.SIGTERM)
+        assert screen.end() == INTERRUPTED, screen.text
+    assert not any(map(birth, children))
+    assert (tmp_path / "run" / "report.html").exists()
 
 
-def test_lost_locks_are_detected(tmp_path: Path) -> None:
-    ended = run(tmp_path, *scheduled(tmp_path), fault="amnesia")
-    assert ended.returncode == 1, ended.stdout + ended.stderr
-    shown = [line for line in ended.stdout.splitlines() if "VIOLATION" in line]
-    assert any("(locks)" in line for line in shown), ended.stdout
-    assert "lock.acquire(" in ended.stdout.partition("VIOLATION")[2]
-    assert "logs, history and schedule are in" in ended.stdout
+def test_killed_run_leaves_no_process_even_if_it_is_paused(tmp_path: Path) -> None:
+    with started(tmp_path, *schedule(tmp_path, "slow-links", "+pause-client", lasts=600)) as screen:
+        pid = screen.process.pid
+        wait_for(lambda: "T" in children_of(pid).values(), "a paused client")
+        children = children_of(pid)
+    assert len(children) == 6, "three nodes, the proxy, a client and the probe"
+    wait_for(lambda: not any(map(birth, children)), "the end of all children")
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+def test_interrupt_during_a_fork_is_not_lost(tmp_path: Path) -> None:
+    pending = [signal.SIGINT]
+    # Python discards exceptions in fork hooks, and so the KeyboardInterrupt.
+    os.register_at_fork(after_in_parent=lambda: pending and signal.raise_signal(pending.pop()))
+    words = ["run", "--data", str(tmp_path / "run"), *schedule(tmp_path, "kill-leader")]
+    try:
+        assert main(words) == INTERRUPTED
+    finally:
+        pending.clear()
     assert processes_of(tmp_path) == []
 
 
-def test_a_node_that_refuses_to_start_is_no_recovery(tmp_path: Path) -> None:
-    ended = run(tmp_path, *scheduled(tmp_path), fault="refuses")
-    assert ended.returncode == 1, ended.stdout + ended.stderr
-    assert "no recovery" in ended.stdout
-    assert "exit 65" in ended.stdout
-    assert "data-damaged: journal/1 at 17" in ended.stdout
-    assert processes_of(tmp_path) == []
-
-
-def test_a_node_that_does_not_come_back_is_no_recovery(tmp_path: Path) -> None:
-    ended = run(tmp_path, *scheduled(tmp_path), "--patience", "2", fault="wedged")
-    assert ended.returncode == 1, ended.stdout + ended.stderr
-    assert "round 1: no recovery: not all nodes were ready within 2 s" in ended.stdout
-    begun = (tmp_path / "cluster" / "schedule.jsonl").read_text().splitlines()
-    assert len(begun) == 1, "the failing fault is in the schedule"
-    assert '"kill-leader"' in begun[0]
-    assert processes_of(tmp_path) == []
-
-
-def test_time_bounds_the_rounds(tmp_path: Path) -> None:
-    ended = run(tmp_path, *KILLS, "--rounds", "1000", "--seconds-max", "12")
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    rounds = [line for line in ended.stdout.splitlines() if line.startswith("round ")]
-    assert 1 <= len(rounds) < 1000
-    assert f"{len(rounds)} faults" in ended.stdout.splitlines()[-1]
-
-
-def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+def test_port_in_use_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     port = free_port(3)
-    # create_server sets SO_REUSEADDR: connections of an earlier test may linger on the port.
-    with socket.create_server(("127.0.0.1", port + 1)):
-        ended = run(tmp_path, "--rounds", "1", "--port", str(port))
-    assert ended.returncode == main.UNAVAILABLE
-    assert f"port {port + 1}" in ended.stderr
-
-
-def test_workload_crash_ends_the_run_with_its_error(tmp_path: Path) -> None:
-    ended = run(
-        tmp_path, "--rounds", "3", "--workloads", "tests.chaos.running.broken_workload:Broken"
-    )
-    assert ended.returncode == main.UNAVAILABLE, ended.stdout + ended.stderr
-    assert "ValueError: this load is broken" in ended.stderr
-    assert processes_of(tmp_path) == []
+    with socket.create_server((HOST, port + 1)):
+        words = ["run", "--data", str(tmp_path), "--kinds", "kill-all", "--port", str(port)]
+        assert main(words) == UNAVAILABLE
+    assert str(port + 1) in capsys.readouterr().err

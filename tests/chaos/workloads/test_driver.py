@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from chaos.connect import ConnectOptions
 from chaos.workloads.driver.agent import drive
 from chaos.workloads.driver.connections import Connections
 from chaos.workloads.driver.requests import Request
+from cluster.harness.connect import ConnectOptions
 from tests.certificates import CertificateFolder
 
 

@@ -17,7 +17,8 @@ import msgspec
 import pytest
 
 from cluster.data.layout import free_port
-from tests.server.process.test_process import PROCESS_TIMEOUT, NodeProcess, request
+from tests.cluster.own_nodes import NodeProcess, request
+from tests.server.process.test_process import PROCESS_TIMEOUT
 
 GROWTH = 48 << 20
 """Bytes that the node may grow by. Retaining a test's input would take several times as much,

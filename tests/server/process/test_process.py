@@ -1,6 +1,5 @@
 """A node as a process: startup, shutdown and startup errors."""
 
-import contextlib
 import errno
 import gc
 import json
@@ -25,51 +24,9 @@ from raftcoord.errors import CannotListen
 from raftcoord.server import process
 from raftcoord.server.config.config import development
 from raftcoord.server.operations.collector import loading
+from tests.cluster.own_nodes import NodeProcess, request
 
 PROCESS_TIMEOUT = 60.0
-
-
-class NodeProcess:
-    """`raftcoord serve` subprocess with its own working directory."""
-
-    def __init__(self, folder: Path, *arguments: str) -> None:
-        self.log = folder / f"log-{time.monotonic_ns()}"
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "raftcoord", "serve", *arguments],
-                cwd=folder,
-                stderr=log,
-                stdout=log,
-                env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])},
-            )
-
-    def ended(self) -> tuple[int, str]:
-        """Wait for the process to exit; return its exit code and output."""
-        code = self.process.wait(PROCESS_TIMEOUT)
-        return code, self.log.read_text()
-
-    def ready(self, port: int) -> None:
-        """Wait until the node is ready."""
-        until = time.monotonic() + PROCESS_TIMEOUT
-        while time.monotonic() < until:
-            assert self.process.poll() is None, self.log.read_text()
-            with contextlib.suppress(OSError):
-                if request(port, "/readyz")[0] == 200:
-                    return
-            time.sleep(0.02)
-        raise AssertionError(self.log.read_text())
-
-
-def request(port: int, path: str, body: Any = None) -> tuple[int, Any]:
-    data = None if body is None else json.dumps(body).encode()
-    headers = {"Content-Type": "application/json"} if body is not None else {}
-    asked = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
-    try:
-        with urllib.request.urlopen(asked, timeout=PROCESS_TIMEOUT) as reply:
-            return reply.status, json.load(reply)
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, json.load(error)
 
 
 @pytest.fixture

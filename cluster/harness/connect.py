@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import http.client
+import json
 import select
 import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import lru_cache
+from typing import Any
 
-from msgspec import Struct
 
-
-class ConnectOptions(Struct, frozen=True):
+@dataclass(frozen=True)
+class ConnectOptions:
     """Options for connecting to the nodes.
 
     Args:
@@ -37,6 +40,39 @@ class ConnectOptions(Struct, frozen=True):
         if not self.secure:
             return http.client.HTTPConnection(address, timeout=timeout)
         return http.client.HTTPSConnection(address, timeout=timeout, context=_tls_context(self.ca))
+
+    def fetch_json(
+        self,
+        method: str,
+        address: str,
+        path: str,
+        body: bytes | None = None,
+        *,
+        headers: Mapping[str, str] = {},
+        timeout: float,
+    ) -> Any:
+        """Return the JSON body of a successful response, or None after any failure.
+
+        Args:
+            body: a JSON document.
+            headers: additional headers. The credential is sent only if they contain it.
+            timeout: seconds for each socket operation.
+        """
+        connection = self.connection(address, timeout)
+        content_type = {} if body is None else {"Content-Type": "application/json"}
+        try:
+            connection.request(method, path, body, {**content_type, **headers})
+            response = connection.getresponse()
+            return json.loads(response.read()) if response.status < 300 else None
+        except (OSError, http.client.HTTPException, ValueError):
+            return None
+        finally:
+            connection.close()
+
+    def status(self, address: str, timeout: float) -> dict[str, Any]:
+        """Return /v1/status of the node at "host:port", or an empty dict on failure."""
+        status = self.fetch_json("GET", address, "/v1/status", timeout=timeout)
+        return status if isinstance(status, dict) else {}
 
 
 PLAINTEXT = ConnectOptions()

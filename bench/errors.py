@@ -1,0 +1,7 @@
+"""The error type of the benchmark."""
+
+from cluster.errors import ClusterError
+
+
+class BenchError(ClusterError):
+    """A fatal error. The message is one sentence for the user."""

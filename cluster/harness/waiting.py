@@ -1,0 +1,28 @@
+"""Waiting for a condition, with a timeout."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from cluster.errors import ClusterError
+
+T = TypeVar("T")
+PATIENCE = 60.0
+"""Timeout in seconds, generous enough for a busy machine."""
+POLL_INTERVAL = 0.02
+
+
+class TimedOut(ClusterError):
+    """Raised when a condition does not hold in time."""
+
+
+def wait_for(condition: Callable[[], T | None], what: str, seconds: float = PATIENCE) -> T:
+    """Poll until the condition returns a true value, and return that value. Raises TimedOut."""
+    deadline = time.monotonic() + seconds
+    while not (value := condition()):
+        if time.monotonic() >= deadline:
+            raise TimedOut(f"waited {seconds:g} s for: {what}")
+        time.sleep(POLL_INTERVAL)
+    return value
