@@ -183,14 +183,18 @@ def sentence(found: Soak) -> str:
     """Summarize the run."""
     done = sum(minute.done for minute in found.minutes)
     grown = found.growth()
-    most = "" if grown is None else f", and no node grew by more than {max(*grown.values(), 0):.1%}"
+    growth = (
+        ""
+        if grown is None
+        else f", and no node's median size grew by more than {max(*grown.values(), 0):.1%}"
+        f" after the first {WARM} minutes"
+    )
     machine = f"{found.surroundings['cpu']}, {found.surroundings['cores']} cores"
     errors = sum(sum(minute.errors.values()) for minute in found.minutes)
     preloaded = ", ".join(f"{count:,} {kind}" for kind, count in found.records.items())
     return (
         f"{len(found.minutes)} minutes on {machine}: {done:,} operations, {errors:,} errors,"
-        f" {found.elections} elections"
-        f"{most}{'' if grown is None else f' after the first {WARM} minutes'}."
+        f" {found.elections} elections{growth}."
         f" Requests: {', '.join(found.kinds)}."
         f" Preloaded: {preloaded or 'nothing'}. A node and its snapshot's child process took at"
         f" most {max(minute.peak for minute in found.minutes):,.0f} MiB together."
