@@ -9,6 +9,6 @@
 - `environment`: clock, disk, randomness and threads, which the simulation replaces.
 - `slowness`, `stall_log`, `timing`: diagnostics.
 
-"Finding N" refers to the manual's numbered list of defects in PySyncObj 0.3.17. A section number
+docs/consensus.md lists the defects of PySyncObj 0.3.17 that this package avoids. A section number
 without a source, such as §5.3, refers to the Raft paper.
 """

@@ -2,7 +2,7 @@
 
 This is the only module that touches the library's private members. The library holds Raft's
 variables: term, vote, role, log, and the commit and applied indices. Each method named
-`_SyncObj__…` overrides one of the library's and names the findings that it fixes.
+`_SyncObj__…` overrides one of the library's and states the rule that replaces it.
 
 A message is sent either immediately or, if it promises durability (a vote, an acknowledgement),
 after the journal's next sync. Nothing here blocks: the driver (`node`) runs the disk work.
@@ -214,7 +214,7 @@ class Core(SyncObj):
         return entries[at][2] if 0 <= at < len(entries) else None
 
     def add_entry(self, command: bytes, index: int, term: int) -> None:
-        """Append an entry. A configuration takes effect immediately (finding 13)."""
+        """Append an entry. A configuration takes effect immediately, before it is committed."""
         self.log.add(command, index, term)
         self.bytes_since_snapshot += len(command)
         self.required_sync = self.log.position
@@ -232,7 +232,7 @@ class Core(SyncObj):
         self.reconfigure()
 
     def set_commit(self, index: int) -> None:
-        """Set the commit index, which never decreases or passes the log's end (findings 4, 10)."""
+        """Set the commit index, which never decreases or passes the log's end."""
         if not self.commit <= index <= self.last_index():
             end = self.last_index()
             self.invariant_failed(f"commit index from {self.commit} to {index}, log ends at {end}")
@@ -240,7 +240,7 @@ class Core(SyncObj):
         self.log.setRaftCommitIndex(index)
 
     def set_term(self, term: int, voted_for: str | None) -> None:
-        """Journal the term and vote. `send_durable` waits for this record (finding 9)."""
+        """Journal the term and vote. `send_durable` waits for this record."""
         if term < self.term:
             self.invariant_failed(f"term from {self.term} to {term}")
         self._SyncObj__setCurrentTerm(term, voted_for)
@@ -287,7 +287,7 @@ class Core(SyncObj):
         return member is not None and link is not None and link.incarnation == member.incarnation
 
     def vote_counts(self, node: PeerNode) -> bool:
-        """Return whether a vote from this connected node counts (finding 14)."""
+        """Return whether this node's vote counts: it is a voter with the configured incarnation."""
         return node.id in self.voters and self.same_incarnation(node)
 
     def restore_history(self, index: int, configuration: bytes, *, keep: bool) -> None:
@@ -346,7 +346,7 @@ class Core(SyncObj):
         """Run a caller's callback. Count and log its exceptions."""
         try:
             done(result)
-        except Exception:  # noqa: BLE001  # finding 12: a callback must not stop Raft
+        except Exception:  # noqa: BLE001  # a callback must not stop Raft
             self.counters["caller_errors"] += 1
             _log.exception("a proposal or read callback failed")
 
@@ -367,7 +367,7 @@ class Core(SyncObj):
         self.net.send(node, message)
 
     def send_durable(self, node: PeerNode, message: msg.Message) -> None:
-        """Send a message once all current journal records are synced (finding 11)."""
+        """Send a message once all current journal records are synced."""
         if self.required_sync <= self.log.synced:
             self.send(node, message)
         else:
@@ -387,11 +387,11 @@ class Core(SyncObj):
         return self.settings.election_min + spread * self.environment.random()
 
     def _onTick(self, timeToWait: float = 0.0) -> None:
-        """Replace the tick, which inlines commit and quorum rules (findings 10, 11, 13, 14)."""
+        """Replace the library's tick, which commits unsynced entries and miscounts majorities."""
         self.hooks.tick()
 
     def _SyncObj__onMessageReceived(self, node: PeerNode, message: msg.Message) -> None:
-        """Dispatch a typed, validated message with a term (findings 1-6, 14, 15, 17, 21)."""
+        """Dispatch a typed, validated message with a term."""
         self.hooks.receive(node, message)
 
     def _SyncObj__onNodeConnected(self, node: PeerNode) -> None:
@@ -400,41 +400,41 @@ class Core(SyncObj):
         self.hooks.connected(node)
 
     def _SyncObj__onNodeDisconnected(self, node: PeerNode) -> None:
-        """Report the loss: proposals forwarded over it have an unknown outcome (finding 16)."""
+        """Report the loss: proposals forwarded over it have an unknown outcome."""
         super()._SyncObj__onNodeDisconnected(node)
         self._peers = None
         self.hooks.disconnected(node)
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        """Send windows of whole entries, never from before the match (findings 2, 5, 20, 21)."""
+        """Send windows of whole entries, never from before the follower's match index."""
         self.hooks.send_appends(beat=True)
 
     def _SyncObj__onLeaderChanged(self) -> None:
-        """Complete each request to the old leader exactly once (finding 16)."""
+        """Complete each request to the old leader exactly once."""
         self.hooks.leader_lost()
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        """Advance the applied index with every entry, even if a callback raises (finding 12)."""
+        """Advance the applied index with every entry, even if a callback raises."""
         self.hooks.apply_committed()
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        """Disable the library's compaction, which can lose later entries (findings 7, 8)."""
+        """Disable the library's compaction, which can lose later entries."""
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> NoReturn:
-        """Disable the library's dump file (findings 6, 25)."""
+        """Disable the library's dump file, whose loader ignores corruption."""
         self.stop_process("the library's dump file is not in use")
 
     def _applyCommand(self, command: bytes, callback: Any, commandType: int | None = None) -> None:
-        """Disable the library's commands, which use pickle (finding 19)."""
+        """Disable the library's commands, which use pickle."""
         self.stop_process("commands must be submitted through `propose`")
 
     def _SyncObj__changeCluster(self, request: Any) -> NoReturn:
-        """Disable the library's membership changes (findings 13, 22)."""
+        """Disable the library's membership changes, which can overlap and have no learners."""
         self.stop_process("the library's membership change is not in use")
 
     def setCodeVersion(self, newVersion: int, callback: Any = None) -> NoReturn:
-        """Disable the library's code versions: commands carry their own (finding 23)."""
+        """Disable the library's code versions: commands carry their own."""
         self.stop_process("the library's code versions are not in use")
 
 

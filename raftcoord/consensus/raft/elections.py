@@ -1,9 +1,9 @@
 """Leader election: applies `rules.elections` to the core's state.
 
 A campaign has two phases. The pre-vote checks whether the node could win without raising the term,
-so a partitioned node cannot disrupt the cluster (finding 17). The second phase collects votes in a
-set and accepts only the incarnations in the configuration (finding 14). No vote, including the
-candidate's own, is sent or counted before it is durable (finding 9).
+so a partitioned node cannot disrupt the cluster. The second phase collects votes in a
+set and accepts only the incarnations in the configuration. No vote, including the
+candidate's own, is sent or counted before it is durable.
 """
 
 from raftcoord.consensus import messages as msg

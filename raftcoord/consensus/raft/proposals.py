@@ -1,6 +1,6 @@
 """The path of a proposal: queue, forward or append, apply, report the outcome.
 
-Every proposer gets exactly one outcome (finding 16). The leader stamps entries with cluster time
+Every proposer gets exactly one outcome. The leader stamps entries with cluster time
 when it appends them. Its clock starts when its no-op is applied; until then it appends no client
 commands.
 """
@@ -188,7 +188,7 @@ class Proposals:
             read(None)
 
     def leader_lost(self) -> None:
-        """End all requests that are waiting for the old leader (finding 16)."""
+        """End all requests that are waiting for the old leader."""
         for done in self._forwarded.drop_all():
             self._core.notify(done, unknown("the leader changed before it answered"))
         for read in self._reads.forwarded.drop_all():
@@ -375,7 +375,7 @@ class Proposals:
         core.send(peer_node(origin.node), answer)
 
     def on_forward(self, node: PeerNode, m: msg.Forward) -> None:
-        """Queue a follower's proposal. Its id is unique across restarts (finding 15)."""
+        """Queue a follower's proposal. Its id is unique across restarts."""
         origin = Origin(node.id, m.id)
         if self._core.role != LEADER:
             self._answer_forward(origin, reason=NO_LEADER)

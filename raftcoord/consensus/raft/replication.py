@@ -1,8 +1,8 @@
 """Log replication: applies `rules.replication` to the core's state.
 
 The leader sends entries before its own sync, but counts its copy only after it. A follower
-acknowledges entries only after syncing them (finding 11). Appends are pipelined, and a response
-never retracts an earlier acknowledgement (findings 1, 2).
+acknowledges entries only after syncing them. Appends are pipelined, and a response
+never retracts an earlier acknowledgement.
 """
 
 import logging
@@ -97,7 +97,7 @@ class Replication:
     def await_commit(self, member: str, index: int) -> None:
         """Send a follower the entry that it forwarded, and then its commit, without delay.
 
-        A client waits there, and should not wait for the next heartbeat (finding 24).
+        A client waits there, and should not wait for the next heartbeat.
         """
         if (follower := self._core.followers.get(member)) is not None:
             follower.awaited_index = index
@@ -120,7 +120,7 @@ class Replication:
             core.send(node, msg.Committed(term=core.term, commit=core.commit))
 
     def hears_quorum(self) -> bool:
-        """Return whether a majority has responded within `election_max` (finding 18)."""
+        """Return whether a majority has responded within `election_max`."""
         return is_quorum([*self.responding_peers(), self._core.me], self._core.voters)
 
     def responding_peers(self) -> list[str]:
@@ -238,7 +238,7 @@ class Replication:
             follower.restart(core.last_index(), connected=core.same_incarnation(node))
 
     def on_append_answer(self, node: PeerNode, m: msg.AppendAnswer) -> None:
-        """Update a follower's progress, checking term and incarnation (findings 1, 2, 5, 6)."""
+        """Update a follower's progress. Drop responses from other terms (§5.1)."""
         core = self._core
         follower = core.followers.get(node.id)
         if m.term != core.term or core.role != LEADER or follower is None:
@@ -359,7 +359,7 @@ class Replication:
         )
 
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
-        """Respond without committing: a heartbeat does not prove a log match (finding 4)."""
+        """Respond without committing: a heartbeat does not prove a log match."""
         if self._elections.accept_leader(node, m.term):
             self.heard_time = (m.term, m.time)
             self._respond(node, m.round, ok=True, index=0, matched=False)
@@ -367,7 +367,7 @@ class Replication:
             self._respond(node, 0, ok=False, index=0, matched=False)
 
     def on_append(self, node: PeerNode, m: msg.Append) -> None:
-        """Append entries. Truncate only on conflict, commit only matches (findings 1-4, 21)."""
+        """Append entries. Truncate only on a conflict, and commit only matched entries (§5.3)."""
         core = self._core
         if not self._elections.accept_leader(node, m.term):
             self._respond(node, 0, ok=False, index=0, matched=False)
@@ -427,7 +427,7 @@ class Replication:
         return self._core.log.fitting([len(command) for _, command in entries])
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
-        """Advance the commit index as far as the logs are known to match (finding 4)."""
+        """Advance the commit index as far as the logs are known to match."""
         if self._elections.accept_leader(node, m.term) and self._matched[0] == m.term:
             self._learn_commit(min(m.commit, self._matched[1]))
 

@@ -2,7 +2,7 @@
 
 The file is sent unmodified, in bounded chunks with a few in flight. Reads and writes run in the
 bulk lane. The receiver verifies the whole file before it confirms the snapshot, and discards a file
-that fails verification (finding 6).
+that fails verification.
 """
 
 from collections.abc import Callable

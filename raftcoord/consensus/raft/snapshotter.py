@@ -231,7 +231,7 @@ class Snapshotter:
         core.host.wake()
 
     def send_snapshot(self, node: PeerNode, index: int) -> None:
-        """Start a transfer unless one is running. Appends pause meanwhile (findings 4, 5).
+        """Start a transfer unless one is running. Appends pause meanwhile.
 
         If no snapshot includes `index`, write one for a later call.
         """
@@ -259,7 +259,7 @@ class Snapshotter:
         core.host.wake()
 
     def on_snapshot_chunk(self, node: PeerNode, m: msg.SnapshotChunk) -> None:
-        """Receive a chunk. Skip a snapshot of entries already committed here (finding 5)."""
+        """Receive a chunk. Skip a snapshot of entries already committed here."""
         core = self._core
         if not self._elections.accept_leader(node, m.term):
             return
@@ -323,7 +323,7 @@ class Snapshotter:
             self._installation = None
 
     def _install(self, marker: SnapshotMarker, meta: SnapshotMeta, prepared: Any) -> None:
-        """Switch to a verified, durable snapshot; keep matching later entries (findings 4-6)."""
+        """Switch to a verified, durable snapshot; keep matching later entries."""
         core = self._core
         self._old_state = chain(self._old_state or (), core.machine.become(prepared))
         keep = core.term_at(marker.index) == marker.term

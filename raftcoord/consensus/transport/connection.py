@@ -2,7 +2,7 @@
 
 The socket reads directly into this asyncio protocol's buffers. An unauthenticated peer gets one
 buffer of `handshake.BOUND` bytes, and only the next handshake part is read. Once closed locally, a
-connection delivers nothing more, even if the socket holds data (finding 3).
+connection delivers nothing more, even if the socket holds data.
 """
 
 import asyncio

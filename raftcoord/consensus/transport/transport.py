@@ -5,9 +5,9 @@
 
 There is one connection per peer; `dialing` describes which side dials. Authenticated connections
 are accepted from members and non-members (joining nodes) alike, and Raft decides which peers count.
-A new connection replaces the old one, which delivers nothing afterwards (finding 3). No message is
-parsed before the peer has proved that it knows the cluster's secret, and nothing is ever unpickled
-(finding 19).
+A new connection replaces the old one, which delivers nothing afterwards. No message is
+parsed before the peer has proved that it knows the cluster's secret, and nothing is ever unpickled,
+because a pickle can execute code.
 
 Callbacks come from the loop, never from within `send`, `flush`, `add_peer` or `drop_peer`.
 """
