@@ -66,7 +66,7 @@ class Model(ABC, Generic[S]):
         """Compare a response with the state after its request.
 
         Returns:
-            The state with what the response reveals, such as a token; None if they contradict.
+            The state, completed by facts such as a token; None if the response contradicts it.
         """
 
     def spontaneous(self, state: S) -> Iterable[tuple[int, S]]:

@@ -181,3 +181,14 @@ def test_merging_does_not_invent_a_linearization(monkeypatch: pytest.MonkeyPatch
     ]
     assert find_order(MODEL, [*unacked, *reads[:4]]).validity == "linearizable"
     assert find_order(MODEL, [*unacked, *reads]).validity == "not linearizable"
+
+
+def test_search_widens_until_it_keeps_the_right_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One of 20 optional writes fills the register, and only the last read tells which."""
+    monkeypatch.setattr(search, "KEPT", 1)
+    crowd = [
+        Step(at(0, None), partial(swap, 0, value, 99), optional=True) for value in range(1, 21)
+    ]
+    filled = Step(at(1, 2), lambda state: (state,) if state[0] else (), read=True)
+    last = Step(at(3, 4), partial(read, 20), read=True)
+    assert find_order(MODEL, [*crowd, filled, last]).validity == "linearizable"

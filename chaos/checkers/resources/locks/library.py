@@ -1,4 +1,4 @@
-"""Checker for the locks that the client library holds, whose requests are not in the history."""
+"""Checker for the client library's locks. The history has its holds, but not its requests."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ class Holder(NamedTuple):
 
 
 def holder_of(item: Operation) -> Holder:
-    """Return the holder on whose behalf a request was sent."""
+    """Return the owner and session that a request names."""
     return Holder(item.arguments["owner"], item.arguments.get("session"))
 
 
@@ -96,7 +96,7 @@ def requests_by_lock(history: History) -> dict[str, list[Operation]]:
 
 
 def requests_without_keys(history: History) -> Iterator[tuple[str, list[Operation]]]:
-    """Yield the locks whose requests have no idempotency keys.
+    """Yield the locks that no request with an idempotency key has used.
 
     A retry with a key continues the wait and the lease of an earlier attempt, so its own times
     prove nothing about them.

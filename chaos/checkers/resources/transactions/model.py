@@ -251,10 +251,10 @@ class TransactionModel(Model[Transaction]):
 
 
 class UnknownBegin(Model[Transaction]):
-    """The model of a saga, a prepare, or a transaction whose begin was not acknowledged.
+    """The model of a saga, a prepare, or a transaction with an unacknowledged begin.
 
-    Its participants and rules are unknown, so the state is what the responses have revealed. That
-    must never be lost or changed.
+    The history does not show its participants and rules. The state holds the votes,
+    acknowledgements and decision seen so far, and later responses must agree with them.
 
     Args:
         unrecorded: the votes that may appear without a request in the history.
