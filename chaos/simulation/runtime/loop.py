@@ -143,6 +143,10 @@ class VirtualLoop(Timeline):
             raise RuntimeError("nothing is left to run, but the future is not done")
         return task.result()
 
+    def run_forever(self) -> None:
+        """Reject the call, which asyncio's interface requires: a simulation is bounded in time."""
+        raise NotImplementedError("use run_for or run_until_complete")
+
     def raise_errors(self) -> None:
         """Raise the collected callback exceptions as a group and clear them."""
         if self.errors:
