@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,8 @@ from chaos.checkers import Checker, Verdict
 from chaos.history import History, Invoke, Operation, Result, Unreadable
 from chaos.inputs import reading
 from chaos.report import report
+from cluster.environment import Environment, SetupError
+from cluster.installation import install
 
 MALFORMED = (
     LookupError,
@@ -54,15 +57,26 @@ def exit_code(result: Verdict, *, interrupted: bool = False) -> int:
     )
 
 
+def write_report(file: Path, found: History, result: Verdict, run: Mapping[str, Any]) -> None:
+    """Write the HTML report, or print why not: the verdict does not depend on Plotly."""
+    environment = Environment.of_project()
+    try:
+        if environment.is_running() and environment.locate("report") == "missing":
+            install(environment, "report")
+        from chaos.report import page
+    except (SetupError, ModuleNotFoundError) as error:
+        print(f"chaos: wrote no report, which needs plotly: {error}", file=sys.stderr)
+        return
+    page.write(file, found, result, dict(run))
+    print(f"report: {file}", flush=True)
+
+
 def _judge(options: argparse.Namespace) -> int:
     with reading(*options.file):
         found = history.load(*options.file)
     result = verdict(found, options.file)
     if options.report is not None:
-        from chaos.report import page
-
-        page.write(options.report, found, result, dict(found.run))
-        print(f"report: {options.report}")
+        write_report(options.report, found, result, found.run)
     return exit_code(result)
 
 

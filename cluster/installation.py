@@ -78,7 +78,13 @@ def _install_locked(environment: Environment, group: str) -> None:
         write_if_changed(note, "\n".join(missing))
         _remove_metadata(environment, missing)
         say(f"installing {len(missing)} package{'s' * (len(missing) != 1)}")
-        _add_packages(environment, required, [section for section in optional if section])
+        try:
+            _add_packages(environment, required, [section for section in optional if section])
+        except SetupError:
+            # Name only what pip has touched, so that packages installed by hand later are kept.
+            touched = installed(map(str, environment.sites)).keys() & missing
+            write_if_changed(note, "\n".join(sorted(touched)))
+            raise
     note.unlink(missing_ok=True)
     covered = (name for name in GROUPS if environment.wanted(name) <= environment.wanted(group))
     stamps = environment.stamps() | {name: environment.hash_of(name) for name in covered}

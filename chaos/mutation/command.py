@@ -9,14 +9,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from chaos.exit_status import INTERRUPTED, USAGE
 from chaos.mutation import record
 from chaos.simulation.runner.pool import cores
 
 if TYPE_CHECKING:
     from chaos.mutation.search import Finding
-
-USAGE = 64
-INTERRUPTED = 130
 
 SEEDS = 300
 """Default seeds per mutation. Any product change alters the run of every seed, and the hardest

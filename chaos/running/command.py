@@ -17,15 +17,14 @@ from typing import Any
 
 from chaos import history
 from chaos.checkers import Verdict
-from chaos.exit_status import INTERRUPTED, UNAVAILABLE, USAGE, VALID
+from chaos.exit_status import INTERRUPTED, USAGE, VALID
 from chaos.inputs import reading
-from chaos.judge_command import exit_code, verdict
+from chaos.judge_command import exit_code, verdict, write_report
 from chaos.nemesis import schedule
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.network import namespaces
 from chaos.nemesis.registry import FAULTS, default_faults, parse_kinds
 from chaos.nemesis.schedule import Step
-from chaos.report import page
 from chaos.report.live import Live
 from chaos.running.external_cluster import address_of, attach, injected
 from chaos.running.local_cluster import LocalCluster
@@ -138,7 +137,7 @@ def go(options: argparse.Namespace) -> int:
     except ValueError as error:
         return _failed(str(error), USAGE)
     _log(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
-    status = UNAVAILABLE
+    valid = False
     try:
         with _cluster(settings) as cluster:
             run = Run(settings, cluster, Live(sys.stdout, _total(settings)))
@@ -147,11 +146,12 @@ def go(options: argparse.Namespace) -> int:
             return _failed("interrupted before the workload started; nothing to check", INTERRUPTED)
         if run.interrupted:
             _log("all processes stopped; checking the history")
-        status = exit_code(_check(settings, options.report), interrupted=run.interrupted)
+        result = _check(settings, options.report)
+        valid = exit_code(result) == VALID
     finally:
-        _tidy(settings.folder, keep=status != VALID or options.keep or options.data is not None)
+        _tidy(settings.folder, keep=not valid or options.keep or options.data is not None)
     _log(f"seed {settings.seed}, {run.recovered} faults")
-    return status
+    return exit_code(result, interrupted=run.interrupted)
 
 
 @contextlib.contextmanager
@@ -168,8 +168,7 @@ def _check(settings: Settings, report: Path | None) -> Verdict:
     found = history.load(settings.history)
     result = verdict(found, [settings.history])
     file = report or settings.folder / REPORT
-    page.write(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
-    _log(f"report: {file}")
+    write_report(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
     return result
 
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from chaos import checkers, history
+from chaos import checkers, history, report
 from chaos.checkers import Undecided
 from chaos.exit_status import BUG, INTERRUPTED, UNKNOWN, UNREADABLE, VALID, VIOLATION
 from chaos.history import FORMAT, Header, Invoke, Line, Result
@@ -29,7 +30,7 @@ MALFORMED = {
 }
 
 
-def judge(folder: Path, *operations: Operation) -> int:
+def judge(folder: Path, *operations: Operation, options: tuple[str, ...] = ()) -> int:
     """Save a history of sequential, acknowledged operations, and return its exit status."""
     lines: list[Line] = []
     for number, (kind, arguments, answer) in enumerate(operations):
@@ -37,7 +38,7 @@ def judge(folder: Path, *operations: Operation) -> int:
         lines.append(Invoke(at, f"c.{number}", "c", "n1", kind, arguments))
         lines.append(Result(at + 1000, f"c.{number}", "ok", 200, None, number + 1, answer))
     history.save(folder / "history", lines, Header(FORMAT, ("n1",)))
-    return main(["judge", str(folder / "history")])
+    return main(["judge", str(folder / "history"), *options])
 
 
 @pytest.mark.parametrize(
@@ -69,3 +70,14 @@ def test_malformed_operation_is_reported_with_its_line(
 ) -> None:
     assert judge(tmp_path, ACQUIRE, MALFORMED[name]) == UNREADABLE
     assert f"{tmp_path / 'history'}, line 4:" in capsys.readouterr().err
+
+
+def test_verdict_is_given_without_plotly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("chaos.judge_command.install", lambda *_: None)
+    monkeypatch.delattr(report, "page", raising=False)
+    monkeypatch.setitem(sys.modules, "chaos.report.page", None)
+    options = ("--report", str(tmp_path / "report.html"))
+    assert judge(tmp_path, ACQUIRE, options=options) == VALID
+    assert "plotly" in capsys.readouterr().err

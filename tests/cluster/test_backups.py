@@ -64,7 +64,8 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     new.up("--restore", str(file))
     assert listed(new.port, "held-") == {}
     highest = max(load.tokens)
-    token = ask(new.port + 1, "POST", "/v1/locks/held-0-0/acquire", {"owner": "me", "ttl": 60})
+    lock = f"/v1/locks/{next(iter(before))}"
+    token = ask(new.port + 1, "POST", f"{lock}/acquire", {"owner": "me", "ttl": 60})
     assert highest + LEAP / 2 < token["token"]
     cache = ask(new.port + 2, "GET", "/v1/rings/cache")
     assert ([member["id"] for member in cache["members"]], cache["version"] > ring["version"]) == (
@@ -76,7 +77,7 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     leader = new.status()["leader"]
     new.run("kill", leader)
     survivor = new.port + (1 if leader == "n1" else 0)
-    held = ask(survivor, "GET", "/v1/locks/held-0-0")["holders"]
+    held = ask(survivor, "GET", lock)["holders"]
     assert held[0]["token"] == token["token"]
 
 

@@ -270,6 +270,18 @@ def test_a_failed_download_names_its_cause(project: Project) -> None:
     assert (code, err) == (0, ""), "a failed download keeps the installed packages"
 
 
+def test_a_package_installed_by_hand_after_a_failed_download_is_kept(
+    project: Project, tmp_path: Path
+) -> None:
+    project.pin("tinypin==2.0", "byhand==1.0")
+    assert project.run()[0] == 1
+    make_wheel(tmp_path, "1.0", "byhand")
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        wheel.extractall(next(project.venv.glob("lib/*/site-packages")))
+    code, _, err = project.run()
+    assert (code, err) == (0, "")
+
+
 def test_an_interpreter_that_has_the_packages_needs_no_environment(project: Project) -> None:
     other = project.folder.with_name("elsewhere")
     shutil.copytree(project.folder / "cluster", other / "cluster")

@@ -82,7 +82,7 @@ def run_each(
             yield ended.task, result
     finally:
         for worker in running:
-            worker.process.kill()  # kill all first: the joins below may be interrupted
+            worker.kill()  # kill all first: the joins below may be interrupted
         for worker in running:
             worker.process.join()
 
@@ -109,9 +109,14 @@ class _Worker(Generic[T, R]):
             self.process.join(GRACE)
             result = Lost(f"its process died: {_ending(self.process.exitcode)}")
         self.pipe.close()
-        self.process.kill()
+        self.kill()
         self.process.join()
         return result
+
+    def kill(self) -> None:
+        """Kill the process unless it has exited: the fork server frees its id at once."""
+        if self.process.is_alive():
+            self.process.kill()
 
 
 def _ending(code: int | None) -> str:

@@ -145,7 +145,7 @@ class VirtualLoop(Timeline):
 
     def run_forever(self) -> None:
         """Reject the call, which asyncio's interface requires: a simulation is bounded in time."""
-        raise NotImplementedError("use run_for or run_until_complete")
+        raise NotImplementedError("use run_until or run_until_complete")
 
     def raise_errors(self) -> None:
         """Raise the collected callback exceptions as a group and clear them."""
