@@ -9,8 +9,8 @@ from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 from raftcoord.errors import ERRORS
 
-ENOUGH_REJECTIONS = 50
-"""Rejections that the cluster is not to blame for, after which a kind without a success fails."""
+ENOUGH_CHANCES = 50
+"""Attempts that timed out or were rejected on merit, after which a kind without a success fails."""
 ENOUGH_ATTEMPTS = 500
 """The same limit for attempts with any outcome. It is higher because a short run can be unavailable
 or overloaded for most of its time, and clients retry quickly then.
@@ -48,8 +48,8 @@ def check_coverage(history: History) -> Iterator[Violation]:
         if outcomes["ok"]:
             continue
         attempts = list(history.of(kind))
-        rejections = sum(map(_is_rejected_on_merit, attempts))
-        if rejections >= ENOUGH_REJECTIONS or len(attempts) >= ENOUGH_ATTEMPTS:
+        chances = outcomes["unknown"] + sum(map(_is_rejected_on_merit, attempts))
+        if chances >= ENOUGH_CHANCES or len(attempts) >= ENOUGH_ATTEMPTS:
             text = f"{kind} was tried {len(attempts)} times and never acknowledged"
             yield Violation("nothing acknowledged", text, evidence(*attempts[:3]))
 

@@ -84,6 +84,7 @@ ONE_HOLDER = {
     "release does not count": ([HOLD, REENTER, Step(RELEASE, Released("x", 1, 2))], "2 to 2"),
     "release leaves the grant": ([HOLD, Step(RELEASE, events=[])], "still held"),
     "release counts an ended grant": ([HOLD, Step(RELEASE, Released("x", 1, 1))], "has ended"),
+    "release of another token": ([HOLD, Step(RELEASE, Released("x", 2), events=[])], "not match"),
     "release of other locks": (
         [HOLD, Step(ReleaseLocks({"x": 1}, "a"), AllReleased({"y": 1}))],
         "does not match",

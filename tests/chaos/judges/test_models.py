@@ -103,6 +103,10 @@ TRANSACTIONS = {
         "runs again",
     ),
     "vote after the timeout": ([BEGIN, Step(None, after=1_000), Step(VOTE, IS_OPEN)], "its end"),
+    "vote of an unknown participant after the commit": (
+        [BEGIN, VOTE, COMMIT, Step(VoteTransaction(1, {"b": "commit"}), IS_OPEN)],
+        "vote commit of b",
+    ),
     "commit without a request": ([BEGIN, Step(VOTE, events=[decided("commit")])], "requested"),
     "commit after its session": (
         [

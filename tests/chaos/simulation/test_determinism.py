@@ -54,7 +54,7 @@ def here() -> tuple[list[str], set[tuple[str, str]]]:
             for name, way, until in RUNS
         ]
     for outcome in runs:
-        assert outcome.broken is None
+        assert (outcome.broken, outcome.undecided) == (None, {})
         assert outcome.done
     return [outcome.trace for outcome in runs], calls
 

@@ -25,7 +25,8 @@ class Recorder(Observer):
 
 def test_every_misbehaviour_and_outcome_occurs() -> None:
     run = Recorder()
-    assert simulate(1, SAGAS, observers=[run]).broken is None
+    outcome = simulate(1, SAGAS, observers=[run])
+    assert (outcome.broken, outcome.undecided) == (None, {})
     assert all(run.services.seen.values()), run.services.seen
     assert {"own vote", "step after undo", "undo without step"} <= set(run.services.seen)
     assert {"done", "confirmed", "undone"} <= set(run.services.effects.values())
@@ -35,7 +36,8 @@ def test_every_misbehaviour_and_outcome_occurs() -> None:
 @pytest.mark.parametrize("level", [1, 3])
 def test_new_requests_are_rejected_until_the_upgrade_is_finished(level: int) -> None:
     run, profile = Recorder(), replace(SAGAS, old=(level,), faults={"upgrade": 1}, pause=1.5)
-    assert simulate(1, profile, observers=[run]).broken is None
+    outcome = simulate(1, profile, observers=[run])
+    assert (outcome.broken, outcome.undecided) == (None, {})
     assert "upgrade-unfinished" in run.slugs
     assert "done" in run.services.effects.values()
 

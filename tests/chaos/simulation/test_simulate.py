@@ -55,7 +55,7 @@ class Batches(Observer):
 def test_load_without_faults_is_answered_and_batched() -> None:
     batches, profile = Batches(), replace(THREE, seconds=8.0, sizes={"in_flight": 4096})
     outcome = simulate(1, profile, steps=(), observers=[batches])
-    assert outcome.broken is None
+    assert (outcome.broken, outcome.undecided) == (None, {})
     answered = outcome.counts["ok"] + outcome.counts["refused"]
     assert answered > 0.95 * sum(outcome.counts.values())
     assert answered > 0.75 * profile.load * profile.seconds
@@ -66,7 +66,8 @@ def test_load_without_faults_is_answered_and_batched() -> None:
 def test_low_limits_are_reached_and_the_cluster_recovers() -> None:
     sizes, limits = {"in_flight": 2, "waiting": 2, "queue": 2, "window": 8}, Bounds()
     profile = replace(THREE, seconds=6.0, load=80.0, sizes=sizes)
-    assert simulate(5, profile, observers=[limits]).broken is None
+    outcome = simulate(5, profile, observers=[limits])
+    assert (outcome.broken, outcome.undecided) == (None, {})
     assert limits.met >= {"pending commands", "acquires", "reads", "proposals"}
 
 

@@ -108,7 +108,8 @@ class LockModel(Model[Lock]):
             yield lock, "already-held"
             # Concurrent waits of one holder share a grant.
             if item.ok and item.answer["token"] == lock.token and item.begin <= lock.acknowledged:
-                yield self._granted(holder, item) if lock.acknowledged == FOREVER else lock, None
+                shared = self._granted(holder, item) if lock.acknowledged == FOREVER else lock
+                yield shared._replace(acknowledged=min(lock.acknowledged, item.end)), None
 
     def _granted(self, holder: Holder, item: Operation) -> Lock:
         """Return the lock after an acknowledged acquire."""

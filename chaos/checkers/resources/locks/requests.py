@@ -57,12 +57,15 @@ def shown_grants(item: Operation) -> list[dict[str, Any]]:
 
 
 def first_unacknowledged(requests: list[Operation]) -> dict[Holder, int]:
-    """Return when each holder first sent an acquire that may have been granted unnoticed."""
+    """Return when each holder first sent an acquire whose lease a later one may inherit.
+
+    Locks of the simple protocol never wait, so they inherit nothing.
+    """
     found: dict[Holder, int] = {}
     for item in requests:
         if item.kind == "lock.acquire" and not item.ok and may_have_held(item):
             found.setdefault(holder_of(item), item.begin)
-    return found
+    return {holder: begin for holder, begin in found.items() if holder.owner != SIMPLE_OWNER}
 
 
 @per_history

@@ -12,13 +12,17 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from chaos.checkers.common.cache import per_history
 from chaos.checkers.common.responses import NATIVE, is_stale
+from chaos.checkers.counters import FRESH
 from chaos.checkers.linear import Objects
 from chaos.checkers.linear.model import Model, Results
 from chaos.checkers.resources.rings.points import owners
-from chaos.checkers.resources.sessions import SessionEnds, session_ends
+from chaos.checkers.resources.sessions import session_ends
 from chaos.history import FOREVER, History, Operation
 
+RESTORED = "restored"
+"""Key in `History.run`; true if the cluster may have begun with empty rings from a backup."""
 _KINDS = ("ring.put", "ring.delete", "ring.join", "ring.leave", "ring.read", "ring.lookup")
 
 
@@ -64,7 +68,13 @@ def rings(history: History) -> Objects[Ring]:
             requests[listed["name"]].append(replace(item, kind="ring.read", answer=listed))
     for name, of_ring in requests.items():
         if NATIVE not in name:
-            yield f"ring {name}", RingModel(of_ring, session_ends(history)), of_ring
+            yield f"ring {name}", RingModel(of_ring, history), of_ring
+
+
+@per_history
+def _begin_at_one(history: History) -> bool:
+    """Return whether every ring's first version is 1, because no ring was ever deleted."""
+    return bool(history.run.get(FRESH)) and not any(history.of("ring.put", "ring.delete"))
 
 
 class RingModel(Model[Ring]):
@@ -73,8 +83,10 @@ class RingModel(Model[Ring]):
     initial = Ring(0)
     rejections = frozenset(("unknown-ring",))
 
-    def __init__(self, requests: list[Operation], sessions: SessionEnds) -> None:
-        self._sessions = sessions
+    def __init__(self, requests: list[Operation], history: History) -> None:
+        self._sessions = session_ends(history)
+        self._is_restored = bool(history.run.get(RESTORED))
+        self._begins_at_one = _begin_at_one(history)
         self._is_deleted = any(it.kind == "ring.delete" and it.may_have_run for it in requests)
         self._members_read = {
             item.id: frozenset(
@@ -94,6 +106,8 @@ class RingModel(Model[Ring]):
             yield Ring(state.version, exact=state.exact), None
         else:
             after = _changed(state, item)
+            if state.settings is None:
+                after = after._replace(exact=self._begins_at_one)
             if item.answer.get("changed") in (None, after is not state):
                 yield after, None
 
@@ -121,6 +135,8 @@ class RingModel(Model[Ring]):
         return all(item.begin <= self._sessions.closed(each.session) for each in ring.members)
 
     def spontaneous(self, state: Ring) -> Iterable[tuple[int, Ring]]:
+        if self._is_restored and state == self.initial:
+            yield 0, Ring(1, Settings(), exact=False)
         for session in sorted({member.session or 0 for member in state.members} - {0}):
             rest = frozenset(member for member in state.members if member.session != session)
             version = state.version + len(state.members) - len(rest)
@@ -166,4 +182,4 @@ def _changed(ring: Ring, item: Operation) -> Ring:
             members |= {Member(name, float(arguments.get("weight", 1)), arguments.get("session"))}
     if (settings, members) == (ring.settings, ring.members):
         return ring
-    return Ring(ring.version + 1, settings, members, ring.exact and ring.settings is not None)
+    return Ring(ring.version + 1, settings, members, ring.exact)

@@ -134,6 +134,8 @@ class TransactionModel(Model[Transaction]):
             self._expiries["session-gone"] = session_ends(history).earliest(arguments["session"])
 
     def execute(self, state: Transaction, item: Operation) -> Results[Transaction]:
+        if state.decision is None and self._callbacks and item.answer.get("state") == "finished":
+            return  # callbacks are sent after the decision, so they cannot be acknowledged yet
         if item.kind == "transaction.begin":
             if not state.begun:
                 votes = frozenset(item.arguments.get("votes", {}).items())

@@ -97,14 +97,15 @@ class KeyModel(Model[Key]):
         self._prepares: dict[str | None, list[Operation]] = defaultdict(list)
         self._last_named: dict[str | None, int] = {}
         """For each value that a decision names, the time until which the state must keep it."""
-        # Keeping values that may never have been prepared would make a state of each subset.
-        confirmed = {_value(it) for it in requests if it.ok or it.slug == "transaction-decided"}
+        self._confirmed = {
+            _value(item) for item in requests if item.ok or item.slug == "transaction-decided"
+        }
         for item in requests:
             value = _value(item)
             if item.kind == "simple.prepare":
                 self._prepares[value].append(item)
             elif item.may_have_run or item.slug in self.rejections:
-                until = item.end if value in confirmed and item.outcome != "unknown" else 0
+                until = 0 if item.outcome == "unknown" else item.end
                 self._last_named[value] = max(self._last_named.get(value, 0), until)
 
     def execute(self, state: Key, item: Operation) -> Results[Key]:
@@ -136,7 +137,9 @@ class KeyModel(Model[Key]):
 
     def _prepared(self, key: Key, item: Operation) -> Key:
         value = UNNAMED if self._is_unnamed(item) else item.arguments["value"]
-        latest = {(key.value, key.state)} if key.value and key.state else set()
+        # Keeping values that may never have been prepared would make a state of each subset.
+        is_certain = key.number != 0 or key.value in self._confirmed
+        latest = {(key.value, key.state)} if key.value and key.state and is_certain else set()
         earlier = frozenset(
             (old, state)
             for old, state in key.earlier | latest

@@ -21,8 +21,10 @@ from raftcoord.commands import (
     AllGranted,
     AllReleased,
     CancelAcquire,
+    ClusterFounded,
     ForceRelease,
     ForceReleased,
+    FoundCluster,
     Granted,
     Queued,
     Refreshed,
@@ -116,6 +118,8 @@ class LockModel(Model):
         command, reply, acquire = entry.command, entry.reply, Acquire.of(entry)
         if isinstance(command, ForceRelease) and isinstance(reply, ForceReleased):
             self._reopen(command, reply)
+        elif isinstance(command, FoundCluster) and isinstance(reply, ClusterFounded):
+            self._token = max(self._token, command.first_token - 1)
         for event in entry.events:
             if event.kind == "lock.granted":
                 self._grant(entry, acquire, event.key, event.data)
@@ -288,6 +292,10 @@ class LockModel(Model):
         if isinstance(reply, Granted | AllGranted):
             self._check_tokens(None, reply)
         elif isinstance(reply, Released):
+            if isinstance(command, ReleaseLock) and (
+                reply.name != command.name or reply.token != command.token
+            ):
+                raise Violation(ONE_HOLDER, f"{reply} does not match {command}")
             if grant := self.valid(reply.name, reply.token):
                 grant.recount(reply.count or 0, -1)
             elif reply.count:

@@ -53,6 +53,7 @@ class Transaction:
         awaited: participants that have not acknowledged.
         retained: cluster time at which its retention began, or None.
         is_kept: whether it is subject to retention and not deleted yet.
+        is_abandoned: whether an operator has stopped the wait for acknowledgements.
     """
 
     id: int
@@ -64,6 +65,7 @@ class Transaction:
     rolled_back: set[str] = field(default_factory=set)
     retained: int | None = None
     is_kept: bool = True
+    is_abandoned: bool = False
 
 
 class TransactionModel(Model):
@@ -96,6 +98,8 @@ class TransactionModel(Model):
             begun.prepared, begun.is_kept = (command.key, command.value), False
         elif isinstance(accepted, VoteTransaction):
             self._vote(self._get(accepted.id), accepted)
+        elif isinstance(accepted, ForgetTransaction):
+            self._get(accepted.id).is_abandoned = True
         by_operator = command.id if isinstance(command, ForgetTransaction) else None
         for event in entry.events:
             if event.kind == "transaction.decided":
@@ -139,7 +143,10 @@ class TransactionModel(Model):
             if name in known.rolled_back:
                 raise Violation(DECISIONS, f"{text}, which has rolled back")
             # A commit that has shrunk to its decision confirms a commit vote under any name.
-            if known.votes.get(name) == vote or vote == known.decision == "commit":
+            may_have_shrunk = known.decision == "commit" and (
+                known.is_abandoned or not known.awaited
+            )
+            if known.votes.get(name) == vote or (may_have_shrunk and vote == "commit"):
                 continue
             if not self._is_open(known):
                 raise Violation(DECISIONS, f"{text} after its end")

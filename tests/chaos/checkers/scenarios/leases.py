@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from chaos.history import Operation
@@ -85,6 +86,18 @@ INVALID = {
         "back after its close": [opened(0, 1, 5), closed(2, 3, 5), kept(4, 5)],
     },
     "lease too short": {
+        "a simple lock inherits no lease": [
+            op(0, None, "simple.lock", key="L", value="v", expire=9.0),
+            op(
+                1,
+                2,
+                "simple.lock",
+                key="L",
+                value="w",
+                expire=9.0,
+                answer={"token": 1, "expires_in": 0.1},
+            ),
+        ],
         "1 s instead of 10 s": [acquire(0, 1, "a", 1, got=1)],
         "shorter by more than the wait took": [acquire(0, 1, "a", 1, got=8.5, wait=5)],
     },
@@ -93,6 +106,11 @@ INVALID = {
         "of a session": [SESSION, kept(1, 1.1, 6.0)],
     },
     "expired too late": {
+        "campaigns prove that time advances": [
+            *(replace(item, kind="election.campaign") for item in WRITES),
+            BRIEF,
+            seen(25),
+        ],
         "an expired token is valid": [*WRITES, BRIEF, check(25, 26, 1, True)],
         "an expired grant is refreshed": [*WRITES, BRIEF, refresh(25, 26, "a", 1)],
         "a late refresh explains nothing": [

@@ -162,6 +162,11 @@ VALID = {
 
 INVALID = {
     "not linearizable": {
+        "a grant is repeated after any of its responses": [
+            acquire(0, 1, "a", 1),
+            acquire(0.5, 10, "a", 1),
+            acquire(2, 3, "a", 1),
+        ],
         "two holders": [HELD, acquire(2, 3, "b", 2)],
         "two holders after a refresh": [
             acquire(0, 1, "a", 1, ttl=2),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Operation
-from tests.chaos.checkers.histories import closed, op, opened, writes
+from tests.chaos.checkers.histories import closed, history, op, opened, writes
 
 
 def change(begin: float, end: float | None, verb: str, version: int = 0, **more: Any) -> Operation:
@@ -73,6 +73,9 @@ OWNED = [opened(0, 0.1, 1, 60), opened(0.2, 0.3, 2, 60), JOINED, settled(2, 1, 5
 LEASED = [JOINED, op(1, 1.01, "native.session", id=1, answer={"expires_in": 3.0})]
 
 VALID = {
+    "a restored cluster begins with an empty ring": history(
+        read(0, 7), join(2, 3, "a", 8), restored=True
+    ),
     "the members of a session leave at once, each with a version": [
         *TWO_OF_A_SESSION,
         join(4, 5, "c", 5),
@@ -111,6 +114,7 @@ VALID = {
 
 INVALID = {
     "not linearizable": {
+        "the first version in a new cluster is not 1": history(join(0, 1, "a", 5), fresh=True),
         "a first join changes nothing": [JOINED, join(2, 3, "b", 2, changed=False)],
         "a ring disappears": [JOINED, absent(2)],
         "a wrong weight": [JOINED, read(2, 1, "a", weight=2.0)],

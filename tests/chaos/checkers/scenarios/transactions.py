@@ -113,6 +113,16 @@ VALID = {
 
 INVALID = {
     "not linearizable": {
+        "a callback is acknowledged with the decision": [
+            CALLED_BACK[0],
+            ask(1, "rollback", FINISHED),
+        ],
+        "the decision of an unacknowledged but observed prepare is lost": [
+            prepare(0, None, "v"),
+            prepare(2, 3, "w", 1, slug="already-prepared"),
+            prepare(12, 13, "x", 2),
+            decide(14, "commit", "v", slug="not-prepared"),
+        ],
         "committed without a vote": [BEGUN, ask(2, "commit", COMMITTED)],
         "committed without a request": [VOTED, ask(2, "read", COMMITTED)],
         "open after the last vote": [begin(0, 1, decide="auto"), vote(2, OPEN)],

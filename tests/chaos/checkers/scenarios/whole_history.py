@@ -107,6 +107,7 @@ INVALID = {
     "nothing acknowledged": {
         "no write": [read(0, 1), acquire(1, 2, "a", slug="no-leader", status=503)],
         "one kind is always rejected": [WRITE, *failures(50, "limit-reached")],
+        "one kind always times out": [WRITE, *(keyed(2, None) for _ in range(50))],
         "one kind is never served in a long run": [WRITE, *failures(500, "overloaded")],
     },
     "unexpected answer": {

@@ -6,6 +6,7 @@ import pytest
 
 from chaos.checkers import check_history
 from chaos.checkers.counters import FRESH
+from chaos.checkers.resources.rings.model import RESTORED
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.runtime.determinism import deterministic
@@ -56,8 +57,10 @@ def test_new_cluster_satisfies_all_invariants(seed: int) -> None:
     new._membership._index, new._membership._newest = begun.last, begun.members
     run_under_faults(new, seed + 100)
     history = new.history()
-    history.run[FRESH] = False  # counters do not start at 1
-    assert not any(check_history(history).violations.values())
+    history.run.update({FRESH: False, RESTORED: True})
+    verdict = check_history(history)
+    assert verdict.good, verdict.violations
+    assert not verdict.undecided
     for member in new.members.values():
         assert member.node is not None
         assert member.node.applied > LEAP + revision

@@ -6,6 +6,7 @@ import pytest
 
 from chaos.checkers import check_history
 from chaos.checkers.counters import FRESH
+from chaos.checkers.resources.rings.model import RESTORED
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
@@ -92,8 +93,10 @@ def test_new_cluster_satisfies_all_invariants(seed: int, before: Profile) -> Non
     run_under_faults(new, seed + 100)
     if before is EPHEMERAL:  # otherwise the checkers see state from the old cluster's clients
         history = new.history()
-        history.run[FRESH] = False  # counters do not start at 1
-        assert not any(check_history(history).violations.values())
+        history.run.update({FRESH: False, RESTORED: True})
+        verdict = check_history(history)
+        assert verdict.good, verdict.violations
+        assert not verdict.undecided
     for member in new.members.values():
         assert member.node is not None
         assert member.node.applied > LEAP + state.applied
