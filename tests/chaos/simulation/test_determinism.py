@@ -1,10 +1,12 @@
 """A seed gives the same trace in every process, under every hash seed and on every Python."""
 
+import gc
 import os
 import random
 import subprocess
 import sys
 import time
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -47,12 +49,16 @@ def here() -> tuple[list[str], set[tuple[str, str]]]:
         return record
 
     with pytest.MonkeyPatch.context() as patch:
+        # A run that is cut short leaves coroutines that fail when they are collected.
+        patch.setattr(sys, "unraisablehook", lambda _: None)
         for module, name in REAL:
             patch.setattr(module, name, watched(name, getattr(module, name)))
         runs = [
             simulate(1, replace(PROFILES[name], seconds=3.0, way=way), until=until)
             for name, way, until in RUNS
         ]
+        with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
+            gc.collect()
     for outcome in runs:
         assert (outcome.broken, outcome.undecided) == (None, {})
         assert outcome.done
