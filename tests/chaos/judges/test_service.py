@@ -104,6 +104,19 @@ def test_late_expiry_is_a_violation(expiry: tuple[Log, Expiry]) -> None:
         expiry[0].play(Step(None, after=4_700))
 
 
+def test_full_disk_excuses_an_expiry_after_a_new_leaders_empty_entry(
+    world: World, expiry: tuple[Log, Expiry], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log, judge = expiry
+    with monkeypatch.context() as patch:
+        patch.setattr(world.members["n1"].disk, "capacity", 0)
+        judge.tick(1.0, world)
+    unstamped = (2, 2, 0, b"")
+    log.models.check(*unstamped, log.machine.apply(*unstamped), log.machine, time=6.0)
+    log.play(Step(None, after=6_000))
+    assert log.models.deadlines.first() is None
+
+
 def test_missing_expiry_is_a_violation(world: World, expiry: tuple[Log, Expiry]) -> None:
     expiry[1].tick(4.0, world)
     with expect_violation("leases", "no entry has fired"):

@@ -33,7 +33,7 @@ class Expiry(Judge):
         self._deadlines = deadlines
         self._liveness = liveness
         self._appended: dict[int, float] = {}
-        self._full_at = self._read_at = float("-inf")
+        self._full_at = self._read_at = self._advanced_at = float("-inf")
         self._term = self._now = 0
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
@@ -41,12 +41,15 @@ class Expiry(Judge):
 
     def read(self, entry: Entry) -> None:
         """Check the deadlines that the command fired, unless a disk was full shortly before."""
-        since = min(self._appended.pop(entry.number, entry.time) - CATCH_UP, self._read_at)
+        since = min(self._appended.pop(entry.number, entry.time) - CATCH_UP, self._advanced_at)
         for name, deadline in self._deadlines.fired:
             is_late = entry.clock - deadline > LATE + PER_TERM * (entry.term - self._term)
             if is_late and self._full_at <= since and not self._is_full():
                 text = f"{name} was due at {deadline} ms, but fires only at {entry.clock} ms"
                 raise Violation(LEASES, text)
+        # A new leader's empty entry has no time, so it cannot fire what a full disk has delayed.
+        if entry.now > self._now:
+            self._advanced_at = entry.time
         self._read_at, self._term, self._now = entry.time, entry.term, entry.now
 
     def tick(self, time: float, world: Any) -> None:
