@@ -81,7 +81,8 @@ def _install_locked(environment: Environment, group: str) -> None:
         try:
             _add_packages(environment, required, [section for section in optional if section])
         except SetupError:
-            # Name only what pip has touched, so that packages installed by hand later are kept.
+            # The next start reinstalls every listed package. List only those that pip has
+            # written, so that a package that the user now installs by hand is kept.
             touched = installed(map(str, environment.sites)).keys() & missing
             write_if_changed(note, "\n".join(sorted(touched)))
             raise

@@ -1,4 +1,4 @@
-"""What all chaos commands share: unreadable input, and their examples in docs/chaos.md."""
+"""Tests common to all chaos commands: unreadable input, and their examples in docs/chaos.md."""
 
 from __future__ import annotations
 

@@ -57,9 +57,10 @@ def shown_grants(item: Operation) -> list[dict[str, Any]]:
 
 
 def first_unacknowledged(requests: list[Operation]) -> dict[Holder, int]:
-    """Return when each holder first sent an acquire whose lease a later one may inherit.
+    """Return when each holder first sent an acquire that may have been granted unnoticed.
 
-    Locks of the simple protocol never wait, so they inherit nothing.
+    A later acquire of that holder may inherit its lease. The simple protocol is left out: its
+    requests never wait, so they inherit no lease.
     """
     found: dict[Holder, int] = {}
     for item in requests:

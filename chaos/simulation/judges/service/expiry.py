@@ -47,7 +47,8 @@ class Expiry(Judge):
             if is_late and self._full_at <= since and not self._is_full():
                 text = f"{name} was due at {deadline} ms, but fires only at {entry.clock} ms"
                 raise Violation(LEASES, text)
-        # A new leader's empty entry has no time, so it cannot fire what a full disk has delayed.
+        # A new leader's empty entry does not advance the clock, so it fires no deadline. The
+        # allowance for a full disk therefore lasts until an entry does advance it.
         if entry.now > self._now:
             self._advanced_at = entry.time
         self._read_at, self._term, self._now = entry.time, entry.term, entry.now
