@@ -36,6 +36,7 @@ class Transaction(NamedTuple):
     Args:
         acked: the participants known to have acknowledged.
         decision: "commit", "abort", or None while open.
+        bare: `forget` has deleted the participants, so no acknowledgement is awaited.
     """
 
     begun: bool
@@ -43,6 +44,7 @@ class Transaction(NamedTuple):
     acked: frozenset[str] = frozenset()
     decision: str | None = None
     reason: str | None = None
+    bare: bool = False
 
     def vote_of(self, name: str) -> str | None:
         return next((vote for voter, vote in self.votes if voter == name), None)
@@ -143,9 +145,12 @@ class TransactionModel(Model[Transaction]):
         elif not state.begun:
             yield state, "unknown-transaction"
         elif state.decision is not None:
-            if item.end >= self._kept_until:
+            if item.end >= self._kept_until and state.reason != "forgotten":
                 yield state, "forgotten"
-            yield from self._when_decided(state, item)
+            if state.bare:
+                yield state, "transaction-decided" if _contradicts(item, state) else None
+            else:
+                yield from self._when_decided(state, item)
         elif not is_overdue(self._begin, self._timeout, item, self._elapsed):
             after, slug = self._when_open(state, item)
             yield after, slug
@@ -188,12 +193,20 @@ class TransactionModel(Model[Transaction]):
                     yield txn, "transaction-decided"
             case "transaction.ack" if name is not None:
                 yield txn._replace(acked=txn.acked | {name}), None
-            case "transaction.commit" if txn.decision == "abort":
-                yield txn, "transaction-decided"
-            case "transaction.rollback" if txn.decision == "commit":
-                yield txn, "transaction-decided"
+            case "transaction.forget":
+                yield from self._forget(txn)
             case _:
-                yield txn, None
+                yield txn, "transaction-decided" if _contradicts(item, txn) else None
+
+    def _forget(self, txn: Transaction) -> Results[Transaction]:
+        """Give up on a commit that awaits acknowledgements, or shrink any other transaction."""
+        bare = txn._replace(acked=self._participants, bare=True)
+        awaited = self._participants - txn.acked if txn.decision == "commit" else frozenset()
+        if awaited:
+            yield bare._replace(reason="forgotten"), None
+        if awaited <= self._callbacks:  # callbacks may have been acknowledged unobserved
+            yield bare, None
+            yield txn, None  # below feature level 4, or an abort that was still being undone
 
     def _counted(self, txn: Transaction) -> Transaction:
         """Return the transaction with the decision that its votes imply."""
@@ -230,6 +243,8 @@ class TransactionModel(Model[Transaction]):
             return self._state_name(txn) in ("aborted", "finished")
         if shown["state"] != self._state_name(txn):
             return False
+        if txn.bare:
+            return not shown.get("participants")
         return "participants" not in shown or (
             shown["participants"].keys() == self._participants
             and _shown_votes(shown) == txn.votes
@@ -301,6 +316,14 @@ class UnknownBegin(Model[Transaction]):
 
     def describe(self, state: Transaction) -> str:
         return str(state)
+
+
+def _contradicts(item: Operation, txn: Transaction) -> bool:
+    """Return whether a request conflicts with the decision, regardless of its participant."""
+    if item.kind == "transaction.vote":
+        return "abort" in (txn.decision, item.arguments["vote"])
+    opposite = "transaction.rollback" if txn.decision == "commit" else "transaction.commit"
+    return item.kind == opposite
 
 
 def _shown_votes(shown: dict[str, Any]) -> set[Vote]:

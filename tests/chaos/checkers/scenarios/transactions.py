@@ -51,6 +51,9 @@ BEGUN, UNACKED = begin(0, 1), begin(0, None)
 VOTED = begin(0, 1, votes={"p": "commit"})
 CALLED_BACK = [begin(0, 1, callbacks={"p": "http://r/"}), ask(1, "rollback", aborted("rollback"))]
 FINISHED = {**aborted("rollback"), "state": "finished"}
+DECIDED = [VOTED, ask(1, "commit", COMMITTED)]
+DONE = {**COMMITTED, "state": "finished"}
+GIVEN_UP = {**DONE, "reason": "forgotten"}
 GUARDED = [acquire(0, 1, "a", 1), begin(1, 2, votes={"p": "commit"}, guards=[GUARD])]
 GUARD_FAILED = ask(4, "commit", aborted("guard", guard=GUARD), slug="transaction-decided")
 PREPARED = prepare(0, 1, "v", 1)
@@ -73,6 +76,32 @@ VALID = {
     "a short retention ends": history(
         VOTED, ask(1, "commit", COMMITTED), ask(3, "read", {}, slug="forgotten"), forgetful=True
     ),
+    "an operator gives up on a commit": [
+        *DECIDED,
+        ask(3, "forget", GIVEN_UP),
+        ask(5, "read", {**GIVEN_UP, "participants": {}}),
+        vote(7, GIVEN_UP),
+        ask(9, "ack", GIVEN_UP, participant="p"),
+        ask(11, "rollback", GIVEN_UP, slug="transaction-decided"),
+    ],
+    "a forget with an unknown outcome takes effect late": [
+        *DECIDED,
+        ask(3, "forget", None),
+        ask(5, "read", COMMITTED),
+        ask(7, "read", GIVEN_UP),
+    ],
+    "forget shrinks a finished commit": [
+        *DECIDED,
+        ask(3, "ack", DONE, participant="p"),
+        ask(5, "forget", DONE),
+        ask(7, "read", {**DONE, "participants": {}, "shrunk": True}),
+    ],
+    "forget shrinks an abort": [
+        BEGUN,
+        ask(1, "rollback", aborted("rollback")),
+        ask(3, "forget", FINISHED),
+        vote(5, FINISHED, slug="transaction-decided"),
+    ],
     "a timely commit is repeated much later": [
         *WRITES,
         VOTED,
@@ -142,6 +171,14 @@ INVALID = {
         ],
         "unknown after its begin": [BEGUN, ask(2, "read", {}, slug="unknown-transaction")],
         "forgotten at once": [*CALLED_BACK, ask(3, "read", {}, slug="forgotten")],
+        "a commit is given up without a request": [*DECIDED, ask(3, "read", GIVEN_UP)],
+        "forget leaves a commit waiting": [*DECIDED, ask(3, "forget", COMMITTED)],
+        "a commit that was given up loses its decision": history(
+            *DECIDED,
+            ask(3, "forget", GIVEN_UP),
+            ask(5, "read", {}, slug="forgotten"),
+            forgetful=True,
+        ),
         "more time left than its timeout": [BEGUN, ask(2, "read", {**OPEN, "expires_in": 10.0})],
         "listed as open after its timeout": [
             *WRITES,
