@@ -21,8 +21,9 @@ from chaos.checkers.common.responses import is_stale, may_have_held
 from chaos.checkers.resources.locks.requests import (
     Holder,
     first_unacknowledged,
+    has_key,
     holder_of,
-    requests_without_keys,
+    requests_by_lock,
     shown_grants,
     token_of,
 )
@@ -55,7 +56,7 @@ class Expiring:
 def check(history: History) -> Iterator[Violation]:
     elapsed, clocks = cluster_time(history), clocks_of(history)
     leases = list(_sessions(history))
-    for name, requests in requests_without_keys(history):
+    for name, requests in requests_by_lock(history).items():
         leases += _grants(name, requests)
         yield from _too_short(requests, clocks)
     for lease in leases:
@@ -73,7 +74,7 @@ def _too_short(requests: list[Operation], clocks: Clocks) -> Iterator[Violation]
     unacked = first_unacknowledged(requests)
     for item in (item for item in requests if item.kind == "lock.acquire" and item.ok):
         requested, got = item.arguments.get("ttl"), item.answer.get("expires_in")
-        if requested is None or got is None or "session" in item.arguments:
+        if requested is None or got is None or "session" in item.arguments or has_key(item):
             continue
         if got >= requested - ROUNDING or unacked.get(holder_of(item), FOREVER) <= item.end:
             continue
@@ -220,7 +221,7 @@ def _sessions(history: History) -> Iterator[Expiring]:
         for item in lifetime.alive:
             is_current = item.kind != "session.open" and not is_stale(item)
             lease.observations.append((item, item.answer.get("expires_in") if is_current else None))
-    for _, requests in requests_without_keys(history):
+    for requests in requests_by_lock(history).values():
         for item in requests:
             for grant in shown_grants(item):
                 if "token" in grant and grant.get("session") in leases:

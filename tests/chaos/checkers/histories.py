@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from itertools import count
 from typing import Any
 
@@ -115,6 +116,13 @@ def read(
 def refused(begin: float, end: float, owner: str, *holders: Any, **more: Any) -> Operation:
     """Build an acquire that is rejected because of these holders."""
     return acquire(begin, end, owner, slug="lock-held", answer={"holders": list(holders)}, **more)
+
+
+def keyed(item: Operation) -> Operation:
+    """Give a lock request an idempotency key, which is the same for each owner and kind."""
+    kind = item.kind.replace("lock.", "keyed.")
+    key = f"{kind} {item.arguments['owner']}"
+    return replace(item, kind=kind, arguments={**item.arguments, "idempotency_key": key})
 
 
 def opened(begin: float, end: float, session: int, ttl: float = 10.0) -> Operation:

@@ -3,7 +3,7 @@
 Responses report a queue's length but not its members. Membership is inferred in two cases. If the
 length equals the number of possible waiters, all of them are queued. A waiter that timed out was
 queued for its full wait before the response. Such waiters must be counted and must not be
-overtaken.
+overtaken. A request with an idempotency key is only ever a possible waiter.
 
 A wait must not last much longer than requested, unless cluster time stopped (see `cluster_time`) or
 the waiter's node was partitioned or paused.
@@ -21,7 +21,7 @@ from chaos.checkers.common.clocks import Clocks, clocks_of
 from chaos.checkers.common.cluster_time import LOST_FRACTION, WRITES, ElapsedTime, cluster_time
 from chaos.checkers.common.responses import READS, is_stale
 from chaos.checkers.recovery import client_pauses
-from chaos.checkers.resources.locks.requests import Holder, holder_of, requests_without_keys
+from chaos.checkers.resources.locks.requests import Holder, has_key, holder_of, requests_by_lock
 from chaos.checkers.revisions import appends
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, SECOND, History, Operation
@@ -59,7 +59,7 @@ class Queue:
 
 def check(history: History) -> Iterator[Violation]:
     clocks, entries = clocks_of(history), Entries(history)
-    for name, requests in requests_without_keys(history):
+    for name, requests in requests_by_lock(history).items():
         queue = _queue(name, requests)
         yield from _not_too_long(queue)
         timed_out = list(_timed_out(queue, clocks))
@@ -93,7 +93,7 @@ def _not_too_long(queue: Queue) -> Iterator[Violation]:
             continue
         while at < len(queue.waits) and queue.waits[at].begin <= item.end:
             other = queue.waits[at]
-            if other.outcome == "unknown":
+            if _may_linger(other):
                 lingering.setdefault(holder_of(other), other.begin)
             else:
                 waiting.append(other)
@@ -126,7 +126,7 @@ class QueueEntry:
 def _timed_out(queue: Queue, clocks: Clocks) -> Iterator[QueueEntry]:
     """Yield the waits that timed out; each was in the log a full wait before its response."""
     for item in queue.waits:
-        if item.slug == "lock-held":
+        if item.slug == "lock-held" and not has_key(item):
             until = clocks.earliest_expiry(item.begin, float(item.arguments["wait"]))
             yield QueueEntry(item, item.end - (until - item.begin), until)
 
@@ -230,15 +230,20 @@ def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[QueueEntry]:
             continue
         for requests in by_holder.values():
             # With several requests of one holder, it is unknown which created the entry.
-            if len(requests) == 1 and requests[0].id not in identified:
-                waiter = requests[0]
+            waiter = requests[0]
+            if len(requests) == 1 and waiter.id not in identified and not has_key(waiter):
                 identified.add(waiter.id)
                 wait = float(waiter.arguments["wait"])
                 yield QueueEntry(waiter, item.end, clocks.earliest_expiry(waiter.begin, wait), item)
 
 
+def _may_linger(item: Operation) -> bool:
+    """Return whether a wait may outlast its request. With a key, it is kept for a retry."""
+    return item.outcome == "unknown" or (has_key(item) and not item.ok)
+
+
 def _may_wait_until(item: Operation) -> int:
-    if item.outcome != "unknown":
+    if not _may_linger(item):
         return item.end
     return item.begin + int(item.arguments["wait"] * SECOND) + LINGERS
 

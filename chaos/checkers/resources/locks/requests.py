@@ -7,7 +7,6 @@ A listing is a read of every lock. The checkers of locks therefore cover all of 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -42,6 +41,15 @@ class Holder(NamedTuple):
 def holder_of(item: Operation) -> Holder:
     """Return the owner and session that a request names."""
     return Holder(item.arguments["owner"], item.arguments.get("session"))
+
+
+def has_key(item: Operation) -> bool:
+    """Return whether a request has an idempotency key.
+
+    Such a request may continue the wait and the lease of another attempt, so its own times do not
+    prove how long either had to last.
+    """
+    return "idempotency_key" in item.arguments
 
 
 def token_of(item: Operation) -> int | None:
@@ -97,17 +105,6 @@ def requests_by_lock(history: History) -> dict[str, list[Operation]]:
         for kind, by_name in (("lock", locks), ("election", elections))
         for name, requests in by_name.items()
     }
-
-
-def requests_without_keys(history: History) -> Iterator[tuple[str, list[Operation]]]:
-    """Yield the locks that no request with an idempotency key has used.
-
-    A retry with a key continues the wait and the lease of an earlier attempt, so its own times
-    prove nothing about them.
-    """
-    for name, requests in requests_by_lock(history).items():
-        if not any("idempotency_key" in item.arguments for item in requests):
-            yield name, requests
 
 
 def _from_simple(item: Operation) -> Operation:

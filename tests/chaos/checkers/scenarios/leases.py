@@ -12,6 +12,7 @@ from tests.chaos.checkers.histories import (
     closed,
     history,
     holder,
+    keyed,
     op,
     opened,
     read,
@@ -71,6 +72,7 @@ VALID = {
     "a grant learned from a snapshot reports the remaining time": [
         acquire(0, 1, "a", 1, ttl=0.3, got=0.145, wait=1.5),
     ],
+    "a retry with a key reports the remaining time": [keyed(acquire(0, 1, "a", 1, got=9.5))],
     "a stale read shows an expired grant": [*WRITES, BRIEF, seen(25, consistency="stale")],
     "a close with an unknown outcome takes effect late": [
         opened(0, 1, 5),
@@ -111,6 +113,7 @@ INVALID = {
             BRIEF,
             seen(25),
         ],
+        "a grant with a key stays": [*WRITES, keyed(BRIEF), seen(25)],
         "an expired token is valid": [*WRITES, BRIEF, check(25, 26, 1, True)],
         "an expired grant is refreshed": [*WRITES, BRIEF, refresh(25, 26, "a", 1)],
         "a late refresh explains nothing": [

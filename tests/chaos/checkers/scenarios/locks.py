@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 from chaos.history import Operation
@@ -13,6 +12,7 @@ from tests.chaos.checkers.histories import (
     fault,
     history,
     holder,
+    keyed,
     op,
     opened,
     read,
@@ -30,13 +30,6 @@ def listed(begin: float, end: float, *locks: dict[str, Any], **more: Any) -> Ope
 
 def simple(begin: float, end: float | None, value: str, token: int) -> Operation:
     return op(begin, end, "simple.lock", key="L", value=value, expire=9.0, answer={"token": token})
-
-
-def keyed(item: Operation) -> Operation:
-    """Give a lock request an idempotency key, which is the same for each owner and kind."""
-    kind = item.kind.replace("lock.", "keyed.")
-    key = f"{kind} {item.arguments['owner']}"
-    return replace(item, kind=kind, arguments={**item.arguments, "idempotency_key": key})
 
 
 def sharing(begin: float, end: float | None, verb: str, answer: Any, **more: Any) -> Operation:

@@ -5,7 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Operation
-from tests.chaos.checkers.histories import acquire, fault, history, holder, op, release, writes
+from tests.chaos.checkers.histories import (
+    acquire,
+    fault,
+    history,
+    holder,
+    keyed,
+    op,
+    release,
+    writes,
+)
 
 BUSY: dict[str, Any] = {"holders": [holder("x")], "queue": 0}
 HELD = acquire(0, 0.1, "x", 1, ttl=1_000.0)
@@ -42,6 +51,11 @@ VALID = {
         *B_THEN_A,
         acquire(0.5, None, "a", wait=2),
         counted(2, 1),
+    ],
+    "a retry with a key continues the wait of its first attempt": [
+        HELD,
+        keyed(acquire(1, None, "a", wait=4)),
+        keyed(timed_out(4, 5.1, "a", 4)),
     ],
     "a waiter disconnects": [*B_IS_NEXT, acquire(1, None, "a", wait=9), counted(2, 1)],
     "an unacknowledged request may still wait": [
@@ -80,6 +94,12 @@ VALID = {
 INVALID = {
     "not first come first served": {
         "a counted waiter is overtaken": [*B_THEN_A, counted(2, 1)],
+        "a request with a key overtakes a waiter": [
+            HELD,
+            timed_out(1, 11.1, "a", 10),
+            keyed(acquire(3, 5, "b", 2, wait=9)),
+            release(4, 4.5, "x", 1),
+        ],
         "an overtaken waiter times out": [*B_IS_NEXT, timed_out(1, 11.1, "a", 10)],
         "a long expired queue entry cannot be joined": [
             HELD,
