@@ -1,11 +1,11 @@
 """/v1/status, /livez, /readyz, and the consistency options of reads."""
 
 import asyncio
-from typing import Any
+from collections.abc import Callable
 
 import pytest
 
-from raftcoord.commands import LEVELS, AcquireLock, Envelope, encode
+from raftcoord.commands import LEVELS, Envelope, OpenSession, encode
 from tests.server.harness import in_loop, served, until
 
 
@@ -53,23 +53,26 @@ async def test_reads_of_one_turn_share_a_barrier() -> None:
         assert server.node.barriers - before < 20
 
 
-@pytest.mark.parametrize("query", ["", "?consistency=stale"])
 @in_loop
-async def test_a_refused_read_says_the_revision_at_which_it_was_refused(query: str) -> None:
+async def test_a_rejected_read_reports_the_revision_that_it_saw(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """With a later revision, a client that watches from there would miss the new session."""
     async with served() as server:
         await server.acquire("a", "w")
-        loop, append = asyncio.get_running_loop(), server.node.append
-        get = server.machine.rings.get
+        read_barrier = server.node.read_barrier
 
-        def refused_before_an_entry(name: str, version: int | None) -> Any:
-            entry = encode(Envelope("other", 1, 1, 1, "", AcquireLock("b", "w", ttl=1_000)))
-            loop.call_soon(append, entry)
-            return get(name, version)
+        def open_session_after_the_read(on_done: Callable[[int | None], None]) -> None:
+            def passed(index: int | None) -> None:
+                on_done(index)
+                server.node.append(encode(Envelope("other", 1, 1, 1, "", OpenSession(9_000))))
 
-        server.machine.rings.get = refused_before_an_entry
-        reply = await server.get(f"/v1/rings/none{query}")
+            read_barrier(passed)
+
+        monkeypatch.setattr(server.node, "read_barrier", open_session_after_the_read)
+        reply = await server.get("/v1/sessions/1")
         assert (reply.status, reply.headers["raftcoord-revision"]) == (404, "1")
-        await until(lambda: server.node.applied == 2)
+        assert server.node.applied == 2
 
 
 @in_loop
