@@ -48,17 +48,17 @@ def here() -> tuple[list[str], set[tuple[str, str]]]:
 
         return record
 
-    with pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings():
         # A run that is cut short leaves coroutines that fail when they are collected.
         patch.setattr(sys, "unraisablehook", lambda _: None)
+        warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
         for module, name in REAL:
             patch.setattr(module, name, watched(name, getattr(module, name)))
         runs = [
             simulate(1, replace(PROFILES[name], seconds=3.0, way=way), until=until)
             for name, way, until in RUNS
         ]
-        with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
-            gc.collect()
+        gc.collect()
     for outcome in runs:
         assert (outcome.broken, outcome.undecided) == (None, {})
         assert outcome.done
