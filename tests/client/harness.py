@@ -43,6 +43,11 @@ class InspectedCluster(MemoryCluster):
         return self.do(lambda server: server.machine.locks.get(name).queue)
 
 
+def listed_transactions(client: Client, query: str = "") -> list[dict[str, Any]]:
+    """Return the cluster's list of transactions, for which the client has no method."""
+    return client._core.request("GET", f"/v1/transactions{query}").value["transactions"]
+
+
 class Driver(ABC):
     """Adapter that hides whether `client` is blocking or asynchronous."""
 

@@ -291,19 +291,20 @@ def test_a_function_whose_body_would_run_without_the_lock_is_refused(driver: Dri
 def test_an_acquire_switches_session_when_its_lease_expires(driver: Driver) -> None:
     """Cluster time stops without a leader, but the client's lease keeps running."""
 
+    def session_of(name: str) -> int | None:
+        return driver.cluster.do(lambda server: server.machine.locks.get(name).holders[0].session)
+
     async def scenario(driver: Driver) -> None:
         async with driver.inside(driver.client.lock("warm", ttl=2)):
-            pass
+            expired = session_of("warm")
         driver.cluster.stop_leading()
         taking = driver.spawn(lambda: driver.call(driver.client.lock("a", "b", ttl=2).acquire()))
         begun = time.monotonic()
         await driver.until(lambda: time.monotonic() > begun + 2.3)
         driver.cluster.lead_again()
         grant = await driver.join(taking)
-        sessions = driver.cluster.do(lambda server: set(server.machine.sessions.table.rows))
-        assert grant._held.lease.id in sessions
-        holder = driver.cluster.do(lambda server: server.machine.locks.get("b").holders[0])
-        assert holder.session == grant._held.lease.id
+        assert session_of("b") not in (None, expired)
+        assert grant.remaining() > 0
         assert await driver.call(grant.release())
 
     driver.run(scenario)

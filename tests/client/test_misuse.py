@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import pickle
+import re
 import signal
 import socket
 import threading
@@ -28,7 +29,7 @@ from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 )
 def test_addresses(addresses: str | list[str], urls: list[str]) -> None:
     with Client(addresses) as client:
-        assert list(client._core.urls) == urls
+        assert re.findall(r"\w+://[^,>]+", repr(client)) == urls
 
 
 @pytest.mark.parametrize(

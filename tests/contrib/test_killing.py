@@ -14,6 +14,7 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.contrib.postgres import recover
+from tests.client.harness import listed_transactions
 from tests.cluster.harness import LocalCluster, real_cluster, wait_for
 from tests.contrib.servers import Server
 from tests.project.runner import ROOT
@@ -32,11 +33,11 @@ class TransferProcess:
 
     def __init__(self, *arguments: str) -> None:
         self._arguments = arguments
-        self._log = Path(arguments[-1])
+        self.log = Path(arguments[-1])
         self.start()
 
     def start(self) -> None:
-        with self._log.open("ab") as log:
+        with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "tests.contrib.transfers", *self._arguments[:-1]],
                 cwd=ROOT,
@@ -50,7 +51,7 @@ class TransferProcess:
         self.process.wait()
 
     def count(self, word: str) -> int:
-        return self._log.read_text().split().count(word)
+        return self.log.read_text().split().count(word)
 
 
 @pytest.mark.parametrize(
@@ -74,7 +75,7 @@ def test_no_money_is_lost_under_random_kills(
     try:
         end = time.monotonic() + wanted
         while transfers.count("done") < wanted:
-            assert time.monotonic() < end + 60, transfers._log.read_text()[-3_000:]
+            assert time.monotonic() < end + 60, transfers.log.read_text()[-3_000:]
             done = transfers.count("done") + chance.randrange(1, 8)
             wait_for(lambda done=done: transfers.count("done") >= done, "transfers", 60)
             time.sleep(chance.random() * 0.03)  # any point within a transfer
@@ -98,12 +99,7 @@ def test_no_money_is_lost_under_random_kills(
             for server in servers:
                 with server.connect() as connection:
                     wait_for(lambda: not recover(client, connection), "all is finished")
-            assert (
-                client._core.request("GET", "/v1/transactions?state=committed").value[
-                    "transactions"
-                ]
-                == []
-            )
+            assert listed_transactions(client, "?state=committed") == []
         assert [server.prepared() for server in servers] == [[], []]
         east, west = (dict(server.do("select word, amount from moves")) for server in servers)
         assert east == west, "a transfer is in one database only"

@@ -98,7 +98,7 @@ def no_bugs() -> Iterator[None]:
 async def _serve(data: bytes, greeting: bytes) -> bytes:
     """Return all responses to the data, and check that the next client is served normally."""
     server: Harness = seeded_server()
-    manager = opened(server)
+    opened(server)
     wire = Wire(server)
     if greeting:
         wire.send(greeting)
@@ -118,7 +118,7 @@ async def _serve(data: bytes, greeting: bytes) -> bytes:
     await run_until_idle(server, after)
     server.gateway.abort()
     await run_until_idle(server, after)
-    assert manager.app._active == 0, "a request was never over"
+    assert server.active_requests == 0, "a request was never over"
     return bytes(wire.written)
 
 

@@ -5,6 +5,8 @@ from typing import Any
 from raftcoord.commands import AnyCommand, Envelope, encode
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.locks.options import WHOLE
+from raftcoord.machine.store import snapshot
+from raftcoord.machine.store.tables import Table
 from raftcoord.machine.transactions.table import selection_of
 
 
@@ -42,6 +44,18 @@ def copy_of(machine: Machine) -> Machine:
     return copy
 
 
+def counters_of(machine: Machine) -> dict[str, int]:
+    """Return the last token and ids that were issued, as a snapshot records them."""
+    contents = snapshot.Contents((), lambda head: None)
+    next(contents.read(machine.pack()))
+    return contents.head.counters
+
+
+def tables_of(machine: Machine) -> tuple[Table[Any, Any], ...]:
+    """Return all tables in the order of a snapshot, including the empty ones that it omits."""
+    return machine._tables()
+
+
 def check_indexes(machine: Machine) -> None:
     """Check that every index matches the tables."""
     copy = copy_of(machine)
@@ -62,7 +76,7 @@ def check_indexes(machine: Machine) -> None:
     deadlines = machine._deadlines
     found = {id(entry) for entry in deadlines.heap + deadlines._former}
     assert all(id(entry) in found for entry in deadlines.armed.values())
-    for table in machine._tables():
+    for table in tables_of(machine):
         assert None not in table.rows.values()
         if table.order is not None:
             assert list(table.order.after(None)) == sorted(table.rows)

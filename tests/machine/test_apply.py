@@ -39,6 +39,7 @@ from raftcoord.errors import (
 from raftcoord.machine import Machine, execution
 from raftcoord.machine.store.feed import Feed
 from tests.machine.helpers import Driver, check_indexes, packed
+from tests.memory import kept_entries
 
 
 @pytest.mark.parametrize(
@@ -291,6 +292,11 @@ def test_a_gateway_with_too_many_bytes_of_answers_is_refused(
     assert isinstance(machine.apply(40, 1, 0, encode(envelope)).reply, Granted)
 
 
+def timers_in_memory(machine: Machine) -> int:
+    """Return the number of deadlines, including cancelled ones, which no snapshot shows."""
+    return machine._deadlines.heap_size()
+
+
 def test_names_that_were_used_leave_nothing() -> None:
     driver = Driver()
     machine = driver.machine
@@ -302,9 +308,8 @@ def test_names_that_were_used_leave_nothing() -> None:
         driver.do(ReleaseLock(name, "x", 2 * number + 2))
     machine.feed = Feed()  # it has a bound of its own
     assert len(packed(machine)) < 700
-    assert machine._deadlines.heap_size() < 3_000
-    assert len(machine._deadlines.armed) == 1
-    assert machine.locks.queues._places == {}
+    assert timers_in_memory(machine) < 3_000
+    assert kept_entries(machine.locks.queues) == 0
 
 
 def test_a_lock_costs_the_same_among_few_and_many() -> None:

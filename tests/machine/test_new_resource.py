@@ -30,7 +30,7 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
-from tests.machine.helpers import packed
+from tests.machine.helpers import packed, tables_of
 
 TTL = 5_000
 
@@ -201,4 +201,4 @@ def test_released_tables_keep_their_order_in_snapshots() -> None:
         "identities",
         "credentials",
     ]
-    assert [table.name for table in Machine()._tables() if table.name in released] == released
+    assert [table.name for table in tables_of(Machine()) if table.name in released] == released

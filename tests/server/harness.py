@@ -101,6 +101,11 @@ class Harness(InMemoryServer):
         return self.http_server.app._active
 
     @property
+    def pending_reads(self) -> int:
+        """Number of linearizable reads that count against the node's limit."""
+        return self.gateway.reads._in_flight
+
+    @property
     def lingering_acquires(self) -> int:
         """Number of acquires that outlive their connection, because the client may retry."""
         return len(self.gateway.acquires._lingering)

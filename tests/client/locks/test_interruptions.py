@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import sys
 from collections.abc import Callable, Iterator
@@ -207,6 +206,7 @@ def test_an_interrupted_inner_block_keeps_the_outer_hold(
     assert "an exception interrupted its acquire or its release" in caplog.text
 
 
+@pytest.mark.timeout(30)  # a client with a loop but no thread hangs
 def test_an_interrupted_first_use_leaves_the_client_usable(
     cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -218,4 +218,4 @@ def test_an_interrupted_first_use_leaves_the_client_usable(
         monkeypatch.setattr("threading.Thread.start", interrupted)
         with pytest.raises(TimeLimit):
             client.lock("a").acquire()
-        assert client._core.background.submit(asyncio.sleep(0, "done")).result(20) == "done"
+        assert client.lock("a").acquire().release()

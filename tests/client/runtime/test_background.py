@@ -95,19 +95,20 @@ def test_stop_cancels_tasks_created_during_shutdown(background: Background) -> N
     """A request that fails with its connection may continue in a new task."""
 
     async def follow() -> None:
+        threads.append(threading.current_thread())
         try:
             await asyncio.sleep(TIMEOUT)
         finally:
             later.append(asyncio.get_running_loop().create_task(asyncio.sleep(TIMEOUT)))
 
+    threads: list[threading.Thread] = []
     later: list[asyncio.Task[None]] = []
     done = background.submit(follow())
     background.run(_one())
     background.stop()
     with pytest.raises(Misused, match="closed during the call"):
         done.result(TIMEOUT)
-    assert background._thread is not None
-    background._thread.join(TIMEOUT)
+    threads[0].join(TIMEOUT)
     assert later[0].cancelled()
 
 

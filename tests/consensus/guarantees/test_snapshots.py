@@ -54,10 +54,10 @@ def test_a_follower_commits_nothing_during_a_transfer() -> None:
     world.propose("B", "after")
     for _ in range(30):
         world.tick("B", dt=0.06)
-        if world.deliver("B", "A", 1) and world["A"].snapshotter._receiver._marker is not None:
+        if world.deliver("B", "A", 1) and world.received("A"):
             break
         world.deliver("A", "B")
-    assert world["A"].snapshotter._receiver._marker is not None, "a transfer is under way"
+    assert world.received("A"), "a transfer is under way"
     for _ in range(3):  # heartbeats during the transfer
         world.tick("B", dt=0.06)
         beats = [m for m in world.in_flight("B", "A") if not isinstance(m, msg.SnapshotChunk)]

@@ -311,6 +311,15 @@ class World:
         """Return the payloads that a member has applied."""
         return [payload.decode() for payload in self.members[name].machine.seen]
 
+    def received(self, name: str) -> int:
+        """Return the bytes that a member has of a snapshot in transfer; 0 if there is none."""
+        receiver = self[name].snapshotter._receiver
+        return 0 if receiver._marker is None else receiver._expected
+
+    def is_installing(self, name: str) -> bool:
+        """Return whether a member is loading a snapshot that it has received."""
+        return self[name].snapshotter._installation is not None
+
     def terms(self, name: str) -> list[tuple[int, int]]:
         """Return (index, term) for each entry in a member's log."""
         return [(index, term) for _, index, term in self[name].core.log[:]]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcoord.consensus.raft import snapshotter
+from raftcoord.consensus.raft import snapshot_transfer, snapshotter
 from raftcoord.consensus.raft.core import FOLLOWER
 from tests.consensus.harness.lockstep import World
 from tests.consensus.raft.test_snapshots import VALUES, arrives, behind, until_chunks
@@ -18,12 +18,12 @@ def begun(*, steps: int = 5) -> World:
     """Return a cluster in which C has received the snapshot and partly loaded it."""
     world = behind()
     for _ in range(200):
-        if world["C"].snapshotter._installation is not None:
+        if world.is_installing("C"):
             break
         world.pump(rounds=1)
     for _ in range(steps):
         world.tick("C")
-    assert world["C"].snapshotter._installation is not None
+    assert world.is_installing("C")
     assert world["C"].core.counters["installs"] == 0
     return world
 
@@ -31,7 +31,7 @@ def begun(*, steps: int = 5) -> World:
 def test_the_former_state_stays_until_the_new_one_is_whole() -> None:
     world = begun()
     turns = 0
-    while world["C"].snapshotter._installation is not None:
+    while world.is_installing("C"):
         assert world.seen("C") == []
         assert world["C"].core.applied < world["A"].core.log.snapshot.index
         world.tick("C")
@@ -65,7 +65,8 @@ def test_killed_meanwhile_it_is_sent_the_snapshot_again(steps: int, power: bool)
     arrives(world)
 
 
-def test_the_file_comes_again_after_a_lost_connection() -> None:
+def test_the_file_comes_again_after_a_lost_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_transfer, "CHUNK", 64)
     world = begun()
     world.connect("A", "C")
     until_chunks(world, 3)
@@ -78,6 +79,6 @@ def test_entries_that_come_from_another_leader_are_enough() -> None:
     world.kill("A")
     world.elect("B")
     world.pump("BC", rounds=6)
-    assert world["C"].snapshotter._installation is None
+    assert not world.is_installing("C")
     assert world["C"].core.counters["installs"] == 0
     assert world.seen("C") == VALUES

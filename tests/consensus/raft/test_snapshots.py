@@ -45,7 +45,7 @@ def chunks(world: World) -> list[msg.SnapshotChunk]:
 def until_chunks(world: World, count: int) -> None:
     """Deliver messages one by one until C has `count` chunks."""
     for _ in range(200):
-        if world["C"].snapshotter._receiver._expected >= count * 64:
+        if world.received("C") >= count * 64:
             return
         world.tick("A", dt=0.01)
         world.deliver("A", "C", 1)
@@ -121,11 +121,11 @@ def test_an_older_leaders_chunk_is_refused() -> None:
     old = chunks(world)
     assert old
     world["C"].elections.follow(world["A"].core.term + 1, None)  # as if B had campaigned
-    expected = world["C"].snapshotter._receiver._expected
+    expected = world.received("C")
     assert old[0].offset == expected
     for chunk in old:
         world.inject("A", "C", chunk)
-    assert world["C"].snapshotter._receiver._expected == expected
+    assert world.received("C") == expected
     assert world["C"].core.leader is None
 
 

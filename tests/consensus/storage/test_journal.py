@@ -215,6 +215,15 @@ def test_sync_markers_enclose_guarded_records() -> None:
     ]
 
 
+def batch_at(offset: int) -> tuple[int, bytes, int]:
+    """Append two records at an offset too large to fill; return their start, bytes and end."""
+    journal = new_world().journal
+    journal._offset, journal._limit = offset, 4 * offset
+    journal.add(b"x", 1, 0)
+    journal._append(Kind.COMMIT, records.number(2**40))
+    return journal._batch.offset, b"".join(journal._chunks), journal._offset
+
+
 def test_a_record_beyond_four_gib() -> None:
     """Offsets and indices are 64 bits wide."""
     start = records.seed("c", "n", 2**40)
@@ -223,13 +232,8 @@ def test_a_record_beyond_four_gib() -> None:
     assert records.encode(Kind.ENTRY, payload, near, start) != records.encode(
         Kind.ENTRY, payload, far, start
     )
-    journal = new_world().journal
-    journal._offset, journal._limit = far, 2**34
-    journal.add(b"x", 1, 0)
-    journal._append(Kind.COMMIT, records.number(2**40))
-    assert journal._batch.offset == far
-    chunks = b"".join(journal._chunks)
-    assert len(chunks) == journal._offset - far
+    begin, data, end = batch_at(far)
+    assert (begin, end) == (far, far + len(data))
 
 
 def test_large_numbers_survive() -> None:

@@ -223,7 +223,7 @@ def test_a_damaged_guarded_record_is_fatal_even_at_the_end(what: Callable[[World
 def test_a_flipped_bit_in_an_older_file_refuses() -> None:
     steps = [("add", 3, 50), ("vote",), ("sync",), ("add", 1, 4000), ("sync",)]
     world = new_world(*steps)
-    assert world.journal._segment.number == 2
+    assert len(world.disk.content(file(2)).rstrip(b"\0")) > 4000, "the last entry is in file 2"
     data = world.disk.content(file(1))
     end = len(data.rstrip(b"\0"))
     for at in range(end):

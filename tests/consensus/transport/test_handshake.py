@@ -1,5 +1,6 @@
 """The handshake without sockets: authentication, rejections and information leaks."""
 
+import hmac
 from itertools import count
 
 import pytest
@@ -194,9 +195,14 @@ def test_an_acceptor_refuses_a_reflection():
 def test_a_proof_is_bound_to_its_role():
     """Same bytes on both sides; only the role's name differs."""
     caller, called = dialer(), acceptor()
-    challenge = give(called, caller.open())
-    caller.receive(challenge)
-    assert reason(called, called._proof(b"acceptor")) == "secret"
+    hello = caller.open()
+    challenge = give(called, hello)
+
+    def proof(role: bytes) -> bytes:
+        return hmac.digest(SECRET, role + hello + challenge, "sha256")
+
+    assert give(caller, challenge) == proof(b"dialer")
+    assert reason(called, proof(b"acceptor")) == "secret"
 
 
 def test_a_relayed_handshake_is_refused():

@@ -14,6 +14,7 @@ from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.testing import MemoryCluster
+from tests.client.harness import listed_transactions
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.participants import apply, effects, serving
 from tests.contrib.servers import Server
@@ -79,7 +80,7 @@ def test_a_message_waits_for_the_standby(
         db.commit()
         with pytest.raises(NotReplicated):
             postgres.recover(raftcoord_client, db)
-    assert raftcoord_client._core.request("GET", "/v1/transactions").value["transactions"] == []
+    assert listed_transactions(raftcoord_client) == []
 
 
 @pytest.mark.slow

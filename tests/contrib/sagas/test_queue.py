@@ -15,6 +15,7 @@ from raftcoord.contrib.postgres import queue, relay
 from raftcoord.errors import LimitReached, UpgradeUnfinished
 from raftcoord.machine.budget import Budget
 from raftcoord.testing import MemoryCluster
+from tests.client.harness import listed_transactions
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.participants import serving
 from tests.contrib.servers import Server
@@ -221,7 +222,7 @@ def test_a_saga_never_runs_twice(
     server.do("update raftcoord.queue set began = began - %s * interval '1 second'", pause)
     assert outcomes(client, db) == [outcome]
     wait_for(lambda: receiver.seen == [1], "one run")
-    listed = client._core.request("GET", "/v1/transactions").value["transactions"]
+    listed = listed_transactions(client)
     assert [one["id"] for one in listed if one["id"] != 1] == []
 
 

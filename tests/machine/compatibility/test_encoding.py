@@ -206,8 +206,13 @@ def test_every_command_and_reply_is_decodable_and_exported() -> None:
         assert not kind.__subclasses__(), "only direct subclasses are decoded"
 
 
+def handled_commands() -> set[type]:
+    """Return the commands that the state machine can apply."""
+    return set(Machine()._handlers)
+
+
 def test_every_command_has_a_handler() -> None:
-    assert set(Machine()._handlers) == set(get_args(AnyCommand))
+    assert handled_commands() == set(get_args(AnyCommand))
 
 
 def test_every_command_declares_its_permissions() -> None:

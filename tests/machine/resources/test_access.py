@@ -84,7 +84,7 @@ def test_revocation_scan_is_spread_over_entries(
     for _ in range(100):
         do(AdvanceClock(1), "")
     assert not machine.locks.queues.waiters.rows
-    assert not [key for key in machine._deadlines.armed if key[0] == "rights"]
+    assert machine.next_deadline() > machine.clock + 1_000, "the scan has ended"
 
 
 WORDS = st.text("ab/", max_size=4)

@@ -372,21 +372,31 @@ def test_ring_points_are_limited() -> None:
     assert bounds.MEMBERS * 128 <= bounds.RING_POINTS < 11 * 12_800
 
 
+def cached_rings(machine: Machine) -> dict[str, int]:
+    """Return the bytes of each ring's cached points, least recently used first.
+
+    Also check that the cache counts exactly these, and has freed the points of evicted rings.
+    """
+    cache = machine.rings._points
+    sizes, evicted = {name: entry.size for name, entry in cache._cached.items()}, cache._evicted
+    assert (cache.size, evicted) == (sum(sizes.values()), [])
+    return sizes
+
+
 def test_the_points_kept_for_all_rings_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     one = 128 * (ring_points.POINT_BYTES + len("m")) + ring_points.RING_BYTES
     monkeypatch.setattr(ring_points, "CACHE_BYTES", 3 * one)
     machine = Machine()
     apply(machine, *[JoinRing(f"r{number}", "m") for number in range(10)])
-    kept = machine.rings._points
     for number in [*range(10), 0, 9, 5, 0]:
         assert list(machine.rings.lookup(f"r{number}", ("key",))[0].members) == ["m"]
-        assert kept.size == len(kept._cached) * one <= 3 * one
-    assert list(kept._cached) == ["r9", "r5", "r0"]
+        assert list(cached_rings(machine).values()) in ([one], [one] * 2, [one] * 3)
+    assert list(cached_rings(machine)) == ["r9", "r5", "r0"]
     apply(machine, JoinRing("big", "m", 100.0))
     assert list(machine.rings.lookup("big", ("key",))[0].members) == ["m"]
-    assert list(kept._cached) == ["big"]  # one ring is kept, whatever its size
+    assert list(cached_rings(machine)) == ["big"]  # one ring is kept, whatever its size
     apply(machine, DeleteRing("big"))
-    assert (kept.size, kept._cached, kept._evicted) == (0, {}, [])
+    assert cached_rings(machine) == {}
 
 
 def test_lookup_size_is_limited() -> None:

@@ -28,6 +28,7 @@ from raftcoord.machine import Machine
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.queue import Waiter
 from raftcoord.machine.sessions import Sessions
+from tests.machine.helpers import tables_of
 
 HOUR = 3_600_000
 
@@ -203,4 +204,4 @@ def test_a_million_names_leave_nothing() -> None:
     gc.collect()
     assert len(b"".join(caller.machine.pack())) < size * 1.1
     assert sys.getallocatedblocks() < blocks + 10_000
-    assert all(sys.getsizeof(table.rows) < 1 << 20 for table in caller.machine._tables())
+    assert all(sys.getsizeof(table.rows) < 1 << 20 for table in tables_of(caller.machine))

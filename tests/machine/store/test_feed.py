@@ -12,6 +12,7 @@ from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import SHOWN, LockReleased, RequestId, WaitEnded
 from raftcoord.machine.store.feed import DROPPED_AT_ONCE, READ_AT_ONCE, Feed
 from tests.machine.logs import make
+from tests.memory import kept_bytes, kept_entries
 
 MACHINE = Path(raftcoord.machine.__file__).parent
 
@@ -60,7 +61,7 @@ def test_compaction_drops_oldest_events_and_records_the_revision(
         feed.add(revision, (released(revision),))
         assert len(feed) == min(revision, 1_000)
         assert feed.forgotten == max(revision - 1_000, 0)
-        assert len(feed._events) <= 1_000 + DROPPED_AT_ONCE
+        assert kept_entries(feed) <= 1_000 + DROPPED_AT_ONCE
     assert feed.knows(feed.forgotten)
     assert not feed.knows(feed.forgotten - 1)
     assert revisions(feed, feed.forgotten) == list(range(feed.forgotten + 1, revision + 1))
@@ -80,7 +81,7 @@ def test_bytes_are_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
     feed = Feed()
     for revision in range(1, 2_001):
         feed.add(revision, (released(revision, "w" * 1_000),))
-    assert 0 < sum(map(len, feed._events)) <= 100_000
+    assert 0 < kept_bytes(feed) <= 100_000
     assert revisions(feed, feed.forgotten) == list(range(feed.forgotten + 1, 2_001))
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from raftcoord.errors import OutcomeLost, RaftcoordError
 from raftcoord.machine import Machine
 from raftcoord.machine.fork import LEAP, Successor
-from tests.machine.helpers import check_indexes, packed
+from tests.machine.helpers import check_indexes, counters_of, packed
 from tests.machine.logs import LogMaker
 
 
@@ -43,13 +43,13 @@ def test_fork_of_a_random_state(random: Random, length: int) -> None:
     for table in (new.sessions.table, new.locks.table, new.locks.grants.table, new.keys.table):
         assert not len(table)
     for name in ("session", "token", "transaction"):
-        assert new._store.counters[name] == old._store.counters.get(name, 0) + LEAP
+        assert counters_of(new)[name] == counters_of(old).get(name, 0) + LEAP
     for name, ring in old.rings.table.rows.items():
         stay = [it.id for it in old.rings.get(name).members if it.session is None]
         view = new.rings.get(name)
         assert [it.id for it in view.members] == stay
         assert view.version == ring.version + LEAP
-    for number in range(1, old._store.counters.get("transaction", 0) + 2):
+    for number in range(1, counters_of(old).get("transaction", 0) + 2):
         before, now = decision(old, number), decision(new, number)
         assert now == before or (now == "lost" and before in (None, "forgotten", "unknown"))
         assert now is not None
@@ -71,14 +71,14 @@ def test_fork_with_uncommitted_entries(random: Random, length: int) -> None:
     run_random(random, 30, whole)
     new = successor_of(whole, certain=certain)
     check_indexes(new)
-    for number in range(1, whole._store.counters.get("transaction", 0) + 2):
+    for number in range(1, counters_of(whole).get("transaction", 0) + 2):
         before, now = decision(certain, number), decision(new, number)
         forgotten = now == "forgotten" and before in ("commit", "abort")  # the clock advanced
         lost = now == "lost" and before in (None, "forgotten", "unknown")
         assert now == before or forgotten or lost
     other = successor_of(whole)
     for name in ("session", "token", "transaction", "ring"):
-        assert new._store.counters[name] == other._store.counters[name]
+        assert counters_of(new)[name] == counters_of(other)[name]
     for table in ("rings", "once", "elections", "access"):
         mine, theirs = getattr(new, table), getattr(other, table)
         rows = (it.credentials if table == "access" else it.table for it in (mine, theirs))
@@ -121,5 +121,5 @@ def test_second_fork_of_one_backup() -> None:
     assert (begun.applied, begun.clock) == (third.applied, third.clock)
     assert third.applied > second.applied
     for name in ("session", "token", "transaction"):
-        assert third._store.counters[name] > second._store.counters[name]
+        assert counters_of(third)[name] > counters_of(second)[name]
     assert [lost.cluster for lost in third.transactions.ancestors] == ["first", "second"]

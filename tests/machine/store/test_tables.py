@@ -19,6 +19,13 @@ class Item(Record, frozen=True):
     value: int
 
 
+def chunk_sizes(keys: SortedKeys[int]) -> list[int]:
+    """Return the size of each chunk, after checking the index that a search uses to find it."""
+    chunks, index = keys._chunks, keys._lasts
+    assert index == [chunk[-1] for chunk in chunks if chunk]
+    return [len(chunk) for chunk in chunks]
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "CHUNK", 8)
@@ -35,8 +42,7 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
             assert list(keys.after(None)) == sorted(reference)
             assert list(keys.after(key)) == sorted(item for item in reference if item > key)
             assert len(keys) == len(reference)
-            assert all(keys._chunks)
-            assert keys._lasts == [chunk[-1] for chunk in keys._chunks]
+            assert 0 not in chunk_sizes(keys)
     assert list(SortedKeys(reference).after(None)) == sorted(reference)
 
 
@@ -51,8 +57,7 @@ def test_sorted_keys_are_filled_by_steps(count: int, monkeypatch: pytest.MonkeyP
         sizes = [len(keys) for _ in keys.fill(shuffled)] + [len(keys)]
         assert max(after - before for before, after in pairwise([0, *sizes])) <= 4 * 16
         assert list(keys.after(None)) == wanted
-        assert [len(chunk) for chunk in keys._chunks if len(chunk) > 8] == []
-        assert keys._lasts == [chunk[-1] for chunk in keys._chunks]
+        assert max(chunk_sizes(keys), default=0) <= 8
 
 
 def drained(deadlines: Deadlines, store: Store) -> list[tuple[int, int]]:

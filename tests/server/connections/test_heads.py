@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from raftcoord.server.connections import heads
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, Head, HeadReader
+from tests.memory import kept_bytes
 from tests.server.connections.test_parsers_agree import (
     ACQUIRE,
     LINES,
@@ -295,4 +296,4 @@ def test_an_endless_head_is_not_buffered() -> None:
     for _ in range(20):
         tracker.feed(b"X: " + b"x" * 1_000 + b"\r\n")
     assert tracker.lost
-    assert tracker._partial_head == b""
+    assert kept_bytes(tracker) == 0

@@ -27,7 +27,7 @@ async def test_reads_of_one_turn_share_a_barrier() -> None:
         assert b'"owner":"other"' in wire.written
     assert server.node.barriers == 1
     assert handled(server) == 50
-    assert server.gateway.reads._in_flight == 0
+    assert server.pending_reads == 0
 
 
 @in_loop
@@ -53,7 +53,7 @@ async def test_a_read_with_a_stuck_barrier_times_out(
     await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 503 ")
     assert b"no-leader" in wire.written
-    assert server.gateway.reads._in_flight == 0
+    assert server.pending_reads == 0
 
 
 @in_loop

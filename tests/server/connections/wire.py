@@ -139,7 +139,7 @@ async def run_scenario(
     after = server.node.entries[len(entries) :]
     server.gateway.abort()
     await run_until_idle(server, wire)
-    assert manager.app._active == 0
+    assert server.active_requests == 0
     return Record(
         responses=_DATE.sub(b"\r\nDate: now\r\n", bytes(wire.written)),
         writes=wire.writes,

@@ -1,6 +1,7 @@
 """Commands without an outcome time out, driven by one shared timer."""
 
 import asyncio
+import gc
 from typing import Any
 
 import pytest
@@ -75,21 +76,25 @@ async def test_a_command_submitted_from_a_timeout_also_times_out() -> None:
 @in_loop
 async def test_commands_share_one_timer_and_leak_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     pending, loop = silent(), asyncio.get_running_loop()
-    armed: list[float] = []
+    armed: list[asyncio.TimerHandle] = []
     call_at = loop.call_at
 
     def counted(when: float, *rest: Any, **more: Any) -> asyncio.TimerHandle:
-        armed.append(when)
-        return call_at(when, *rest, **more)
+        armed.append(call_at(when, *rest, **more))
+        return armed[-1]
+
+    def commands_in_memory() -> int:
+        gc.collect()
+        return sum(type(item) is type(kept) for item in gc.get_objects())
 
     monkeypatch.setattr(loop, "call_at", counted)
     kept = pending.prepare(COMMAND, lambda outcome: None, 5.0)
+    before = commands_in_memory()
     for _ in range(1_000):
         pending.end(pending.prepare(COMMAND, lambda outcome: None, 5.0), OutcomeUnknown("done"))
     assert len(armed) == 1
     pending.end(kept, OutcomeUnknown("done"))
     pending.prepare(COMMAND, lambda outcome: None, 5.0)
-    (lane,) = pending._deadlines._lanes.values()
-    assert len(lane) == 1
+    assert commands_in_memory() == before + 1
     pending.close(OutcomeUnknown("closed"))
-    assert pending._deadlines._timer is None
+    assert all(timer.cancelled() for timer in armed)

@@ -21,6 +21,7 @@ from raftcoord.server.handling.auth import is_read
 from raftcoord.server.operations import audit_file
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
+from tests.memory import kept_bytes
 from tests.server.handling.test_access import (
     OPEN,
     QUERIES,
@@ -264,7 +265,7 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     for _ in range(2_000):  # a pipe buffers 64 KiB
         file.add(line)
     assert file.dropped > 1_800
-    assert sum(map(len, file._lines)) <= 10_000
+    assert kept_bytes(file) <= 10_000
     seen = b""
 
     def read() -> bool:
@@ -273,11 +274,14 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
             seen += os.read(pipe, 1 << 20)
         except BlockingIOError:
             file.add(b'"more"')
-        return b"dropped" in seen and file._reported == file.dropped
+        return reported() >= file.dropped
+
+    def reported() -> int:
+        *lines, _ = seen.split(b"\n")
+        return sum(json.loads(text)["dropped"] for text in lines if b"dropped" in text)
 
     until(read)
-    notices = [json.loads(text) for text in seen.splitlines() if b"dropped" in text]
-    assert sum(one["dropped"] for one in notices) == file.dropped
+    assert reported() == file.dropped
     file.close()
     os.close(pipe)
 

@@ -20,6 +20,7 @@ from raftcoord.server.config.config import HealthConfig
 from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.gateway.gateway import TransactionAges
 from raftcoord.server.operations.backlog import LISTED_HANDOFFS
+from tests.memory import kept_entries
 from tests.server.harness import Harness, in_loop, raise_level, served
 from tests.server.operations.stuck_sagas import ERROR, OPEN, UNDOING, apply, stuck_sagas
 from tests.server.operations.test_members import member, status
@@ -97,7 +98,7 @@ async def test_later_changes_do_not_reset_the_age_of_a_handoff(monkeypatch) -> N
             await server.put(f"/v1/rings/other/members/m{number}", {})
         await join(server, "jobs", "c")
         assert await metric(server, "handoff_age_seconds") == 20
-        assert len(server.gateway.handoff_ages._times) <= 6
+        assert kept_entries(server.gateway.handoff_ages) <= 6
 
 
 @in_loop

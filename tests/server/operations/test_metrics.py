@@ -11,11 +11,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftcoord.commands import BeginTransaction
-from raftcoord.machine.machine import Machine
-from raftcoord.machine.transactions.records import new_transaction
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from raftcoord.server.operations import backlog, metrics
+from tests.machine.helpers import Driver
+from tests.memory import kept_entries
 from tests.server.harness import Harness, in_loop, served, until
 from tests.server.operations.stuck_sagas import UNDOING, stuck_sagas
 
@@ -174,13 +174,15 @@ async def test_stuck_sagas_are_counted_in_steps(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_ages_of_finished_transactions_are_discarded() -> None:
-    machine = Machine()
-    machine.transactions.table.rows[7] = new_transaction(BeginTransaction(("db",), 900), 0)
-    ages = TransactionAges(machine, lambda: 5.0)
+    driver, now = Driver(), 0.0
+    driver.do(BeginTransaction(("db",), 900_000))
+    ages = TransactionAges(driver.machine, lambda: now)
+    now = 5.0
     for number in range(3 * AGES_SLACK):
         ages.record(str(number))
-    assert len(ages._since) <= AGES_SLACK + 1
-    assert 7 in ages._since
+    now = 7.0
+    assert kept_entries(ages) <= AGES_SLACK + 1
+    assert ages.longest("open") == 2.0
 
 
 @in_loop

@@ -9,6 +9,7 @@ from raftcoord.errors import RateLimited
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations import quotas
 from raftcoord.server.operations.quotas import Quotas, is_vital, network
+from tests.memory import kept_entries
 from tests.server.connections.test_stream import streaming
 from tests.server.handling.test_access import ApiClient, identity, locked_down
 from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
@@ -243,7 +244,7 @@ async def test_connections_per_address_are_limited() -> None:
         for one in (again, *kept):
             one.close()
         await until(lambda: server.open_connections == 0)
-        assert not server.http_server._by_network
+        await until(lambda: kept_entries(server.http_server) == 0)
 
 
 @pytest.mark.parametrize("before", [b"", b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"])

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 
+from tests.memory import kept_entries
 from tests.server.harness import Harness, in_loop, served, until
 
 
@@ -68,7 +69,7 @@ async def test_a_decision_is_waited_for() -> None:
         reply = await waiting
         assert reply.json()["decision"] == "commit"
         assert reply.headers["raftcoord-revision"] == "2"
-        assert not server.gateway.decisions._waits
+        assert kept_entries(server.gateway.decisions) == 0
 
 
 @in_loop
@@ -87,7 +88,7 @@ async def test_a_wait_for_a_decision_ends_without_one() -> None:
         number = await begin(server)
         reply = await server.get(f"/v1/transactions/{number}?wait=0.02")
         assert (reply.status, reply.json()["state"]) == (200, "open")
-        assert not server.gateway.decisions._waits
+        assert kept_entries(server.gateway.decisions) == 0
 
 
 @in_loop

@@ -13,6 +13,7 @@ from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
 from raftcoord.server.gateway import read_batcher, watches
 from raftcoord.server.routes import watch
 from raftcoord.server.routes.declare import LISTS
+from tests.memory import kept_entries
 from tests.server.harness import TIMEOUT, Connection, Harness, in_loop, served, until
 
 
@@ -307,22 +308,26 @@ async def test_bad_input(query: str, field: str) -> None:
         )
 
 
+def index_size(registry: watches.Watches) -> tuple[int, int]:
+    """Return the number of awaited prefixes, and of the lookups that each event costs."""
+    return len(registry._waiting), len(registry._lengths)
+
+
 @in_loop
 async def test_idle_watches_share_an_index_and_leak_nothing() -> None:
     machine = Machine()
     registry = watches.Watches(machine)
     subscriptions = [registry.open(f"locks/{number:03}", 0) for number in range(500)]
     tasks = [asyncio.create_task(subscription.next(TIMEOUT)) for subscription in subscriptions]
-    await until(lambda: len(registry._waiting) == 500)
-    assert len(registry._lengths) == 1
+    await until(lambda: index_size(registry) == (500, 1))
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert not registry._waiting
+    assert index_size(registry) == (0, 1)
     for subscription in subscriptions:
         subscription.close()
     assert not len(registry)
-    assert not registry._lengths
+    assert kept_entries(registry) == 0
 
 
 @in_loop

@@ -159,6 +159,11 @@ class Leader:
         self.gateway.on_applied(index, applied)
         self.notifier.applied(applied.events)
 
+    @property
+    def scheduled_attempts(self) -> int:
+        """Number of attempts that the notifier keeps in memory, including obsolete ones."""
+        return max(len(self.notifier._plans), len(self.notifier._due))
+
     async def submit(self, command: AnyCommand) -> Any:
         """Execute a command and return its reply."""
         return (await self.gateway.submit(command)).reply

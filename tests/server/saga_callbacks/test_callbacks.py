@@ -50,7 +50,7 @@ async def test_a_2xx_response_acknowledges_the_decision() -> None:
         (0.0, "http://r/b", {**message, "participant": "b"}),
     ]
     assert leader.machine.transactions.get(number).state == "finished"
-    assert not leader.notifier._plans
+    assert leader.scheduled_attempts == 0
 
 
 @in_skipped_time
@@ -190,7 +190,7 @@ async def test_an_acknowledgement_through_the_api_stops_retries() -> None:
     await leader.submit(AcknowledgeTransaction(number, "a"))
     await asyncio.sleep(100)
     assert len(leader.sender.received) == 1
-    assert not leader.notifier._plans
+    assert leader.scheduled_attempts == 0
 
 
 @in_skipped_time

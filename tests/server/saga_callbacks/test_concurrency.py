@@ -12,6 +12,7 @@ from raftcoord.server.process import callback_concurrency
 from raftcoord.server.saga_callbacks import limits
 from raftcoord.server.saga_callbacks.limits import Health, RequestSlots, Ticket
 from raftcoord.server.saga_callbacks.sender import HttpResponse
+from tests.memory import kept_entries
 from tests.server.saga_callbacks.leader import Handler, SagaLeader, in_skipped_time
 
 HEALTHY = Health(overloaded=False, latency=0.1, timeout=10)
@@ -143,7 +144,7 @@ async def test_every_queued_request_starts_within_the_limits() -> None:
         del running[ticket := next(iter(running))]
         slots.release(ticket, HEALTHY._replace(overloaded=count % 30 == 0))
         await asyncio.sleep(0)
-    assert (running, slots._groups) == ({}, {})
+    assert (running, kept_entries(slots)) == ({}, 0)
 
 
 @pytest.mark.parametrize(

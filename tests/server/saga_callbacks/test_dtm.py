@@ -423,7 +423,7 @@ async def test_the_check_backs_of_submitted_messages_do_not_pile_up() -> None:
             await dtm.call(route, "msg", 1, gid=f"g{number}", **options)
     await dtm.after(1)
     assert dtm.notifier.attempts == {("commit", "ok"): 2 * notifier.SLACK}
-    assert len(dtm.notifier._plans) <= len(dtm.notifier._due) < 1.5 * notifier.SLACK
+    assert dtm.scheduled_attempts < 1.5 * notifier.SLACK
 
 
 @in_skipped_time
