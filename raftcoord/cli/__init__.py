@@ -4,9 +4,11 @@
 has the shared options, output and error handling.
 """
 
+import gc
 import os
 import sys
 from importlib import import_module
+from types import ModuleType
 from typing import Any
 
 import click
@@ -54,6 +56,21 @@ def open_standard_streams() -> None:
         setattr(sys, name, os.fdopen(null, "w" if number else "r", encoding="utf-8"))
 
 
+def _load(module: str) -> ModuleType:
+    """Import a module, and exclude the objects of its first import from garbage collection.
+
+    They live until the process exits, so the passes during the import and at exit free nothing.
+    """
+    if module in sys.modules or not gc.isenabled():
+        return import_module(module)
+    gc.disable()
+    try:
+        return import_module(module)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 class Commands(click.Group):
     """Root command group. Exits with 64 on usage errors and, like a shell, 130 on Ctrl-C."""
 
@@ -61,7 +78,7 @@ class Commands(click.Group):
         """Import a command, or return None if there is none of this name."""
         if name not in COMMANDS:
             return None
-        command: click.Command = getattr(import_module(f"{__name__}.{COMMANDS[name][0]}"), name)
+        command: click.Command = getattr(_load(f"{__name__}.{COMMANDS[name][0]}"), name)
         return command
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
