@@ -9,6 +9,8 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import ssl
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -36,6 +38,22 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda *_: None)
+
+
+def _load_authorities_on_demand() -> None:
+    """Hide the system's CA bundle if its folder also has a file per CA, as on Debian.
+
+    Each node that a test starts would parse the whole bundle when it imports aiohttp. OpenSSL reads
+    the single files, named by a hash, only when a download needs them (openssl-rehash(1)).
+    """
+    paths = ssl.get_default_verify_paths()
+    if paths.cafile and paths.capath:
+        folder = Path(paths.capath).resolve()
+        if Path(paths.cafile).resolve().parent == folder and any(folder.glob("*.0")):
+            os.environ["SSL_CERT_FILE"] = os.devnull
+
+
+_load_authorities_on_demand()
 
 settings.register_profile(
     "search",
