@@ -10,7 +10,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-CHECKPOINT = 50
+CHECKPOINT = 20
 """Entries between two comparisons of the members' states."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 import shlex
@@ -18,10 +19,21 @@ from cluster.commands.up import PROGRAM
 from cluster.data.layout import free_port
 from cluster.environment import ROOT
 from cluster.harness.waiting import PATIENCE, wait_for
+from cluster.main import NODE_COMMANDS, main
 
 CALM = "[raft]\nelection_timeout = 2\n"
 """Prevents elections caused by other load on the machine."""
 FAKE_PROGRAM = shlex.join([sys.executable, "-I", str(Path(__file__).with_name("fake_node.py"))])
+SUPERVISOR_REQUESTS = {"status", "down", *NODE_COMMANDS}
+"""Commands that only send a request to the supervisor."""
+
+
+def run_in_process(*words: str) -> subprocess.CompletedProcess[str]:
+    """Run `python3 -m cluster WORDS` without the cost of a new process."""
+    output, errors = io.StringIO(), io.StringIO()
+    with contextlib.redirect_stdout(output), contextlib.redirect_stderr(errors):
+        code = main(list(words))
+    return subprocess.CompletedProcess(words, code, output.getvalue(), errors.getvalue())
 
 
 def processes_of(folder: Path) -> list[int]:
@@ -75,6 +87,7 @@ class LocalCluster:
         self.folder = folder / "cluster"
         self.port = free_port(3)
         self.screens: list[Screen] = []
+        self._fake = fake
         self.environment = dict(os.environ)
         # Buffer output as in a user's shell, so that a missing flush shows.
         self.environment.pop("PYTHONUNBUFFERED", None)
@@ -82,16 +95,24 @@ class LocalCluster:
             self.environment[PROGRAM] = FAKE_PROGRAM
 
     def run(self, *arguments: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
-        """Run a command and check its exit status, unless `code` is None."""
-        done = subprocess.run(
-            [sys.executable, "-m", "cluster", *arguments, "--data", str(self.folder)],
-            cwd=ROOT,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=2 * PATIENCE,
-        )
+        """Run a command and check its exit status, unless `code` is None.
+
+        Tests with fake nodes are about the commands, and run each as a process. Tests with real
+        nodes send their requests to the supervisor from this process.
+        """
+        words = (*arguments, "--data", str(self.folder))
+        if not self._fake and arguments[0] in SUPERVISOR_REQUESTS:
+            done = run_in_process(*words)
+        else:
+            done = subprocess.run(
+                [sys.executable, "-m", "cluster", *words],
+                cwd=ROOT,
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                timeout=2 * PATIENCE,
+            )
         assert "Traceback" not in done.stderr, done.stderr
         assert code is None or done.returncode == code, (done.stdout, done.stderr)
         return done
@@ -153,7 +174,7 @@ class LocalCluster:
                 screen.end()
             screen.process.kill()
         if self.folder.exists():
-            self.run("down", code=None)
+            run_in_process("down", "--data", str(self.folder))
         wait_for(lambda: self.processes() == [], "every process of the cluster to end")
 
 

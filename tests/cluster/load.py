@@ -6,6 +6,7 @@ import asyncio
 import http.client
 import itertools
 import json
+import math
 import threading
 import time
 from typing import Any
@@ -14,6 +15,11 @@ from cluster.harness.nodes import Nodes
 from cluster.harness.waiting import PATIENCE, wait_for
 from cluster.http import Reply, request
 from tests.cluster.harness import LocalCluster
+
+BURST = 0.3
+"""Seconds for which a load keeps its full rate after `Load.more`, when tests inject their fault."""
+IDLE_PAUSE = 0.04
+"""Seconds between a client's requests at other times. A full load slows down starting nodes."""
 
 _loads = itertools.count()
 
@@ -24,7 +30,7 @@ class Load:
     Args:
         meta: text to store with each lock.
         through: numbers of the nodes to send requests to.
-        pause: seconds between a client's requests, which leaves processor time to the nodes.
+        pause: fixed seconds between a client's requests; 0 for the full rate in bursts (`BURST`).
     """
 
     def __init__(
@@ -37,6 +43,7 @@ class Load:
     ) -> None:
         self.prefix = f"held-{next(_loads)}-"
         self._pause = pause
+        self._full_rate_until = 0.0
         self._meta = meta
         self.full = False
         self.granted: dict[str, int] = {}
@@ -59,7 +66,8 @@ class Load:
         body = json.dumps({"owner": f"caller-{caller}", "ttl": 3600, "meta": meta})
         connection: http.client.HTTPConnection | None = None
         for number in itertools.count():
-            if self._ended.wait(self._pause):
+            is_idle = time.monotonic() > self._full_rate_until
+            if self._ended.wait(self._pause or (IDLE_PAUSE if is_idle else 0.0)):
                 return
             name = f"{self.prefix}{caller}-{number}"
             try:
@@ -75,6 +83,7 @@ class Load:
                 read = json.loads(answer.read())
             except (OSError, http.client.HTTPException, ValueError):
                 connection = None  # the outcome is unknown
+                self._ended.wait(0.005)  # all nodes may be down
                 continue
             if answer.status == 200:
                 self.granted[name] = read["token"]
@@ -89,9 +98,11 @@ class Load:
                 connection = None
 
     def more(self, count: int = 50) -> None:
-        """Wait until that many more were granted."""
+        """Run at the full rate until that many more were granted."""
         target = len(self.granted) + count
+        self._full_rate_until = math.inf
         wait_for(lambda: len(self.granted) >= target, f"{count} more grants")
+        self._full_rate_until = time.monotonic() + BURST
 
     def longest_pause(self, since: float) -> float:
         """Return the longest time in seconds that a client had no grant, after `since`."""

@@ -22,8 +22,22 @@ TIMES = 8
 """Attempts to stay within PAUSE, because other load can stall the machine for longer."""
 
 
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    with real_cluster(tmp_path_factory.mktemp("members")) as made:
+        yield made
+
+
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+def cluster(shared_cluster: LocalCluster) -> LocalCluster:
+    """Return a healthy cluster, which the test must leave with three running voters."""
+    wait_until_healthy(shared_cluster)
+    return shared_cluster
+
+
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+    """Yield a cluster that may lose members."""
     with real_cluster(tmp_path) as made:
         yield made
 
@@ -42,6 +56,13 @@ def command(cluster: LocalCluster, number: int, *words: str, code: int = 0) -> s
 def shown(cluster: LocalCluster, number: int = 1, code: int = 0) -> dict[str, Any]:
     found: dict[str, Any] = json.loads(command(cluster, number, "show", "--json", code=code))
     return found
+
+
+def wait_until_healthy(cluster: LocalCluster) -> None:
+    """Wait until all nodes are ready and the leader reports no problem."""
+    wait_for(lambda: cluster.run("status", code=None).returncode == 0, "all nodes to be ready")
+    show = ["cluster", "show", "--nodes", address(cluster, 1)]
+    wait_for(lambda: CliRunner().invoke(main, show).exit_code == 0, "no problems")
 
 
 def roles(cluster: LocalCluster) -> list[int]:
@@ -75,14 +96,15 @@ def test_a_follower_is_taken_out_and_comes_back(cluster: LocalCluster) -> None:
     assert found["problems"] == []
     cluster.run("stop", str(out))
     assert "is a voter again" in cluster.run("rejoin", str(out)).stdout
-    wait_for(lambda: shown(cluster, code=0)["problems"] == [], "all to be well")
+    wait_until_healthy(cluster)
     members = {member["id"]: member["voter"] for member in shown(cluster)["members"]}
     assert members == {"n1": True, "n2": True, "n3": True}
     load.more()
     judged(cluster, load)
 
 
-def test_a_member_without_which_nothing_could_be_decided_stays(cluster: LocalCluster) -> None:
+def test_a_member_without_which_nothing_could_be_decided_stays(own_cluster: LocalCluster) -> None:
+    cluster = own_cluster
     leader, gone, other = roles(cluster)
     cluster.run("stop", str(gone))
     wait_for(lambda: shown(cluster, leader, code=1)["problems"], "it to be missed")
@@ -93,7 +115,8 @@ def test_a_member_without_which_nothing_could_be_decided_stays(cluster: LocalClu
     assert len(shown(cluster, other)["members"]) == 2
 
 
-def test_a_leader_is_taken_out_under_load(cluster: LocalCluster) -> None:
+def test_a_leader_is_taken_out_under_load(own_cluster: LocalCluster) -> None:
+    cluster = own_cluster
     pauses: list[float] = []
     while not pauses or min(pauses) > PAUSE:
         assert len(pauses) < TIMES, pauses
@@ -181,7 +204,7 @@ def test_a_node_that_is_alone_does_not_speak_for_the_others(cluster: LocalCluste
     assert any(f"n{leader} does not answer at " in text for text in found["problems"])
     for number in (leader, other):
         cluster.run("resume", str(number))
-    wait_for(lambda: cluster.run("status", code=None).returncode == 0, "all to be well")
+    wait_until_healthy(cluster)
     assert len(shown(cluster)["members"]) == len(before)
 
 

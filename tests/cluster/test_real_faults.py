@@ -24,10 +24,10 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 def test_the_leader_is_killed_under_load(cluster: LocalCluster) -> None:
     screen = cluster.up()
     load = Load(cluster)
-    load.more()
     for _ in range(3):
         leader = number_of(cluster, "leader")
         seen = screen.text.count("is back")
+        load.more()
         cluster.run("kill", str(leader))
         load.more()
         wait_for(lambda: screen.text.count("is back") > seen, "it is back")  # noqa: B023

@@ -17,7 +17,7 @@ from cluster.http import NoResponse, Reply
 from raftcoord.commands import LEVELS, TRACKED
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.harness import LocalCluster, wait_for
-from tests.cluster.load import answered
+from tests.cluster.load import IDLE_PAUSE, answered
 from tests.released import Release, each_release, released_build
 
 BUILD = [sys.executable, str(Path(__file__).with_name("build_node.py"))]
@@ -75,12 +75,13 @@ class Load:
         self.tokens: list[int] = []
         self._cluster = cluster
         self._over = threading.Event()
+        self._pause = IDLE_PAUSE
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
         turn = 0
-        while not self._over.is_set():
+        while not self._over.wait(self._pause):
             turn += 1
             number = NUMBERS[turn % 3]
             try:
@@ -100,9 +101,11 @@ class Load:
                 continue
 
     def goes_on(self) -> None:
-        """Wait until the members could compare their states twice."""
+        """Run at the full rate until the members could compare their states twice."""
         before = revision(self._cluster)
+        self._pause = 0.0
         wait_for(lambda: revision(self._cluster) > before + 2 * CHECKPOINT, "the load to go on")
+        self._pause = IDLE_PAUSE
 
     def end(self) -> None:
         self._over.set()
@@ -142,8 +145,8 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     wait_for(lambda: {levels(cluster, n) for n in NUMBERS} == {(old, old)}, "the release's level")
     stored = store_resources(cluster, release)
     load = Load(cluster)
+    load.goes_on()
     for number in NUMBERS:
-        load.goes_on()
         exchange(cluster, number, new=True)
         load.goes_on()
         if number < 3:
