@@ -2,8 +2,6 @@
 
 import os
 import socket
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -12,11 +10,10 @@ from click.testing import CliRunner
 from cluster.data.layout import free_port
 from raftcoord.cli import main
 from raftcoord.consensus.bootstrap import backups
-from raftcoord.consensus.environment import RealEnvironment
+from raftcoord.consensus.environment import RealDisk, RealEnvironment
 from raftcoord.machine import Machine
 from raftcoord.server.config.config import load
 from raftcoord.server.process import node_settings
-from tests.project.runner import ROOT
 
 CONFIG = """\
 [node]
@@ -34,11 +31,10 @@ n1 = {{ peer = "127.0.0.1:{ports[1]}", http = "127.0.0.1:{ports[0]}" }}
 n2 = {{ peer = "127.0.0.1:{ports[2]}", http = "127.0.0.1:{ports[3]}" }}
 n3 = {{ peer = "127.0.0.1:{ports[4]}", http = "127.0.0.1:{ports[5]}" }}
 """
-MAKE = "import sys; from tests.cli.test_recover import make; make(sys.argv[1])"
 
 
 def make(config: str) -> None:
-    """Create the data of n1. Run this in a subprocess, because it keeps the folder locked."""
+    """Create the data of n1."""
     settings = node_settings(load(config, {}, {}), "normal")
     machine = Machine()
     machine.applied = 5
@@ -46,10 +42,9 @@ def make(config: str) -> None:
 
 
 def recover(config: Path, *words: str, code: int) -> str:
-    command = [sys.executable, "-m", "raftcoord", "recover", "--config", str(config), *words]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, timeout=120)
-    assert done.returncode == code, (done.stdout, done.stderr)
-    return done.stderr if code else done.stdout
+    done = CliRunner().invoke(main, ["recover", "--config", str(config), *words])
+    assert done.exit_code == code, done.output
+    return done.output
 
 
 @pytest.mark.parametrize(
@@ -93,13 +88,17 @@ def test_offline_commands_do_not_need_allow_plaintext(
     assert (done.exit_code, message in done.output) == (code, True), done.output
 
 
-def test_recover_runs_only_after_all_safety_checks_pass(tmp_path: Path) -> None:
+def test_recover_runs_only_after_all_safety_checks_pass(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A command keeps the folder locked until its process exits.
+    monkeypatch.setattr(RealDisk, "lock", lambda *_: True)
     config, secret = tmp_path / "n1.toml", tmp_path / "secret"
     secret.write_text("0123456789abcdef0123456789abcdef")
     config.write_text(CONFIG.format(ports=[free_port(1) for _ in range(6)]))
     force = "--force-new-cluster"
     assert "no member data found" in recover(config, force, code=66)
-    subprocess.run([sys.executable, "-c", MAKE, str(config)], check=True, cwd=ROOT)
+    make(str(config))
     assert force in recover(config, code=64)
     assert "give the new cluster another cluster.name" in recover(config, force, "--yes", code=78)
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from tests.client import public_api
 from tests.released import ROOT, Release, each_release, released_build
 
 
+@cache
 def api_of(tree: Path) -> set[str]:
     """Return the public API of the raftcoord package in a source tree."""
     output = subprocess.check_output(

@@ -25,6 +25,7 @@ import pytest
 import yaml
 
 from cluster.data.layout import free_port
+from cluster.harness.nodes import Members
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.keys import KEYS, Key
 from raftcoord.testing import MemoryCluster
@@ -191,10 +192,12 @@ class Containers:
 
 def test_compose_services_form_a_cluster(tmp_path: Path) -> None:
     nodes = Containers(tmp_path)
+    members = Members({name: f"127.0.0.1:{nodes.port_of(name)}" for name in nodes.services})
     try:
         for first in (True, False):
             for name in nodes.services:
                 nodes.start(name, first=first)
+            wait_for(members.ready, "all nodes to be ready")  # each health check is a process
             for name in nodes.services:
                 wait_for(lambda name=name: nodes.healthy(name), f"{name} is healthy", 60)
             url = f"http://127.0.0.1:{nodes.port}/v1/cluster"

@@ -19,6 +19,7 @@ from tests.consensus.harness.lockstep import CLUSTER, JOURNAL, SNAPSHOTS, World
 
 MOMENTS: tuple[Moment, ...] = ("before", "middle", "after")
 LEAP = 1_000
+SEGMENT = 1 << 12
 
 
 def lost(snapshot_bytes: int = 1 << 20) -> World:
@@ -30,7 +31,7 @@ def lost(snapshot_bytes: int = 1 << 20) -> World:
 
 @cache
 def _lost(snapshot_bytes: int) -> World:
-    world = World("ABC", segment=1 << 12, snapshot_bytes=snapshot_bytes, trailing_entries=2)
+    world = World("ABC", segment=SEGMENT, snapshot_bytes=snapshot_bytes, trailing_entries=2)
     world.elect("A")
     for number in range(12):
         world.propose("A", f"{number}" + "." * 300)
@@ -45,7 +46,7 @@ def _lost(snapshot_bytes: int) -> World:
 
 def read_data(world: World, name: str = "C", *, cluster: str = "new") -> StoppedNodeData:
     addresses = {name: MemberAddress(f"{name}:1", f"{name}:2") for name in "ABCD"}
-    settings = NodeSettings(name, cluster, "data", "", 0, b"", addresses, segment_bytes=1 << 12)
+    settings = NodeSettings(name, cluster, "data", "", 0, b"", addresses, segment_bytes=SEGMENT)
     return StoppedNodeData(StepEnvironment(world, world.disks[name]), settings)
 
 
@@ -111,7 +112,10 @@ def test_killed_at_each_write_it_is_the_old_cluster_or_the_new_one(
             found = seen(world)
             assert found in (old, new), (number, moment)
             outcomes.append(found.cluster)
-            Journal.open(StepEnvironment(world, disk), JOURNAL, cluster=found.cluster, node="C")
+            environment = StepEnvironment(world, disk)
+            Journal.open(
+                environment, JOURNAL, cluster=found.cluster, node="C", segment_bytes=SEGMENT
+            )
             assert seen(world) == found, "the cleanup at startup loses nothing"
             if found == old:
                 force(world)

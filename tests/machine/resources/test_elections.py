@@ -61,6 +61,7 @@ class ElectionsAgainstModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.driver = Driver()
+        self.copy = Machine()
         self.sessions: dict[int, int] = {}
         self.model: dict[str, Model] = {"a": Model(), "b": Model()}
         self.observed: dict[str, tuple[int | None, Any]] = {"a": (None, None), "b": (None, None)}
@@ -187,10 +188,9 @@ class ElectionsAgainstModel(RuleBasedStateMachine):
 
     @invariant()
     def restored_copy_matches(self) -> None:
-        copy = Machine()
-        copy.restore(self.driver.machine.pack())
+        self.copy.restore(self.driver.machine.pack())
         for name in self.model:
-            assert copy.elections.get(name) == self.driver.machine.elections.get(name)
+            assert self.copy.elections.get(name) == self.driver.machine.elections.get(name)
 
 
 ElectionsAgainstModel.TestCase.settings = settings(
@@ -221,7 +221,8 @@ def test_longest_vacant_election_is_evicted_first(
     assert machine.elections.get("e3").value == "e3"
 
 
-def test_vacant_elections_are_limited() -> None:
+def test_vacant_elections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bounds, "ELECTIONS", 100)
     driver = Driver()
     for number in range(3):
         for _ in range(bounds.ELECTIONS // 2):

@@ -409,12 +409,10 @@ async def test_one_byte_after_the_other(monkeypatch: pytest.MonkeyPatch, body_wa
     )
 
 
-@pytest.mark.parametrize(
-    "data", [ACQUIRE, SESSION, UNUSUAL["chunks"], UNUSUAL["a request in a body"]]
-)
 @in_loop
-async def test_truncated_requests(data: bytes) -> None:
-    for one, _ in splits(data):
+async def test_truncated_requests() -> None:
+    whole = (ACQUIRE, SESSION, UNUSUAL["chunks"], UNUSUAL["a request in a body"])
+    for one in sorted({one for data in whole for one, _ in splits(data)}):
         await compare_paths([ACQUIRE, one])
         await compare_paths([one])
 
