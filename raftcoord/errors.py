@@ -14,6 +14,7 @@
     │   └── KeyReused               key-reused            422
     ├── StateError                  the request is valid, but the state does not allow it
     │   ├── UnknownSession          unknown-session       404
+    │   ├── UnknownKey              unknown-key           404
     │   ├── UnknownRing             unknown-ring          404
     │   ├── UnknownMember           unknown-member        404
     │   ├── UnknownVersion          unknown-version       404
@@ -31,6 +32,7 @@
     │   ├── GrantOver               grant-over            409
     │   ├── WaitCancelled           wait-cancelled        409
     │   ├── SlotTaken               slot-taken            409
+    │   ├── NotACounter             not-a-counter         409
     │   ├── VotesMissing            votes-missing         409
     │   ├── VoteConflict            vote-conflict         409
     │   ├── GuardFailed             guard-failed          409
@@ -283,6 +285,13 @@ class UnknownSession(StateError):
     status = 404
 
 
+class UnknownKey(StateError):
+    """No such key. Fields: key."""
+
+    slug = "unknown-key"
+    status = 404
+
+
 class UnknownRing(StateError):
     """No ring of this name. Fields: ring."""
 
@@ -343,7 +352,7 @@ class UnknownMember(StateError):
 
 
 class UnknownVersion(StateError):
-    """The ring has not reached this version. Fields: ring, version, current."""
+    """The ring or the keys have not reached this version. Fields: ring, version, current."""
 
     slug = "unknown-version"
     status = 404
@@ -423,6 +432,12 @@ class SlotTaken(StateError):
     slug = "slot-taken"
 
 
+class NotACounter(StateError):
+    """The value of the key, or the sum, is not a 64-bit integer. Fields: key, reason."""
+
+    slug = "not-a-counter"
+
+
 class VotesMissing(StateError):
     """Commit was requested before all votes were in; nothing changed. Fields: id, missing."""
 
@@ -436,7 +451,7 @@ class VoteConflict(StateError):
 
 
 class GuardFailed(StateError):
-    """A guard failed, so the transaction did not begin. Fields: guard, present (actual state)."""
+    """A guard failed, so nothing was changed. Fields: guard, present (actual state)."""
 
     slug = "guard-failed"
 
@@ -508,9 +523,9 @@ class VersionConflict(StateError):
 
 
 class PreconditionFailed(StateError):
-    """If-None-Match forbids the change: the resource exists, or the ring has one of the versions.
+    """If-None-Match, or a condition on a key, forbids the change.
 
-    Fields: name, version (of a ring), reason.
+    Fields: name, version (of a ring), reason, condition (its index in a commit of keys).
     """
 
     slug = "precondition-failed"

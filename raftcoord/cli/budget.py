@@ -17,6 +17,7 @@ LIMITS = {
     "locks": "Limit for locks and elections.",
     "sessions": "Limit for sessions.",
     "rings": "Limit for rings.",
+    "keys": "Limit for keys and their values.",
 }
 """Names of the limits, with their help. Importing `commands.Limited` would slow the command."""
 

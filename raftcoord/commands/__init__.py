@@ -19,6 +19,7 @@ from raftcoord.commands.base import *
 from raftcoord.commands.budget import *
 from raftcoord.commands.cluster import *
 from raftcoord.commands.dtm import *
+from raftcoord.commands.keys import *
 from raftcoord.commands.locks import *
 from raftcoord.commands.rings import *
 from raftcoord.commands.sessions import *

@@ -14,7 +14,9 @@ Meta = dict[str, Any]
 """Caller-defined metadata: a JSON object of at most `bounds.META_BYTES` as MessagePack."""
 
 Verb = Literal["read", "write", "admin"]
-Kind = Literal["locks", "elections", "once", "rings", "transactions", "sessions", "cluster", "*"]
+Kind = Literal[
+    "locks", "elections", "once", "keys", "rings", "transactions", "sessions", "cluster", "*"
+]
 
 
 class Need(Struct, frozen=True, gc=False):
@@ -48,12 +50,16 @@ class Command(
             memory budget never rejects it. Priority commands are essential too.
         gather: the leader may merge several such commands into one entry (`merge_keepalives`).
         internal: only nodes send the command, so permissions are not checked.
+        batch_places: its share of a batch of `bounds.BATCH`; more than 1 if it can change thousands
+            of records. An entry is applied in slices, but committing it and waking its waiters
+            takes one turn.
     """
 
     priority: ClassVar[bool] = False
     essential: ClassVar[bool] = False
     gather: ClassVar[bool] = False
     internal: ClassVar[bool] = False
+    batch_places: ClassVar[int] = 1
 
     def needs(self) -> Iterable[Need]:
         """Return the permissions that the caller needs: by default, those of a full admin."""

@@ -82,6 +82,20 @@ FORGOTTEN_COMMITS: Final = 100_000
 """Commits that operators may forget. Each leaves a permanent marker."""
 SIMPLE_EXPIRE: Final = 86_400_000
 SIMPLE_RETENTION: Final = 600_000
+KEY_BYTES: Final = 1_024
+VALUE_BYTES: Final = 256 << 10
+"""A request body ends at 1 MiB, and may hold a value in base64."""
+KEY_TTL: Final = 2_592_000_000
+COMMIT_OPERATIONS: Final = 128
+"""Conditions of a commit of keys, and operations per branch, as in etcd."""
+COMMIT_KEYS: Final = 4_096
+COMMIT_BYTES: Final = 16 << 20
+"""Keys that one commit may compare or change, and the size of their present values."""
+KEY_HISTORY: Final = 100_000
+"""Changes of keys that are kept for watches and for reads at an earlier version."""
+KEY_HISTORY_BYTES: Final = 32 << 20
+BATCH: Final = 256
+"""Commands per entry."""
 STORED_ANSWERS: Final = 16_384
 STORED_ANSWER_BYTES: Final = 16 << 20
 KEY_MEMORY: Final = 600_000
@@ -96,6 +110,7 @@ GATEWAY_MEMORY: Final = 86_400_000
 MEMORY_LIMITS: Final = {
     "memory": 1 << 30,
     "idempotency": 512 << 20,
+    "keys": 256 << 20,
     "slots": 512 << 20,
     "transactions": 768 << 20,
 }
@@ -120,16 +135,16 @@ _CONTAINERS = (dict, list, tuple)
 _encoder = msgspec.msgpack.Encoder()
 
 
-def name_problem(name: str) -> str | None:
-    """Return why the name of a lock, ring, member or participant is invalid, or None."""
+def name_problem(name: str, limit: int = NAME_BYTES) -> str | None:
+    """Return why the name of a lock, ring, member, participant or key is invalid, or None."""
     if not name:
         return "is empty"
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
         return "is not valid UTF-8"
-    if size > NAME_BYTES:
-        return f"has {size} bytes, at most {NAME_BYTES} are allowed"
+    if size > limit:
+        return f"has {size} bytes, at most {limit} are allowed"
     if name in (".", ".."):
         return "may not be . or .."
     if any(character < " " or "\x7f" <= character <= "\x9f" for character in name):

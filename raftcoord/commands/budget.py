@@ -7,7 +7,9 @@ from msgspec import field
 
 from raftcoord.commands.base import Command, Need, Reply
 
-Limited = Literal["memory", "idempotency", "slots", "transactions", "locks", "sessions", "rings"]
+Limited = Literal[
+    "memory", "idempotency", "slots", "transactions", "locks", "sessions", "rings", "keys"
+]
 """Names of the limits: "memory" for the whole state, and one for each feature."""
 
 

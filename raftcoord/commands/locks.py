@@ -84,6 +84,7 @@ class AcquireLocks(Command, frozen=True, tag="lock.acquire-all", omit_defaults=T
     Errors: as for `AcquireLock`.
     """
 
+    batch_places: ClassVar[int] = 16
     names: tuple[str, ...]
     owner: str
     session: int | None = None
@@ -140,6 +141,7 @@ class ReleaseLocks(Command, frozen=True, tag="lock.release-all"):
     """
 
     priority: ClassVar[bool] = True
+    batch_places: ClassVar[int] = 16
     tokens: dict[str, int]
     owner: str
     session: int | None = None
@@ -217,6 +219,7 @@ class ForceRelease(Command, frozen=True, tag="lock.force-release"):
     """
 
     priority: ClassVar[bool] = True
+    batch_places: ClassVar[int] = 64
     name: str
     token: int | None = None
 

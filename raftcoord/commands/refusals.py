@@ -88,7 +88,7 @@ def _guard_failed(fields: Fields) -> str:
         what = "{member} as the owner of {key} in ring {ring}"
     else:
         what = "version {version} of ring {ring}" if "ring" in guard else "session {session}"
-    return f"the guard on {what.format_map(guard)} does not hold; the transaction was not begun"
+    return f"the guard on {what.format_map(guard)} does not hold; nothing was changed"
 
 
 def _transaction_decided(fields: Fields) -> str:
@@ -151,7 +151,7 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     "stale:lane": "Idempotency-Key {key} has a successor in its lane, so it was not executed now",
     # Sessions.
     "limit-reached:holdings": (
-        "session {session} would exceed the limit of {limit} locks, waits, ring members and"
+        "session {session} would exceed the limit of {limit} locks, waits, keys, ring members and"
         " transactions; open another session"
     ),
     "malformed:session-ttl": "the ttl of a session must be 2 to 86400 seconds",
@@ -198,6 +198,20 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     ),
     "malformed:slot-retention": "the retention of a slot must be 1 ms to 30 days",
     "slot-taken": "slot {slot} of {name} is already claimed by {owner}",
+    # Keys.
+    "limit-reached:commit-bytes": (
+        "one commit may compare, replace or delete values of {limit} bytes together; nothing was"
+        " changed; split it, or delete with a limit"
+    ),
+    "limit-reached:commit-keys": (
+        "one commit may compare or change {limit} keys; nothing was changed; split it, or delete"
+        " with a limit"
+    ),
+    "not-a-counter:overflow": "the sum for key {key} exceeds 64 bits; nothing was changed",
+    "not-a-counter:value": "the value of key {key} is not a whole number; put one first",
+    "revision-forgotten:keys": "the keys are already compacted to version {oldest}",
+    "unknown-key": "key {key} does not exist",
+    "unknown-version:keys": "the keys have no version {version}; the latest is {current}",
     # Rings.
     "limit-reached:handoff-members": (
         "session {session} has {members} members in handoff rings, the maximum; open another"

@@ -57,6 +57,7 @@ class JoinRing(Command, frozen=True, tag="ring.join"):
     unknown-member, precondition-failed.
     """
 
+    batch_places: ClassVar[int] = 16
     ring: str
     member: str
     weight: float = 1.0
@@ -84,6 +85,7 @@ class LeaveRing(Command, frozen=True, tag="ring.leave"):
     """
 
     essential: ClassVar[bool] = True
+    batch_places: ClassVar[int] = 16
     ring: str
     member: str
     if_version: int | None = None
@@ -120,6 +122,7 @@ class DeleteRing(Command, frozen=True, tag="ring.delete"):
     """
 
     essential: ClassVar[bool] = True
+    batch_places: ClassVar[int] = 64
     name: str
     if_version: int | None = None
 

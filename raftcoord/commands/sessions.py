@@ -47,6 +47,7 @@ class CloseSession(Command, frozen=True, tag="session.close"):
     """
 
     priority: ClassVar[bool] = True
+    batch_places: ClassVar[int] = 64
     id: int
 
     def needs(self) -> Iterable[Need]:

@@ -49,6 +49,17 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         given = tuple([name for name in self.__struct_fields__ if getattr(self, name) is not None])
         return given in _GUARDED
 
+    def needs(self) -> Iterable[Need]:
+        """Return the permissions to use the guard: a reply reveals whether it holds."""
+        if self.lock is not None:
+            yield Need("read", "locks", self.lock)
+        if self.ring is not None:
+            yield Need("read", "rings", self.ring)
+
+    def used_sessions(self) -> Iterable[tuple[int, Verb]]:
+        """Return the guarded session, as `Command.used_sessions` does."""
+        return () if self.session is None else ((self.session, "read"),)
+
     def words(self) -> str:
         """Return a human-readable description."""
         if self.lock is not None:
@@ -159,18 +170,13 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
 
     def needs(self) -> Iterable[Need]:
         yield _WRITE
-        # The reply reveals whether each guard holds. `used_sessions` covers guards on sessions.
         for guard in self.guards:
-            if guard.lock is not None:
-                yield Need("read", "locks", guard.lock)
-            if guard.ring is not None:
-                yield Need("read", "rings", guard.ring)
+            yield from guard.needs()
 
     def used_sessions(self) -> Iterable[tuple[int, Verb]]:
         yield from super().used_sessions()
         for guard in self.guards:
-            if guard.session is not None:
-                yield guard.session, "read"
+            yield from guard.used_sessions()
 
 
 class VoteTransaction(Command, frozen=True, tag="transaction.vote"):

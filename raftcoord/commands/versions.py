@@ -20,17 +20,23 @@ The default of a new field must preserve the old behaviour. Defaults are not enc
 version has the same bytes in both builds.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from raftcoord.commands.base import Command
 
 
 class Change(NamedTuple):
-    """Version of a command. Setting any of the new `fields` requires this version."""
+    """Version of a command.
+
+    Args:
+        fields: new fields; setting any of them requires this version.
+        has_new_value: returns whether a command needs this version for a value of an older field.
+    """
 
     version: int
     fields: tuple[str, ...] = ()
+    has_new_value: Callable[[Any], bool] = lambda command: False
 
 
 class _ChangesByType(dict[type[Command], list[tuple[int, Change]]]):
@@ -82,7 +88,7 @@ class Levels:
 def _uses(command: Command, change: Change) -> bool:
     names, defaults = command.__struct_fields__, command.__struct_defaults__
     first = len(names) - len(defaults)
-    return any(
+    return change.has_new_value(command) or any(
         getattr(command, name) != defaults[names.index(name) - first] for name in change.fields
     )
 
@@ -106,6 +112,8 @@ STEP_DETAILS: Final = 4
 """From this level on, transactions have options, a history of attempts, and larger results."""
 BUDGETED: Final = 4
 """From this level on, the memory budget replaces the fixed limits of keys, slots and sagas."""
+KEY_STORE: Final = 4
+"""From this level on, there are keys with values, and rules of the kind "keys"."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
@@ -128,6 +136,9 @@ LEVELS: Final = Levels(
         "backup.record": Change(1),
         "budget.set": Change(1),
         "cluster.found": Change(1),
+        "key.commit": Change(1),
+        "key.compact": Change(1),
+        "role.put": Change(3, (), lambda role: any(rule.kind == "keys" for rule in role.rules)),
         "ring.join": Change(3, ("if_session",)),
         "ring.leave": Change(2, ("if_session",)),
         "transaction.begin": Change(3, ("options",)),

@@ -217,6 +217,11 @@ class Node:
         return role_of(self.core)
 
     @property
+    def term(self) -> int:
+        """This node's current term."""
+        return self.core.term
+
+    @property
     def applied(self) -> int:
         """The revision: how many commands the machine has applied."""
         return self.machine.revision

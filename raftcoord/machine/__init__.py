@@ -6,7 +6,7 @@ Writes go through `Machine.apply`; reads through its components, such as `Machin
 - `resource`: how a resource declares its tables, timers, commands and events.
 - `store`: tables, savepoints, deadlines, snapshots and the change feed.
 - `requests`, `replays`: request deduplication and idempotency keys.
-- `sessions`, `locks`, `rings`, `transactions`, `simple`, `access`: the resources.
+- `sessions`, `locks`, `keys`, `rings`, `transactions`, `simple`, `access`: the resources.
 - `events`: notifications for waiters and watchers.
 - `fork`: the initial state of a cluster that is restored from a backup.
 """

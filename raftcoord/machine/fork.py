@@ -7,10 +7,10 @@ clients have seen.
 Each table and timer declares whether it `survives_restore`, and `Resource.fork` adapts the records
 that survive.
 
-- Dropped: sessions, locks, waits, ring members with a session, and the stored replies to requests
-  of the original nodes.
+- Dropped: sessions, locks, waits, keys and ring members with a session, the history of keys, and
+  the stored replies to requests of the original nodes.
 - Kept: rings and their other members, decided transactions that are not applied everywhere,
-  election values, claimed slots, and access control.
+  the other keys, election values, claimed slots, and access control.
 
 If the tail of the log may be uncommitted, there are two states: with and without the tail.
 Transactions come from the state without it, because the original cluster may have sent participants

@@ -51,6 +51,7 @@ from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
 from raftcoord.machine.founding import Founding
+from raftcoord.machine.keys.keys import KeyStore
 from raftcoord.machine.levels import raise_level
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
@@ -139,7 +140,7 @@ class ClusterCommands(Resource):
 
 
 class Machine:
-    """Sessions, locks, elections, rings and transactions of a cluster.
+    """Sessions, locks, elections, keys, rings and transactions of a cluster.
 
     Args:
         levels: the feature levels that this build knows.
@@ -177,6 +178,7 @@ class Machine:
         revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
         self.add(AccessChanges(store, self.access, revocation.start_scan))
         self.add(Replays(self.keys, locks, sessions))
+        self.key_store = self.add(KeyStore(store, deadlines, sessions, guards))
 
         self.dedup.on_settle = self.keys.settle
         self._executor = Executor(

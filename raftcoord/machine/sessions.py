@@ -1,8 +1,8 @@
 """Sessions and the resources that they hold.
 
 A session's resources end in the same entry as the session. Its waits are cancelled first, so that
-it is granted nothing more. Then its undecided transactions abort, its locks are released and its
-ring members leave.
+it is granted nothing more. Then its undecided transactions abort, its locks are released, its
+ring members leave and its keys are deleted.
 
 A session is live while the clock is below `expires`. After that it counts as ended, even before it
 is collected.
@@ -11,8 +11,8 @@ A client keeps many grants alive with one session, and learns from keepalive rep
 were released by force. The table `revoked` records those, from feature level 2 on.
 
 The index `holdings` lists each session's resources: grant tokens, ("wait", sequence), ("member",
-ring, id), ("former", ring, version) and ("transaction", id). It is derived from the other tables.
-Its order is arbitrary, so resources are sorted before they are ended.
+ring, id), ("former", ring, version), ("transaction", id) and ("key", key). It is derived from the
+other tables. Its order is arbitrary, so resources are sorted before they are ended.
 """
 
 from collections.abc import Callable
@@ -101,11 +101,21 @@ class Sessions(Resource):
             cost=Cost("sessions"),
         )
         self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
-        self._ends: dict[str, Callable[..., Steps[None] | None]] = {}
+        self._ends: dict[str, Callable[[list[tuple[Any, ...]]], Steps[None]]] = {}
         deadlines.on("session", self.expire, survives_restore=False)
 
     def on_end(self, kind: str, end: Callable[..., Steps[None] | None]) -> None:
         """Register the function that ends a resource of this kind when its session ends."""
+
+        def end_each(holdings: list[tuple[Any, ...]]) -> Steps[None]:
+            for which in holdings:
+                yield from as_steps(end(*which))
+                yield
+
+        self.on_end_of_all(kind, end_each)
+
+    def on_end_of_all(self, kind: str, end: Callable[[list[tuple[Any, ...]]], Steps[None]]) -> None:
+        """Do the same as `on_end` for a function that takes the sorted resources together."""
         self._ends[kind] = end
 
     # Reads.
@@ -254,9 +264,8 @@ class Sessions(Resource):
         store.emit("session.ended", str(number), SessionEvent(reason))
         ending = _by_kind(held)
         for kind in dict.fromkeys((*END_FIRST, *self._ends)):
-            for which in sorted(ending.get(kind, ())):
-                yield from as_steps(self._ends[kind](*which))
-                yield
+            if kind in ending:
+                yield from self._ends[kind](sorted(ending[kind]))
 
     def rebuild(self) -> None:
         """List the sessions in `holdings`. The resources that were added later fill it."""

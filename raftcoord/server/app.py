@@ -12,6 +12,8 @@ from raftcoord.server.routes import (
     cluster,
     console,
     elections,
+    etcd,
+    keys,
     locks,
     multi_locks,
     once,
@@ -36,6 +38,7 @@ _WITHOUT_SIMPLE = (
     *locks.ROUTES,
     *elections.ROUTES,
     *once.ROUTES,
+    *keys.ROUTES,
     *rings.ROUTES,
     *ring_watches.ROUTES,
     *transactions.ROUTES,
@@ -55,6 +58,7 @@ def build(
     hosts: Iterable[str] = (),
     simple_protocol: bool = True,
     dtm_protocol: bool = False,
+    etcd_protocol: bool = False,
 ) -> HttpApp:
     """Build the HTTP application of a node.
 
@@ -64,8 +68,11 @@ def build(
         hosts: host names of this node besides localhost.
         simple_protocol: whether to serve /lock and /transaction.
         dtm_protocol: whether to serve /api/dtmsvr, which /openapi.json does not describe.
+        etcd_protocol: whether to serve /v3, which it does not describe either.
     """
     routes = ALL if simple_protocol else openapi.with_openapi(*_WITHOUT_SIMPLE)
     if dtm_protocol:
         routes += dtm.ROUTES
+    if etcd_protocol:
+        routes += etcd.ROUTES
     return HttpApp(Router(routes), Origins(hosts), context, revision, incident)

@@ -117,6 +117,12 @@ class AppContext:
         return self.gateway.machine
 
     @cached_property
+    def names(self) -> tuple[str, str]:
+        """The cluster's name and this node's id, without the cost of `status`."""
+        status = self.status()
+        return status.cluster, status.id
+
+    @cached_property
     def pacer(self) -> Pacer:
         """The scheduler of all requests' long work."""
         return Pacer(self.requests.now)

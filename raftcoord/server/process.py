@@ -298,6 +298,7 @@ class Process:
             hosts=_host_names(config),
             simple_protocol=config.http.simple,
             dtm_protocol=config.http.dtm,
+            etcd_protocol=config.http.etcd,
         )
 
     def _installed(self) -> None:

@@ -49,6 +49,7 @@ class InMemoryServer:
             incident=lambda: f"i{next(incidents)}",
             hosts=["node-1.example"],
             simple_protocol=simple_protocol,
+            etcd_protocol=True,
         )
         self.http_server = HttpServer(app, limit=connections, read_heads=fast_path)
         return self.http_server

@@ -12,7 +12,7 @@ Every row is charged to an account; see `accounts`.
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any, Literal, TypeVar
 from zlib import crc32
 
@@ -370,6 +370,19 @@ class Store:
         else:
             self.unset(index.rows, key)
         self._reordered[index].append(key)
+
+    def keys_between(self, table: Rows[K, R], start: Any, end: Any, limit: int) -> list[K]:
+        """Return the first keys of an ordered table from `start` up to, but not including, `end`.
+
+        Unlike the table's `order`, this includes the changes of the current entry.
+        """
+        assert table.order is not None
+        rows = table.rows
+        committed = takewhile(end.__gt__, table.order.after(start))
+        found: list[Any] = list(islice((key for key in committed if rows.get(key)), limit))
+        others = (start, *self._reordered.get(table, ()))
+        found += [key for key in others if start <= key < end and rows.get(key)]
+        return sorted(dict.fromkeys(found))[:limit]
 
     def next(self, counter: str) -> int:
         """Increment a counter and return it, starting at 1."""

@@ -55,17 +55,20 @@ class Guards:
             else:
                 record = table.get(command.id)
                 guards = () if record is None or record.decision else record.guards
-            if guards and 0 < len(rings := _rings_with_keys(guards)) <= bounds.GUARDED_RINGS:
-                return then(
-                    self._rings.prepare_settled(rings), lambda _: handler(command, envelope)
-                )
+            if guards:
+                return then(self.prepare(guards), lambda _: handler(command, envelope))
             return handler(command, envelope)
 
         guarded = (BeginTransaction, VoteTransaction, CommitTransaction)
         return handlers | {kind: partial(prepared, handlers[kind]) for kind in guarded}
 
+    def prepare(self, guards: tuple[Guard, ...]) -> Steps[None]:
+        """Load the points of the rings that the guards look up, in steps."""
+        if 0 < len(rings := _rings_with_keys(guards)) <= bounds.GUARDED_RINGS:
+            yield from self._rings.prepare_settled(rings)
+
     def require(self, guards: tuple[Guard, ...]) -> None:
-        """Validate the guards of a new transaction.
+        """Validate the guards of a new transaction or of a commit of keys.
 
         Raises:
             Malformed: there are too many guards, or one is incomplete.

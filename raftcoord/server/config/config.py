@@ -41,8 +41,9 @@ class HttpConfig:
     Attributes:
         hosts: host names that clients may use in addition to IP addresses.
         simple: whether the simple protocol is served.
-        simple_identity: identity of simple-protocol and dtm requests without a credential.
+        simple_identity: identity of simple-protocol, dtm and etcd requests without a credential.
         dtm: whether dtm's routes are served.
+        etcd: whether etcd's routes are served.
     """
 
     host: str = "127.0.0.1"
@@ -51,6 +52,7 @@ class HttpConfig:
     simple: bool = True
     simple_identity: str = "nobody"
     dtm: bool = False
+    etcd: bool = False
 
 
 @dataclass(frozen=True)
@@ -336,6 +338,7 @@ def _build(
             get("http.simple_protocol"),
             get("http.simple_identity"),
             get("http.dtm_protocol"),
+            get("http.etcd_protocol"),
         ),
         peers=PeersConfig(
             get("peers.host"),

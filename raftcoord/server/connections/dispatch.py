@@ -81,7 +81,8 @@ class HttpApp:
         Every error becomes a response. If that does not reach the client, pass `request.sent` to
         `Gateway.abandon`; cancelling this call does so.
         """
-        context, route = self.context, request.route
+        context = self.context
+        route: Route | None = request.route
         gateway, traces = context.gateway, context.traces
         request.id = request.mark = given_id(request.headers)
         span = None if traces is None else traces.begin(request)
@@ -116,6 +117,8 @@ class HttpApp:
         context.requests.answered(request, response)
         if traces is not None and span is not None:
             traces.end(span, request, route, response)
+        if response.problem and route is not None and route.translate is not None:
+            return route.translate(response)
         return response
 
     def serialize(

@@ -21,7 +21,7 @@ from raftcoord.server.handling.large import encode_ahead, is_large
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import CLOSE, KEEP_ALIVE, SerializedResponse
-from raftcoord.server.handling.streaming import EventStream, FileStream
+from raftcoord.server.handling.streaming import ChunkStream, EventStream, FileStream
 from raftcoord.server.operations.quotas import network
 
 
@@ -110,6 +110,8 @@ class HttpServer(Server):
             response.headers += app.request_log.header(request)
             if response.file is not None:
                 return FileStream(response, response.file, response.revision)
+            if response.media is not None:
+                return ChunkStream(response, response.messages, chunked=http.version.minor > 0)
             return EventStream(response, response.messages, response.revision)
         keep_alive = http.keep_alive and http.content.is_eof()
         connection = CLOSE if not keep_alive else b"" if http.version.minor else KEEP_ALIVE

@@ -7,7 +7,7 @@
 - `waiters`: requests that wait for a lock or a transaction's decision.
 - `early_rejection`: rejects acquires on held locks without a log entry.
 - `read_batcher`: linearizable and stale reads.
-- `watches`: subscriptions to the change feed.
+- `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
 - `publishers`: watches that are sent a state and then its changes, computed once for all.
 - `concurrency_limit`: load shedding based on latency.
 - `request_ids`: client-supplied request ids and trace contexts.

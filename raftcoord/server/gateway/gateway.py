@@ -45,6 +45,10 @@ class Consensus(Proposer, Reader, Protocol):
     def cluster_time(self) -> int:
         """This node's estimate of the cluster time in milliseconds."""
 
+    @property
+    def term(self) -> int:
+        """This node's Raft term."""
+
 
 class Gateway:
     """Link between a node's request handlers and consensus. Call `open` after the node starts.
@@ -205,6 +209,11 @@ class Gateway:
         if stale:
             return self.reads.stale(query)
         return await self.reads.linearizable(query)
+
+    @property
+    def term(self) -> int:
+        """This node's Raft term."""
+        return self._node.term
 
     def clock_lag(self) -> int:
         """Return the estimated milliseconds by which the state machine's clock is behind.

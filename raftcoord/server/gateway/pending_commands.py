@@ -23,17 +23,10 @@ from collections.abc import Callable
 from typing import cast
 
 from raftcoord.commands import (
-    AcquireLocks,
     AnyCommand,
-    CloseSession,
-    DeleteRing,
     EncodedPart,
     Envelope,
-    ForceRelease,
-    JoinRing,
-    LeaveRing,
     Part,
-    ReleaseLocks,
     bounds,
     encode,
     encode_batch,
@@ -63,15 +56,9 @@ MIN_BACKOFF = 0.005
 MAX_BACKOFF = 0.1
 WINDOW = bounds.STORED_ANSWERS - 64
 """Sequence numbers that may be assigned above `low`; the state machine stores no more replies."""
-BATCH = 256
+BATCH = bounds.BATCH
 BATCH_BYTES = 64 << 10
 """Maximum commands and bytes per entry, so that applying it does not block the loop for long."""
-WEIGHTS: dict[type, int] = {
-    **dict.fromkeys((CloseSession, DeleteRing, ForceRelease), 64),
-    **dict.fromkeys((AcquireLocks, JoinRing, LeaveRing, ReleaseLocks), 16),
-}
-"""Places in a batch for the commands that can change thousands of records. An entry is applied in
-slices, but committing it and waking its waiters takes one turn."""
 RESERVED = 4
 """1/RESERVED of `WINDOW` is reserved for priority commands."""
 
@@ -225,7 +212,7 @@ class PendingCommands:
             encoded = encode(envelope, levels)
         self._next = seq + 1
         gather = command.gather and key is None  # a merged entry would lose the idempotency key
-        weight = WEIGHTS.get(type(command), 1)
+        weight = command.batch_places
         submission = self._open[seq] = Submission(
             self, seq, encoded, on_done, priority, gather, now + timeout, key, mark, weight
         )

@@ -22,15 +22,18 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.handling.client_certificates import identity_in, peer_certificate
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import DTM_PREFIX, Route
+from raftcoord.server.handling.router import DTM_PREFIX, ETCD_PREFIXES, Route
 from raftcoord.server.handling.streaming import Message, Messages
 
 HEADER: Final = "Authorization"
 _PUBLIC_PATHS: Final = (
     *("/livez", "/readyz", "/openapi.json", "/v1/status"),
     *("/", "/docs", "/console/{file}"),
+    *("/version", "/health"),
+    *(f"{prefix}auth/authenticate" for prefix in ETCD_PREFIXES),
+    *(f"{prefix}cluster/member/list" for prefix in ETCD_PREFIXES),
 )
-"""Paths that need no credential: load balancer probes, leader discovery and static pages."""
+"""Paths that need no credential: probes, leader discovery, static pages and etcd's login."""
 SIMPLE_PATHS: Final = ("/lock", "/transaction")
 _PERMANENT_REASONS: Final = ("missing", "malformed", "ended")
 """Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
@@ -72,7 +75,8 @@ class Auth:
 
     Args:
         secret: shared secret of the cluster members; None disables the operator credential.
-        simple: identity of simple-protocol and dtm requests without a credential; empty for none.
+        simple: identity of simple-protocol, dtm and etcd requests without a credential; empty for
+            none.
     """
 
     def __init__(self, secret: bytes | None = None, simple: str = "") -> None:
@@ -137,13 +141,15 @@ class Auth:
             return
         if len(headers.getall(HEADER)) > 1:
             raise Unauthenticated(f"{HEADER} is given twice", reason="malformed")
-        request.caller = self._from_credential(access, headers[HEADER])
-
-    def _from_credential(self, access: Access, authorization: str) -> Caller:
-        scheme, _, text = authorization.partition(" ")
+        scheme, _, credential = headers[HEADER].partition(" ")
         if scheme.lower() != "bearer":
-            raise Unauthenticated(f"{HEADER} must use the Bearer scheme", reason="malformed")
-        credential = text.strip()
+            if credential or not request.path.startswith(ETCD_PREFIXES):
+                raise Unauthenticated(f"{HEADER} must use the Bearer scheme", reason="malformed")
+            credential = scheme  # etcd's clients send their token without a scheme
+        request.caller = self.from_credential(access, credential.strip())
+
+    def from_credential(self, access: Access, credential: str) -> Caller:
+        """Return the caller that a credential authenticates. Raises Unauthenticated."""
         digest = _digest(credential)
         if self._operator is not None and hmac.compare_digest(digest, self._operator):
             return Caller(OPERATOR)
@@ -167,7 +173,12 @@ class Auth:
         caller = self._from_certificate(access, certificate)
         if caller is not None:
             return caller
-        if self._simple and (request.path in SIMPLE_PATHS or request.path.startswith(DTM_PREFIX)):
+        if request.path.startswith(ETCD_PREFIXES):
+            # Any identity may open sessions, so the operator must have created this one.
+            has_default = access.identities.get(self._simple) is not None
+        else:
+            has_default = request.path in SIMPLE_PATHS or request.path.startswith(DTM_PREFIX)
+        if self._simple and has_default:
             request.anonymous = True
             return Caller(self._simple)
         text = f"this cluster requires a credential: {HEADER}: Bearer …"
@@ -179,12 +190,12 @@ class Auth:
 def _required_permission(route: Route, request: Request) -> Need | None:
     """Return the permission that a request needs.
 
-    Returns None if any identity may send the request, or if its command determines the permission.
+    Returns None if any identity may send the request, or if its body determines the permission.
     """
     kind = _kind(route.path)
     if kind in ("cluster", "budget", "metrics"):
         return Need("read" if route.method == "GET" else "admin", "cluster")
-    if kind in ("stream", "lock", "transaction") or route.path == "/v1/access":
+    if kind in ("stream", "lock", "transaction", "v3", "v3beta") or route.path == "/v1/access":
         return None
     if kind == "watch":
         return _watch_permission(request)

@@ -56,7 +56,8 @@ class Response(Struct, eq=False):
         messages: source of server-sent events to send instead of a value.
         upgrade: whether the connection becomes a WebSocket (`connections.stream`).
         file: file to send instead of a value.
-        media: the media type, if the value is bytes to send unchanged.
+        media: the media type, if the value is bytes to send unchanged, or if the messages are
+            lines of JSON.
     """
 
     value: Any

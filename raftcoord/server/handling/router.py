@@ -1,7 +1,8 @@
 """Routing: finds the route for a path in a tree of path segments.
 
 A segment in braces matches any text. Clients send a `/` within a name as %2F, so a path is split
-before it is decoded (RFC 3986 §2.4).
+before it is decoded (RFC 3986 §2.4). The segments in `TAILS` match the rest of a path with
+its slashes, if no other route has that path.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -19,6 +20,8 @@ from raftcoord.server.handling.response import Response
 Handler = Callable[[Any, Request], Awaitable[Response]]
 
 DTM_PREFIX = "/api/dtmsvr/"
+ETCD_PREFIXES = ("/v3/", "/v3beta/")
+TAILS = ("{key}", "{rest}")
 MAX_PATH = 8_192
 """Characters in a path. HTTP allows no longer request line, but a stream would carry a megabyte."""
 CACHE_SIZE = 4_096
@@ -44,6 +47,7 @@ class Route(Struct, frozen=True, eq=False):
             module. Generated clients depend on these ids.
         is_query: whether the route only reads, and so needs the permission to read. A GET route
             does in any case; for any other, only the command that it submits is authorized.
+        translate: converts a problem into the error response of another protocol.
     """
 
     method: str
@@ -56,16 +60,18 @@ class Route(Struct, frozen=True, eq=False):
     conditional: bool = False
     id_prefix: str = ""
     is_query: bool = False
+    translate: Callable[[Response], Response] | None = None
 
 
 class _Node:
     """Node of the routing tree. Its children are either literal segments or one wildcard."""
 
-    __slots__ = ("literals", "methods", "wildcard")
+    __slots__ = ("literals", "methods", "tail", "wildcard")
 
     def __init__(self) -> None:
         self.literals: dict[str, _Node] = {}
         self.wildcard: _Node | None = None
+        self.tail: _Node | None = None
         self.methods: dict[str, Route] = {}
 
 
@@ -81,7 +87,10 @@ class Router:
     def _add(self, route: Route) -> None:
         node = self._root
         for segment in route.path.split("/")[1:]:
-            if segment.startswith("{"):
+            if segment in TAILS:
+                node.tail = node.tail or _Node()
+                node = node.tail
+            elif segment.startswith("{"):
                 assert not node.literals, f"{route.path}: a word and any text in one place"
                 node.wildcard = node.wildcard or _Node()
                 node = node.wildcard
@@ -113,28 +122,30 @@ class Router:
         segments = path.split("/")
         if "%" in path:
             segments = [_unquote(segment) for segment in segments]
-        node = self._root
-        names = []
-        for segment in segments[1:]:
-            if node.wildcard is not None:
-                names.append(segment)
-                node = node.wildcard
-                continue
-            child = node.literals.get(segment)
-            if child is None:
-                raise _not_found(path)
-            node = child
+        found = _match(self._root, segments[1:])
+        if found is None:
+            raise _not_found(path)
+        node, names = found
         route = node.methods.get(method)
         if route is None:
-            if not node.methods:
-                raise _not_found(path)
             allowed = sorted(node.methods)
             raise MethodNotAllowed(
                 f"{path} does not support {method}; allowed: {', '.join(allowed)}",
                 method=method,
                 allowed=allowed,
             )
-        return route, tuple(names)
+        return route, names
+
+
+def _match(node: _Node, segments: list[str]) -> tuple[_Node, tuple[str, ...]] | None:
+    """Return the node of a path below `node` and the path's parameters; None if it has no route."""
+    if not segments:
+        return (node, ()) if node.methods else None
+    child = node.wildcard or node.literals.get(segments[0])
+    found = None if child is None else _match(child, segments[1:])
+    if found is None:
+        return None if node.tail is None else (node.tail, ("/".join(segments),))
+    return found if node.wildcard is None else (found[0], (segments[0], *found[1]))
 
 
 def _unquote(segment: str) -> str:
@@ -157,4 +168,6 @@ def _not_found(path: str) -> NotFound:
             "of dtm's routes, newGid, prepare, registerBranch, submit, abort and query are served"
             " if http.dtm_protocol is true"
         )
+    elif path.startswith(ETCD_PREFIXES) or path == "/version":
+        advice = "etcd's routes are served if http.etcd_protocol is true"
     return NotFound(f"no route matches {shown!r}; {advice}", path=shown)

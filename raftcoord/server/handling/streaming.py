@@ -1,4 +1,4 @@
-"""Streaming responses: server-sent events (WHATWG HTML §9.2) and file downloads.
+"""Streaming responses: server-sent events (WHATWG HTML §9.2), JSON lines and file downloads.
 
 Data is fetched from its source only as fast as the client reads it. A client that reads nothing for
 `SLOW_READER_TIMEOUT` seconds is disconnected; an event stream first tries to send it the reason.
@@ -13,7 +13,7 @@ from aiohttp.web import BaseRequest
 from raftcoord.errors import RaftcoordError, SlowReader
 from raftcoord.server.handling.encoded import Encoded, to_json
 from raftcoord.server.handling.problems import problem
-from raftcoord.server.handling.response import Response, SerializedResponse, streaming_head
+from raftcoord.server.handling.response import JSON, Response, SerializedResponse, streaming_head
 
 SLOW_READER_TIMEOUT = 15.0
 LINGER = 2.0
@@ -66,10 +66,39 @@ class EventStream(SerializedResponse):
             while True:
                 await _write(request, _pieces(await self._messages.next()))
         except RaftcoordError as error:
-            _close_with_error(request, error)
+            _close(request, _serialize(Message("end", "", problem(error).value)))
         finally:
             self._messages.close()
         return None
+
+
+class ChunkStream(SerializedResponse):
+    """Response that sends the value of each message as a line of JSON, in a chunk of its own.
+
+    etcd's clients depend on that framing. HTTP/1.0 has no chunks (RFC 9112 §7.1).
+    """
+
+    def __init__(self, response: Response, messages: Messages, *, chunked: bool) -> None:
+        response.headers += UNBUFFERED + b"Transfer-Encoding: chunked\r\n" * chunked
+        super().__init__(streaming_head(response, JSON, response.revision), keep_alive=False)
+        self._messages = messages
+        self._chunked = chunked
+
+    async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
+        """Write messages until the source ends or the client stops reading."""
+        try:
+            await super().prepare(request)
+            while True:
+                lines = [to_json(message.value) + b"\n" for message in await self._messages.next()]
+                await _write(request, [self._frame(line) for line in lines])
+        except RaftcoordError:
+            _close(request, self._frame(b""))
+        finally:
+            self._messages.close()
+        return None
+
+    def _frame(self, data: bytes) -> bytes:
+        return b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data
 
 
 def _pieces(messages: list[Message]) -> list[bytes | memoryview]:
@@ -93,10 +122,10 @@ async def _write(request: BaseRequest, pieces: list[bytes | memoryview]) -> None
         ) from None
 
 
-def _close_with_error(request: BaseRequest, error: RaftcoordError) -> None:
+def _close(request: BaseRequest, last: bytes) -> None:
     transport = request.transport
     if transport is not None and not transport.is_closing():
-        transport.write(_serialize(Message("end", "", problem(error).value)))
+        transport.write(last)
         transport.close()
         asyncio.get_running_loop().call_later(LINGER, transport.abort)
 

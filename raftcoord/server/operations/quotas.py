@@ -19,7 +19,7 @@ MAX_CALLERS: Final = 10_000
 SWEEP_INTERVAL: Final = 1.0
 """Minimum seconds between sweeps for idle callers."""
 VITAL: Final = (
-    *("/keepalive", "/release", "locks:release", "/refresh", "/resign", "/cancel"),
+    *("/keepalive", "/release", "locks:release", "/refresh", "/resign", "/cancel", "/revoke"),
     *("/votes", "/commit", "/rollback", "/acks", "/ack"),
     *("/livez", "/readyz", "/metrics", "/v1/status", "/v1/cluster", "/v1/cluster/transfer"),
 )

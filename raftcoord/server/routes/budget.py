@@ -4,7 +4,7 @@ import re
 from decimal import Decimal
 from typing import Annotated, Final
 
-from raftcoord.commands import BUDGETED, BudgetSet, Kind, Need, SetBudget, bounds
+from raftcoord.commands import BUDGETED, BudgetSet, Command, Kind, Need, SetBudget, bounds
 from raftcoord.errors import Malformed
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import MEMORY, NAMES
@@ -58,6 +58,7 @@ class _Settings(Fields):
     locks: _Limit = None
     sessions: _Limit = None
     rings: _Limit = None
+    keys: _Limit = None
     shrink: Annotated[
         bool | None, fields.Allowed("true lets the oldest finished transactions shrink")
     ] = None
@@ -118,7 +119,9 @@ def set_budget(context: AppContext, request: Request, body: _Settings) -> SetBud
     return SetBudget(limits, body.shrink)
 
 
-def _changed(context: AppContext, request: Request, result: CommandResult) -> Response:
+def _changed(
+    context: AppContext, request: Request, command: Command, result: CommandResult
+) -> Response:
     budget = context.machine.budget
     used = {MEMORY: budget.used, **{usage.name: usage.used for usage in budget.usage()}}
 

@@ -20,7 +20,7 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.router import Handler, Route
 
 Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
-Respond = Callable[[AppContext, Request, CommandResult], Response]
+Respond = Callable[[AppContext, Request, Any, CommandResult], Response]
 _NAMES = ("name", "slot")
 
 LISTS: dict[str, tuple[Handler, bool]] = {}
@@ -45,7 +45,7 @@ def write(
             the struct that this parameter is annotated with. It is annotated with its command.
         schema: type of the response body.
         render: converts a successful reply to the response body.
-        respond: builds the response, if `render` is not enough.
+        respond: builds the response to a command, if `render` is not enough.
         execute: replaces `submit`, which it must call for any change of the state.
         options: further fields of `Route`.
     """
@@ -62,7 +62,9 @@ def write(
         else:
             command = to_command(context, request, await request.body(body))
         result = await execute(context, request, command)
-        return to_response(result, render) if respond is None else respond(context, request, result)
+        if respond is None:
+            return to_response(result, render)
+        return respond(context, request, command, result)
 
     return Route(method, path, update_wrapper(handler, to_command), schema, body, **options)
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from raftcoord import __version__
+from raftcoord.commands import bounds
 from raftcoord.server.context import IDEMPOTENCY_KEY, MAX_PAGE_SIZE, AppContext
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Body
@@ -20,12 +21,14 @@ from raftcoord.server.handling.problems import Problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.router import Route
+from raftcoord.server.routes.keys.values import KEY_ALLOWED
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _NUMBERED: Final = ("sessions", "transactions")
 """Collections with numeric ids."""
 _INTEGER: Final = {"type": "integer", "minimum": 0}
 _TEXT: Final = {"type": "string"}
+_KEY: Final = {**_TEXT, "minLength": 1, "maxLength": bounds.KEY_BYTES, "description": KEY_ALLOWED}
 _QUERY: Final[dict[str, tuple[dict[str, Any], str]]] = {
     "after": (_TEXT, "the `next` value of the previous page"),
     "consistency": ({"enum": ["linearizable", "stale"]}, "stale: read local state, however old"),
@@ -39,7 +42,7 @@ _QUERY: Final[dict[str, tuple[dict[str, Any], str]]] = {
     "n": ({"type": "integer", "minimum": 1}, "number of members to return"),
     "prefix": (_TEXT, "only names or keys with this prefix"),
     "reached": ({"type": "boolean"}, "true: also require that all live voters have connected"),
-    "since": (_INTEGER, "send the changes after this revision"),
+    "since": (_INTEGER, "send the changes after this revision, or version of the keys"),
     "state": (
         {"enum": ["open", "committed", "aborted", "finished", "undoing", "lost"]},
         "only this state",
@@ -48,7 +51,8 @@ _QUERY: Final[dict[str, tuple[dict[str, Any], str]]] = {
     "token": (_INTEGER, "only this grant"),
     "until": ({"enum": ["decided", "finished"]}, "what to wait for; defaults to decided"),
     "value": (_TEXT, "the value needed to release the lock"),
-    "version": (_INTEGER, "a version of the ring; defaults to the current one"),
+    "values": ({"type": "boolean"}, "false: return the size of each value instead"),
+    "version": (_INTEGER, "a version of the ring or of the keys; defaults to the current one"),
     "wait": ({"type": "number", "minimum": 0}, "seconds to wait for a decision"),
 }
 _MEDIA: Final = (JSON, MSGPACK)
@@ -74,6 +78,7 @@ _TAGS: Final = {
 _UNTYPED: Final = {
     "/console/{file}": ("200", "text/javascript", "A static file of / and /docs."),
     "/docs": ("200", "text/html", "The interactive API reference."),
+    "/v1/keys:watch": ("200", "text/event-stream", "Every change of the keys, in order and once."),
     "/metrics": ("200", "text/plain", "This node's Prometheus metrics."),
     "/v1/rings/{name}/members/{id}/watch": ("200", "text/event-stream", "The member's ranges."),
     "/v1/rings/{name}/watch": ("200", "text/event-stream", "The ring, then its changes."),
@@ -110,7 +115,7 @@ def document(routes: tuple[Route, ...]) -> dict[str, Any]:
         "info": {
             "title": "raftcoord",
             "version": __version__,
-            "description": "Locks, elections, rings and transactions. Durations are seconds.",
+            "description": "Locks, elections, keys, rings and transactions. Durations are seconds.",
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,
@@ -140,7 +145,7 @@ def _path_parameters(route: Route) -> Iterable[dict[str, Any]]:
     name = {"type": "string", "minLength": 1, "maxLength": 256, "description": fields.NAME_ALLOWED}
     for part in route.path.split("/"):
         if part.startswith("{"):
-            schema = _INTEGER if number else name
+            schema = _INTEGER if number else _KEY if part == "{key}" else name
             yield {"name": part[1:-1], "in": "path", "required": True, "schema": schema}
 
 

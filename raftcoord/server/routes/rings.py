@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from raftcoord.commands import (
     AcknowledgeRing,
+    Command,
     DeleteRing,
     JoinRing,
     LeaveRing,
@@ -225,7 +226,9 @@ def _tag(version: int) -> bytes:
     return b'ETag: "%d"\r\n' % version
 
 
-def _changed(context: AppContext, request: Request, result: CommandResult) -> Response:
+def _changed(
+    context: AppContext, request: Request, command: Command, result: CommandResult
+) -> Response:
     tag = _tag(result.reply.version) if isinstance(result.reply, RingChanged) else b""
     return to_response(result, _change_view, tag)
 

@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 from raftcoord.commands import (
     CloseSession,
+    Command,
     KeepAlive,
     KeptAlive,
     OpenSession,
@@ -98,7 +99,9 @@ def _opened(reply: SessionOpened) -> schemas.SessionOpened:
     return {"id": reply.id, "ttl": seconds(reply.ttl)}
 
 
-def _respond_to_keepalive(context: AppContext, request: Request, result: CommandResult) -> Response:
+def _respond_to_keepalive(
+    context: AppContext, request: Request, command: Command, result: CommandResult
+) -> Response:
     return to_response(result, partial(_kept_alive, context, int(request.names[0])))
 
 

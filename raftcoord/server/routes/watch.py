@@ -35,6 +35,12 @@ async def watch(context: AppContext, request: Request) -> Response:
     for part in prefix.split("/", 1):
         if part:
             fields.text("prefix", part)
+    if prefix.startswith("keys/"):
+        raise Malformed(
+            "keys have a watch of their own: /v1/keys:watch, or client.keys.watch",
+            field="prefix",
+            allowed="the paths of all resources but keys",
+        )
     cluster, last = context.status().cluster, request.headers.get("Last-Event-ID", "")
     ancestors = [lost.cluster for lost in context.machine.transactions.ancestors]
     # A client that watched the cluster this one was restored from has to resync, but can go on.

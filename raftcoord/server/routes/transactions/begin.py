@@ -12,7 +12,6 @@ from raftcoord.commands import (
     BeginTransaction,
     CallbackOptions,
     Decide,
-    Guard,
     Vote,
     bounds,
 )
@@ -26,11 +25,11 @@ from raftcoord.server.context import (
 from raftcoord.server.gateway.request_ids import TRACE, TRACE_STATE, trace_context
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.fields import Allowed, Milliseconds
+from raftcoord.server.handling.guards import Guards
 from raftcoord.server.handling.request import Request
 from raftcoord.server.saga_callbacks.option_fields import OptionFields
 from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
 
-_GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
 VOTES = Allowed("an object: participant → commit or abort")
 
 
@@ -55,9 +54,7 @@ class _Begin(OptionFields):
         dict[str, str],
         Allowed("an object: participant → URL within the operator's callbacks.allow"),
     ] = msgspec.field(default_factory=dict)
-    guards: Annotated[list[Guard], Allowed(f"up to {bounds.GUARDS} of {_GUARD}")] = msgspec.field(
-        default_factory=list
-    )
+    guards: Guards = ()
 
 
 def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransaction:
@@ -78,7 +75,7 @@ def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransacti
         body.meta,
         {fields.name("votes", name): given for name, given in body.votes.items()},
         body.retention,
-        _guards(body.guards),
+        body.guards,
         _callbacks(context.callbacks, body.callbacks),
         body.key,
         body.ask,
@@ -100,18 +97,6 @@ def _options(context: AppContext, request: Request, body: _Begin) -> CallbackOpt
     # Even default options make the leader reject the command while an older member remains.
     is_large = body.meta is not None and len(msgpack.encode(body.meta)) > bounds.META_BYTES
     return options if is_large or options != CallbackOptions() else None
-
-
-def _guards(given: list[Guard]) -> tuple[Guard, ...]:
-    fields.number("guards", len(given), 0, bounds.GUARDS)
-    for guard in given:
-        if not guard.complete:
-            raise Malformed(f"a guard is one of {_GUARD}", field="guards", allowed=_GUARD)
-        for name in (guard.lock, guard.ring, guard.member):
-            if name is not None:
-                fields.name("guards", name)
-        fields.number("guards", len(guard.key or ""), 0, bounds.GUARD_KEY)
-    return tuple(given)
 
 
 def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:

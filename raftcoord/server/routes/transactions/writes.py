@@ -10,6 +10,7 @@ from raftcoord.commands import (
     DROPPED_RESULT,
     AcknowledgeTransaction,
     AttemptReport,
+    Command,
     CommitTransaction,
     ForgetTransaction,
     ReportFailure,
@@ -143,7 +144,9 @@ def report_failure(context: AppContext, request: Request, body: _Failure) -> Rep
     return ReportFailure(transaction_id(request), body.participant, report, body.decision)
 
 
-def respond(context: AppContext, request: Request, result: CommandResult) -> Response:
+def respond(
+    context: AppContext, request: Request, command: Command, result: CommandResult
+) -> Response:
     """Build the response to a command, omitting a guard that the caller may not read."""
     # Commands report a skipped id as forgotten, as they do in commit 44adf4c, which may apply the
     # same log. A participant would take that for an abort.
@@ -158,11 +161,13 @@ def respond(context: AppContext, request: Request, result: CommandResult) -> Res
     return response
 
 
-def respond_to_commit(context: AppContext, request: Request, result: CommandResult) -> Response:
+def respond_to_commit(
+    context: AppContext, request: Request, command: Command, result: CommandResult
+) -> Response:
     """Build the response to a commit, which is an error if a guard has failed."""
     if isinstance(result.reply, TransactionAnswer) and result.reply.decision == "abort":
         # A client that checks only the status code must not mistake this for a commit.
         details = decided(result.reply)
         error = TransactionDecided(f"a guard of transaction {result.reply.id} failed", **details)
         result = structs.replace(result, reply=error)
-    return respond(context, request, result)
+    return respond(context, request, command, result)

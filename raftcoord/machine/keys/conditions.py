@@ -1,0 +1,84 @@
+"""The choice of the operations that a commit runs, and the limit on its work."""
+
+from collections.abc import Callable, Iterable
+
+from raftcoord.commands import (
+    AddToKey,
+    Choice,
+    Comparison,
+    DeleteKeys,
+    KeyOperation,
+    PutKey,
+    ReadKeys,
+    Span,
+    bounds,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import LimitReached
+from raftcoord.machine.keys.records import ABSENT, Entry, Packed, unpack
+
+Rows = Callable[[Span, int], dict[bytes, Packed]]
+"""Returns the first keys of a span with their entries, up to a number."""
+Action = PutKey | AddToKey | DeleteKeys | ReadKeys
+
+
+class Plan:
+    """The operations of one commit whose conditions hold.
+
+    Attributes:
+        actions: the operations to run, in order.
+        failed: see `KeysCommitted`.
+        keys_left: further keys that the commit may compare or change.
+        bytes_left: the same for the size of their present entries.
+    """
+
+    __slots__ = ("actions", "bytes_left", "failed", "keys_left")
+
+    def __init__(self, operations: Iterable[KeyOperation], rows: Rows) -> None:
+        self.actions: list[Action] = []
+        self.failed: list[int] = []
+        self.keys_left = bounds.COMMIT_KEYS
+        self.bytes_left = bounds.COMMIT_BYTES
+        self._choose(operations, rows)
+
+    def can_spend(self, size: int) -> bool:
+        """Return whether the commit may touch one more key, whose entry has this size."""
+        return self.keys_left > 0 and self.bytes_left >= size
+
+    def spend(self, size: int) -> None:
+        """Count a key that is compared or changed. Raises LimitReached unless `can_spend`."""
+        self.keys_left -= 1
+        self.bytes_left -= size
+        if self.keys_left < 0:
+            raise refuse(LimitReached, field="keys", limit=bounds.COMMIT_KEYS, reason="commit-keys")
+        if self.bytes_left < 0:
+            limit = bounds.COMMIT_BYTES
+            raise refuse(LimitReached, field="keys", limit=limit, reason="commit-bytes")
+
+    def _choose(self, operations: Iterable[KeyOperation], rows: Rows) -> None:
+        for operation in operations:
+            if isinstance(operation, Choice):
+                numbered = enumerate(operation.conditions, 1)
+                failed = next((at for at, one in numbered if not self._holds(one, rows)), 0)
+                self.failed.append(failed)
+                self._choose(operation.otherwise if failed else operation.then, rows)
+            else:
+                self.actions.append(operation)
+
+    def _holds(self, comparison: Comparison, rows: Rows) -> bool:
+        found = rows(comparison.span, self.keys_left + 1).values()
+        for packed in found:
+            self.spend(len(packed))
+        if not found:
+            return comparison.field != "value" and _meets(ABSENT, comparison)
+        return all(_meets(unpack(packed), comparison) for packed in found)
+
+
+def _meets(entry: Entry, comparison: Comparison) -> bool:
+    actual = getattr(entry, comparison.field)
+    wanted = (comparison.value,) if comparison.field == "value" else comparison.numbers
+    if comparison.relation == "<":
+        return all(actual < one for one in wanted)
+    if comparison.relation == ">":
+        return all(actual > one for one in wanted)
+    return (actual in wanted) == (comparison.relation == "=")

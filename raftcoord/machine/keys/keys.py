@@ -1,0 +1,254 @@
+"""The table of keys, and the commit that changes it.
+
+A commit checks its guards, decides all its conditions, and then runs its operations in order. If
+one is rejected, the earlier ones are rolled back. All changes of a commit have one version, and so
+have the deletions at the end of a session.
+
+A key whose TTL or session has expired stays visible until that deadline is collected, so that reads
+and watches agree.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final, Self
+
+from msgspec import Raw
+
+from raftcoord.commands import (
+    AddToKey,
+    CommitKeys,
+    CompactKeys,
+    DeleteKeys,
+    Envelope,
+    KeysCommitted,
+    PutKey,
+    Span,
+    text_start,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import (
+    NotACounter,
+    RaftcoordError,
+    RevisionForgotten,
+    UnknownKey,
+    UnknownVersion,
+)
+from raftcoord.machine.events import Collection
+from raftcoord.machine.keys.conditions import Plan
+from raftcoord.machine.keys.history import History
+from raftcoord.machine.keys.records import ABSENT, NO_ENTRY, Entry, KeyChange, Packed
+from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.accounts import Cost
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import MINOR_GROWTH, PackedTable, Store
+from raftcoord.machine.transactions.guards import Guards
+from raftcoord.steps import Steps
+
+KEYS: Final = Collection("keys", has_names=True)
+"""Keys have no events in the change feed; their watches read the `history`."""
+
+HOLDING: Final = "key"
+_TIMER: Final = "key-ttl"
+_COMPACTED: Final = "key-compacted"
+_INTEGER: Final = re.compile(rb"\s*-?[0-9]{1,19}\s*")
+_COUNTER_RANGE: Final = range(-(1 << 63), 1 << 63)
+
+
+def _index_bytes(entry: Entry) -> int:
+    """Return the bytes of a key's holding and deadline."""
+    return (110 if entry.session else 0) + (370 if entry.expires else 0)
+
+
+class KeyStore(Resource):
+    """The keys and their history."""
+
+    def __init__(
+        self, store: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
+    ) -> None:
+        self._store = store
+        self._deadlines = deadlines
+        self._sessions = sessions
+        self._guards = guards
+        cost = Cost("keys", 120, owner=lambda _, entry: entry.identity, extra=_index_bytes)
+        self.table: PackedTable[bytes, Entry] = PackedTable(
+            store, "key-values", bytes, Entry, survives_restore=True, ordered=True, cost=cost
+        )
+        self.history = History(store)
+        deadlines.on(_TIMER, self.expire, survives_restore=True)
+        sessions.on_end_of_all(HOLDING, self.session_ended)
+
+    # Reads.
+
+    @property
+    def version(self) -> int:
+        """Version of the store."""
+        return self.history.version
+
+    @property
+    def compacted(self) -> int:
+        """Version of the last `CompactKeys`, or 0."""
+        return self._store.counters.get(_COMPACTED, 0)
+
+    def get(self, key: bytes) -> Entry | None:
+        """Return the entry of a key, or None if it does not exist."""
+        return self.table.get(key)
+
+    def rows(self, span: Span, limit: int) -> dict[bytes, Packed]:
+        """Return the first `limit` keys of a span in ascending order, with their entries."""
+        rows: dict[bytes, Any] = self.table.rows
+        if span.is_one_key:
+            return {} if (packed := rows.get(span.start)) is None else {span.start: packed}
+        keys = self._store.keys_between(self.table, span.start, span.end, limit)
+        return {key: rows[key] for key in keys}
+
+    def held_by(self, session: int) -> list[bytes]:
+        """Return the sorted keys of a live session."""
+        return sorted(key for (key,) in self._sessions.held_by(session).get(HOLDING, ()))
+
+    # Commands.
+
+    @handles(CommitKeys)
+    def commit(self, command: CommitKeys, envelope: Envelope) -> Steps[KeysCommitted]:
+        """Run the operations of a commit."""
+        if command.guards:
+            yield from self._guards.prepare(command.guards)
+            self._guards.require(command.guards)
+        plan, savepoint = Plan(command.operations, self.rows), self._store.savepoint()
+        counts: list[int] = []
+        sums: list[int] = []
+        more = False
+        try:
+            for action in plan.actions:
+                if counts:
+                    yield
+                if type(action) is PutKey:
+                    self._put(action, envelope.identity, plan)
+                    counts.append(1)
+                elif type(action) is AddToKey:
+                    sums.append(self._add(action, envelope.identity, plan))
+                    counts.append(1)
+                elif type(action) is DeleteKeys:
+                    count, is_cut = yield from self._delete(action, plan)
+                    counts.append(count)
+                    more |= is_cut
+                else:
+                    counts.append(0)
+        except RaftcoordError:
+            self._store.rollback(savepoint)
+            raise
+        if any(counts):
+            yield from self.history.seal()
+        return KeysCommitted(self.version, tuple(counts), tuple(plan.failed), tuple(sums), more)
+
+    def _put(self, put: PutKey, identity: str, plan: Plan) -> None:
+        key, store = put.key, self._store
+        old = self.table.get(key) or ABSENT
+        if old is ABSENT and (put.value is None or put.keep_lifetime):
+            raise refuse(UnknownKey, key=text_start(key))
+        plan.spend(len(old.value))
+        session, expires = put.session, put.ttl and store.time + put.ttl
+        if put.keep_lifetime:
+            session, expires = old.session, old.expires
+        elif session:
+            self._sessions.require(session)
+            if session != old.session:
+                self._sessions.check_capacity(session)
+        value, is_json = (old.value, old.is_json) if put.value is None else (put.value, put.is_json)
+        version = self.version + 1
+        created, writes = old.created or version, old.writes + 1
+        self._write(
+            key, Entry(value, is_json, version, created, writes, session, expires, identity), old
+        )
+        if len(value) // MINOR_GROWTH > len(old.value) // MINOR_GROWTH:
+            store.grown[self.table.cost.account] = identity  # or small steps could evade the budget
+
+    def _add(self, add: AddToKey, identity: str, plan: Plan) -> int:
+        old = self.table.get(add.key)
+        if old is not None and not _INTEGER.fullmatch(old.value):
+            raise refuse(NotACounter, key=text_start(add.key), reason="value")
+        total = add.amount + (0 if old is None else int(old.value))
+        if total not in _COUNTER_RANGE:
+            raise refuse(NotACounter, key=text_start(add.key), reason="overflow")
+        put = PutKey(add.key, b"%d" % total, True, ttl=add.ttl, keep_lifetime=old is not None)
+        self._put(put, identity, plan)
+        return total
+
+    def _delete(self, delete: DeleteKeys, plan: Plan) -> Steps[tuple[int, bool]]:
+        """Return the number of deleted keys, and whether further ones remain."""
+        found = self.rows(delete.span, min(delete.limit or plan.keys_left, plan.keys_left) + 1)
+        keys: list[bytes] = []
+        for key, packed in found.items():
+            if delete.limit and not (len(keys) < delete.limit and plan.can_spend(len(packed))):
+                break
+            plan.spend(len(packed))
+            keys.append(key)
+        for number, key in enumerate(keys):
+            if number:
+                yield
+            self._write(key, None, self.table[key])
+        return len(keys), len(keys) < len(found)
+
+    def _write(self, key: bytes, new: Entry | None, old: Entry) -> None:
+        """Replace or delete an entry, with its holding and its deadline, and record the change."""
+        store, sessions = self._store, self._sessions
+        rows: dict[bytes, Any] = self.table.rows
+        before = NO_ENTRY if old is ABSENT else Raw(rows[key])
+        if new is None:
+            store.delete(self.table, key, old)
+            new, after = ABSENT, NO_ENTRY
+        else:
+            store.put(self.table, key, new)
+            after = Raw(rows[key])
+        self.history.add(KeyChange(self.version + 1, key, after, before))
+        if new.session != old.session:
+            sessions.remove_holding(old.session, (HOLDING, key))
+            if new.session:
+                sessions.add_holding(new.session, (HOLDING, key))
+        if new.expires != old.expires:
+            timer = _TIMER, key.decode("latin-1")  # a snapshot cannot hold ids that are bytes
+            if new.expires:
+                self._deadlines.arm(timer, new.expires)
+            else:
+                self._deadlines.disarm(timer)
+
+    @handles(CompactKeys)
+    def compact(self, command: CompactKeys, envelope: Envelope) -> KeysCommitted:
+        """Raise `compacted`."""
+        version = command.version
+        if version <= self.compacted:
+            raise refuse(RevisionForgotten, revision=version, oldest=self.compacted, reason="keys")
+        if version > self.version:
+            raise refuse(UnknownVersion, version=version, current=self.version, reason="keys")
+        self._store.set(self._store.counters, _COMPACTED, version)
+        return KeysCommitted(self.version)
+
+    # Lifetimes.
+
+    def expire(self, name: str) -> Steps[None]:
+        """Delete a key after its TTL."""
+        return self.session_ended([(name.encode("latin-1"),)])
+
+    def session_ended(self, holdings: list[tuple[Any, ...]]) -> Steps[None]:
+        """Delete the keys of a session, in one version."""
+        for (key,) in holdings:
+            self._write(key, None, self.table[key])
+            yield
+        yield from self.history.seal()
+
+    # Snapshots.
+
+    def rebuild(self) -> Iterator[None]:
+        """List the keys in the holdings of their sessions, in steps."""
+        for keys, entries in self.table.scan():
+            for key, entry in zip(keys, entries, strict=True):
+                if entry.session:
+                    self._sessions.holdings[entry.session][HOLDING, key] = True
+            yield
+
+    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+        """Delete the keys of sessions, which a restore ends, and start a new history."""
+        for key in [key for key, entry in self.table.items() if entry.session]:
+            self._store.delete(self.table, key)
+            self._deadlines.disarm((_TIMER, key.decode("latin-1")))
+        self.history.fork(leap)

@@ -1,0 +1,71 @@
+"""Reads of many keys at one moment of the history, in steps.
+
+Entries are applied between the steps. A read therefore first collects the present entries, and then
+undoes all changes since its position. A key that has no such change was the same all along.
+
+The functions take the machine and not its keys, because a snapshot may replace those in between.
+"""
+
+import sys
+from typing import Final, NamedTuple
+
+from raftcoord.commands import Span
+from raftcoord.machine.keys.records import NO_ENTRY, Packed
+from raftcoord.machine.machine import Machine
+from raftcoord.steps import Steps
+
+ROWS_PER_STEP: Final = 1_024
+
+
+class Found(NamedTuple):
+    """Keys of a span.
+
+    Args:
+        keys: in ascending order.
+        rows: their entries.
+        rest: the part of the span that was not read; None if all was.
+    """
+
+    keys: list[bytes]
+    rows: dict[bytes, Packed]
+    rest: Span | None
+
+
+def read_span(
+    machine: Machine, span: Span, position: int, enough: int = sys.maxsize
+) -> Steps[Found]:
+    """Return the keys of a span as they were at a position of the history.
+
+    Args:
+        enough: number of present keys after which to stop. Undoing may add and remove some.
+
+    Raises:
+        RevisionForgotten: the history has dropped changes after the position.
+    """
+    rows: dict[bytes, Packed] = {}
+    rest: Span | None = span
+    while rest is not None and len(rows) < enough:
+        if rows:
+            yield
+        limit = min(enough - len(rows), ROWS_PER_STEP)
+        rows |= (part := machine.key_store.rows(rest, limit))
+        rest = Span(next(reversed(part)) + b"\0", span.end) if len(part) == limit else None
+    if position < machine.key_store.history.end:
+        covered = span if rest is None else Span(span.start, rest.start)
+        yield from _undo(machine, rows, covered, position)
+    return Found(sorted(rows), rows, rest)
+
+
+def _undo(machine: Machine, rows: dict[bytes, Packed], span: Span, position: int) -> Steps[None]:
+    """Give each key of the span the entry that it had before its first change since a position."""
+    undone: set[bytes] = set()
+    for start in range(position, machine.key_store.history.end, ROWS_PER_STEP):
+        if start > position:
+            yield
+        for change in machine.key_store.history.changes(start, ROWS_PER_STEP):
+            if (key := change.key) in span and key not in undone:
+                undone.add(key)
+                if change.old == NO_ENTRY:
+                    rows.pop(key, None)
+                else:
+                    rows[key] = change.old

@@ -1,0 +1,183 @@
+"""The part that all watches of a history share: their limit, their turns and their waiting.
+
+A watch is only a position in a history of the state machine; nothing is buffered for a slow
+watcher. A watch that has caught up waits under its prefix. Matching a change costs one lookup per
+distinct prefix length, regardless of the number of watches. For a waiting watch, all changes up to
+`Watchers.revision` have been matched.
+
+Watches take turns reading small chunks, so that a thousand clients that reconnect with a long
+backlog do not block the event loop.
+"""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections import Counter, deque
+from typing import Any, Generic, TypeVar
+
+from raftcoord.errors import NotReady, RevisionForgotten
+from raftcoord.server.gateway.publishers import too_many_watches
+
+READ_PER_TURN = 64
+
+_T = TypeVar("_T")
+
+
+class Cursor(ABC, Generic[_T]):
+    """One watcher's position in a history of `_T`.
+
+    Attributes:
+        seen: revision up to which all changes have been delivered or filtered out.
+    """
+
+    __slots__ = ("_owner", "prefix", "seen")
+
+    def __init__(self, owner: "Watchers", prefix: str, seen: int) -> None:
+        self._owner = owner
+        self.prefix = prefix
+        self.seen = seen
+
+    @abstractmethod
+    def _read(self) -> list[_T] | None:
+        """Advance a little, and charge `Watchers.read`. Return None if nothing is left to read."""
+
+    async def next(self, seconds: float) -> list[_T]:
+        """Return the next changes, or [] after `seconds` without any.
+
+        Raises:
+            RevisionForgotten: the history has discarded changes that this watch has not seen.
+            NotReady: the node is stopping.
+        """
+        while True:
+            await self._owner.wait_for_turn()
+            self._owner.check_open()
+            try:
+                found = self._read()
+            except RevisionForgotten:
+                # The caller will read the whole state instead; charge a full turn's budget.
+                self._owner.read += READ_PER_TURN
+                raise
+            if found:
+                return found
+            if found is None and not await self._owner.wait_for_events(self, seconds):
+                return []
+
+    def close(self) -> None:
+        """Unregister the watch."""
+        self._owner.remove(self)
+
+
+class Watchers:
+    """This node's watches of one history.
+
+    Attributes:
+        revision: last revision that was matched against the waiting watches.
+        read: approximate number of revisions read in this event-loop iteration.
+    """
+
+    def __init__(self, revision: int, limit: int) -> None:
+        self.revision = revision
+        self._limit = limit
+        self._closed = False
+        self._open: dict[Cursor[Any], None] = {}
+        self._lengths: Counter[int] = Counter()
+        self._waiting: dict[str, dict[Cursor[Any], asyncio.Future[None]]] = {}
+        self.read = 0
+        self._queue: deque[asyncio.Future[None]] = deque()
+        self._scheduled = False
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def _add(self, watch: Cursor[Any]) -> None:
+        """Register a watch. Raises Overloaded if too many are open."""
+        if len(self._open) >= self._limit:
+            raise too_many_watches()
+        self._open[watch] = None
+        self._lengths[len(watch.prefix)] += 1
+
+    def remove(self, watch: Cursor[Any]) -> None:
+        """Unregister a watch."""
+        if watch in self._open:
+            del self._open[watch]
+            self._lengths[len(watch.prefix)] -= 1
+            if not self._lengths[len(watch.prefix)]:
+                del self._lengths[len(watch.prefix)]
+
+    async def wait_for_turn(self) -> None:
+        """Wait until a watch may read; immediate unless this iteration's budget is used up."""
+        loop, is_new = asyncio.get_running_loop(), True
+        while (is_new and self._queue) or self.read >= READ_PER_TURN:
+            future: asyncio.Future[None] = loop.create_future()
+            # A watch that was woken but found the budget used up stays at the front.
+            (self._queue.append if is_new else self._queue.appendleft)(future)
+            if not self._scheduled:
+                self._scheduled = True
+                loop.call_soon(self._wake_queued)
+            await future
+            is_new = False
+
+    def _wake_queued(self) -> None:
+        """Reset the budget and wake the next watches in the queue."""
+        self.read = 0
+        for _ in range(min(len(self._queue), READ_PER_TURN)):
+            future = self._queue.popleft()
+            if not future.done():
+                future.set_result(None)
+        self._scheduled = bool(self._queue)
+        if self._scheduled:
+            asyncio.get_running_loop().call_soon(self._wake_queued)
+
+    def check_open(self) -> None:
+        """Raise NotReady if the node is stopping."""
+        if self._closed:
+            raise stopping()
+
+    async def wait_for_events(self, watch: Cursor[Any], seconds: float) -> bool:
+        """Wait for new events for a watch that has caught up. Return False on timeout."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(watch.prefix, {})[watch] = future
+        try:
+            async with asyncio.timeout(seconds):
+                await future
+        except TimeoutError:
+            if not future.cancelled():  # woken at the moment of the timeout
+                return True
+            watch.seen = max(watch.seen, self.revision)
+            return False
+        finally:
+            self._forget(watch)
+        return True
+
+    def _forget(self, watch: Cursor[Any]) -> None:
+        waiting = self._waiting.get(watch.prefix)
+        if waiting is not None:
+            waiting.pop(watch, None)
+            if not waiting:
+                del self._waiting[watch.prefix]
+
+    def _changed(self, path: str, seen: int) -> None:
+        """Wake the watches of a path that has changed after the revision `seen`."""
+        for length in self._lengths:
+            self._wake(self._waiting.pop(path[:length], None), seen)
+
+    def _all_changed(self, revision: int) -> None:
+        """Wake all watches, because the changes up to `revision` cannot be matched."""
+        for prefix in list(self._waiting):
+            self._wake(self._waiting.pop(prefix), self.revision)
+        self.revision = revision
+
+    def _wake(self, waiting: dict[Cursor[Any], asyncio.Future[None]] | None, seen: int) -> None:
+        for watch, future in (waiting or {}).items():
+            watch.seen = max(watch.seen, seen)
+            if not future.done():
+                future.set_result(None)
+
+    def close(self) -> None:
+        """End all watches because the node is stopping."""
+        self._closed = True
+        self._all_changed(self.revision)
+
+
+def stopping() -> NotReady:
+    """Return the error that ends the watches of a node that is stopping."""
+    return NotReady("this node is stopping; watch at another node", reason="stopping")

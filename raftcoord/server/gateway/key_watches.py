@@ -1,0 +1,101 @@
+"""This node's watches on keys; `cursors` describes how they wait and read.
+
+Their revisions are the versions of the keys, and their prefixes are keys decoded as Latin-1.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from raftcoord.commands import Span
+from raftcoord.errors import RevisionForgotten
+from raftcoord.machine import Machine
+from raftcoord.machine.keys.records import KeyChange
+from raftcoord.server.gateway.cursors import Cursor, Watchers
+
+CONFIRM_INTERVAL: Final = 2.0
+"""Seconds between the read barriers that show a watch to be current."""
+MATCHED_AT_ONCE: Final = 8_192
+"""Changes up to which the waiting watches are woken by prefix; after more, all are woken."""
+SKIPPED_PER_READ, BYTES_PER_READ = 16, 4_096
+"""Versions without a match, and bytes of values, that count as one revision of a turn."""
+
+Read = Callable[[Callable[[], int]], Awaitable[Any]]
+"""`Gateway.read`."""
+
+
+class KeyWatch(Cursor[KeyChange]):
+    """One watcher's position in the history of the keys."""
+
+    __slots__ = ("_confirm_at", "_confirmed", "span")
+    _owner: "KeyWatches"
+
+    def __init__(self, owner: "KeyWatches", span: Span, seen: int) -> None:
+        super().__init__(owner, span.prefix().decode("latin-1"), seen)
+        self.span = span
+        self._confirmed: int | None = None  # the version at a barrier that is not reported yet
+        self._confirm_at = 0.0
+
+    async def follow(self, read: Read) -> list[KeyChange]:
+        """Return the changes of the next versions, or [] to report that the watcher is current.
+
+        The watcher then has every change that was committed before a recent read barrier. That is
+        reported after the backlog, and then every `CONFIRM_INTERVAL`. A node that is cut off fails
+        the barrier; its silence would look as if nothing had changed.
+
+        Raises:
+            The errors of `next` and of `read`.
+        """
+        now, machine = asyncio.get_running_loop().time, self._owner.machine
+        while self._confirmed is None or self.seen < self._confirmed:
+            if self._confirmed is None and now() >= self._confirm_at:
+                self._confirmed, _ = await read(lambda: machine.key_store.version)
+            elif found := await self.next(0 if self._confirmed else self._confirm_at - now()):
+                return found
+        self._confirmed, self._confirm_at = None, now() + CONFIRM_INTERVAL
+        return []
+
+    def _read(self) -> list[KeyChange] | None:
+        history, before = self._owner.machine.key_store.history, self.seen
+        if before >= history.version:
+            return None
+        found, self.seen = history.after(before, self.span)
+        size = sum(len(change.new) + len(change.old) for change in found)
+        skipped = (self.seen - before) // SKIPPED_PER_READ
+        self._owner.read += 1 + len(found) + skipped + size // BYTES_PER_READ
+        return found
+
+
+class KeyWatches(Watchers):
+    """All watches of keys at this node."""
+
+    def __init__(self, machine: Machine, limit: int) -> None:
+        super().__init__(machine.key_store.version, limit)
+        self.machine = machine
+
+    def open(self, span: Span, since: int) -> KeyWatch:
+        """Open a watch for the changes after the version `since`, which may be in the future.
+
+        Raises:
+            Overloaded: too many watches are open.
+            NotReady: the node is stopping.
+        """
+        self.check_open()
+        watch = KeyWatch(self, span, since)
+        self._add(watch)
+        return watch
+
+    def catch_up(self) -> None:
+        """Wake the watches of the keys that have changed since the last call."""
+        history = self.machine.key_store.history
+        if self._waiting and history.version != self.revision:
+            try:
+                position = history.position_after(self.revision)
+            except RevisionForgotten:
+                position = None
+            if position is None or history.end - position > MATCHED_AT_ONCE:
+                self._all_changed(history.version)
+                return
+            for change in history.changes(position, MATCHED_AT_ONCE):
+                self._changed(change.key.decode("latin-1"), change.version - 1)
+        self.revision = history.version

@@ -1,0 +1,111 @@
+"""etcd's routes for leases, which are sessions."""
+
+from typing import Any, Final
+
+from msgspec import Raw
+
+from raftcoord.commands import (
+    CloseSession,
+    KeepAlive,
+    KeptAlive,
+    Need,
+    OpenSession,
+    SessionClosed,
+    SessionOpened,
+    bounds,
+    key_need,
+)
+from raftcoord.machine import Machine
+from raftcoord.server.context import AppContext, seconds_left
+from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header, respond
+from raftcoord.steps import Steps
+
+ETCD_MAX_TTL: Final = 9_000_000_000
+"""Seconds above which etcd rejects a TTL, with the same error that clients expect from us."""
+LISTED_PER_STEP: Final = 1_024
+_READ_SESSIONS: Final = Need("read", "sessions")
+
+
+async def grant(context: AppContext, request: Request) -> Response:
+    """Open a session. As in etcd, a TTL below the minimum is raised to it."""
+    message = await Message.of(request)
+    seconds, longest = message.integer("TTL"), bounds.SESSION_TTL // 1000
+    if message.integer("ID"):
+        raise etcd_error(Code.UNIMPLEMENTED, "raftcoord chooses the ids of leases; omit ID")
+    if seconds > longest:
+        advice = "" if seconds > ETCD_MAX_TTL else f": raftcoord allows {longest} seconds"
+        raise etcd_error(Code.OUT_OF_RANGE, f"too large lease TTL{advice}")
+    command = OpenSession(max(seconds * 1000, bounds.SESSION_TTL_MIN))
+    opened = await execute(context, request, command, SessionOpened)
+    return respond(
+        {"header": header(context), "ID": str(opened.id), "TTL": str(opened.ttl // 1000)}
+    )
+
+
+async def keep_alive(context: AppContext, request: Request) -> Response:
+    """Renew a session. The response for one that has ended lacks `TTL`."""
+    number = (await Message.of(request)).integer("ID")
+    (left,) = (await execute(context, request, KeepAlive((number,)), KeptAlive)).expires_in
+    ttl = {} if left is None else {"TTL": str(left // 1000)}
+    return respond({"result": {**_about(context, number), **ttl}})
+
+
+async def revoke(context: AppContext, request: Request) -> Response:
+    """Close a session."""
+    number = (await Message.of(request)).integer("ID")
+    await execute(context, request, CloseSession(number), SessionClosed)
+    return respond({"header": header(context)})
+
+
+async def time_to_live(context: AppContext, request: Request) -> Response:
+    """Get a session's remaining time and, on request, its keys."""
+    message = await Message.of(request)
+    number, lists_keys = message.integer("ID"), message.flag("keys")
+    await context.gateway.read(lambda: None)
+    if lists_keys:
+        await request.next_turn()
+    machine, body = context.machine, _about(context, number)
+    session = machine.sessions.live(number)
+    if session is None:
+        return respond(body | {"TTL": "-1"})
+    keys = machine.key_store.held_by(number) if lists_keys else []
+    needs = [key_need("read", key) for key in keys]
+    is_own = session.identity in ("", request.caller.identity)
+    _require(context, request, needs if is_own else [_READ_SESSIONS, *needs])
+    if left := int(seconds_left(context, machine.sessions.expires_in(session))):
+        body["TTL"] = str(left)
+    body["grantedTTL"] = str(session.ttl // 1000)
+    return respond(body | ({"keys": keys} if keys else {}))
+
+
+async def list_leases(context: AppContext, request: Request) -> Response:
+    """List the ids of all sessions."""
+    await Message.of(request)
+    await context.gateway.read(lambda: _require(context, request, [_READ_SESSIONS]))
+    listed = await context.pacer.run(_encoded_ids(context.machine))
+    return respond({"header": header(context), **({"leases": Raw(listed)} if listed else {})})
+
+
+def _encoded_ids(machine: Machine) -> Steps[bytes]:
+    """Return the array of all leases; empty if there are none."""
+    parts, after = [], None
+    while sessions := machine.sessions.page(after, LISTED_PER_STEP):
+        parts.append(to_json([{"ID": str(session.id)} for session in sessions])[1:-1])
+        after = sessions[-1].id
+        yield
+    return b"[%b]" % b",".join(parts) if parts else b""
+
+
+def _about(context: AppContext, number: int) -> dict[str, Any]:
+    return {"header": header(context), **({"ID": str(number)} if number else {})}
+
+
+def _require(context: AppContext, request: Request, needs: list[Need]) -> None:
+    access = context.machine.access
+    if access.begun:
+        context.auth.identify(access, request)
+        for need in needs:
+            access.require(request.caller.identity, need)

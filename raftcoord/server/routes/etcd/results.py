@@ -1,0 +1,163 @@
+"""Responses to etcd's ranges, writes and transactions.
+
+A commit's reply has only counts. They lead to the position of each operation in the history, where
+this node finds the entries that the operation saw or replaced.
+"""
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from msgspec import Raw
+
+from raftcoord.commands import KeysCommitted, PutKey
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import LimitReached, RevisionForgotten, UnknownVersion
+from raftcoord.machine import Machine
+from raftcoord.machine.keys.reads import Found, read_span
+from raftcoord.machine.keys.records import NO_ENTRY, Packed, unpack
+from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
+from raftcoord.server.routes.etcd.wire import key_value
+from raftcoord.steps import Steps
+
+MAX_KEYS, MAX_BYTES = 50_000, 16 << 20
+"""Keys and bytes that one response may return or sort. A range is never cut short: clients that set
+no limit would take the part for the whole."""
+STEP_BYTES: Final = 256 << 10
+BYTES_PER_KEY: Final = 512
+"""Bytes of a step that a key counts for besides its own."""
+
+Body = dict[str, Any]
+
+
+class Results:
+    """Builder of the response to one request.
+
+    Args:
+        reply: of the request's commit. For a read, all its counts are 0.
+    """
+
+    def __init__(self, machine: Machine, reply: KeysCommitted) -> None:
+        self._machine = machine
+        self._reply = reply
+        self._counts, self._failed = iter(reply.counts), iter(reply.failed)
+        self._changes = 0  # of the operations so far
+        self._keys = self._bytes = self._step = 0
+
+    def of(self, part: Part) -> Steps[Body]:
+        """Return the response to the next executed operation, without its header.
+
+        Raises:
+            RevisionForgotten, UnknownVersion: the history lacks a version that is needed.
+            LimitReached: the response would be too large.
+        """
+        if isinstance(part, Txn):
+            return self._txn(part)
+        return self._range(part) if isinstance(part, Range) else self._write(part)
+
+    def _txn(self, txn: Txn) -> Steps[Body]:
+        has_failed = next(self._failed)
+        body: Body = {} if has_failed else {"succeeded": True}
+        for part in txn.failure if has_failed else txn.success:
+            if "responses" in body:
+                yield
+            result = {
+                "header": {"revision": str(self._reply.version)},
+                **(yield from self.of(part)),
+            }
+            body.setdefault("responses", []).append({_response_name(part): result})
+        return body
+
+    def _write(self, write: Write) -> Steps[Body]:
+        count, is_put = next(self._counts), type(write.operation) is PutKey
+        body: Body = {"deleted": str(count)} if count and not is_put else {}
+        if write.previous and count:
+            changes = list(self._machine.key_store.history.changes(self._position(), count))
+            olds = [(change.key, change.old) for change in changes if change.old != NO_ENTRY]
+            if olds:
+                encoded = yield from self._encode(olds)
+                body |= (
+                    {"prev_kv": Raw(encoded)} if is_put else {"prev_kvs": Raw(b"[%b]" % encoded)}
+                )
+        self._changes += count
+        return body
+
+    def _range(self, read: Range) -> Steps[Body]:
+        next(self._counts)
+        position = self._position_at(read.revision) if read.revision else self._position()
+        found = yield from read_span(self._machine, read.operation.span, position)
+        if not found.keys:
+            return {}
+        body: Body = {"count": str(len(found.keys))}
+        if read.count_only:
+            return body
+        keys = found.keys
+        if read.filters or read.sort_by:
+            keys = yield from self._select(read, found)
+        elif read.descending:
+            keys.reverse()
+        if 0 < read.limit < len(keys):
+            keys, body["more"] = keys[: read.limit], True
+        if keys:
+            rows = ((key, found.rows[key]) for key in keys)
+            body["kvs"] = Raw(b"[%b]" % (yield from self._encode(rows, not read.keys_only)))
+        return body
+
+    def _select(self, read: Range, found: Found) -> Steps[list[bytes]]:
+        """Return the keys that pass the filters, in the requested order."""
+        ranks: dict[bytes, Any] = {}
+        for key in found.keys:
+            entry = unpack(packed := found.rows[key])
+            if all(
+                sign * (getattr(entry, name) - bound) >= 0 for name, sign, bound in read.filters
+            ):
+                ranks[key] = getattr(entry, read.sort_by) if read.sort_by else key
+                _check_size(len(ranks), self._bytes)
+                self._bytes += len(entry.value) if read.sort_by == "value" else 0
+            if self._ends_step(len(packed)):
+                yield
+        return sorted(ranks, key=ranks.__getitem__, reverse=read.descending)
+
+    def _encode(self, rows: Iterable[tuple[bytes, Packed]], values: bool = True) -> Steps[bytes]:
+        """Return keys in etcd's form, separated by commas."""
+        parts = []
+        for key, packed in rows:
+            parts.append(to_json(key_value(key, unpack(packed), with_value=values)))
+            self._keys, self._bytes = self._keys + 1, self._bytes + len(parts[-1])
+            _check_size(self._keys, self._bytes)
+            if self._ends_step(len(packed)):
+                yield
+        return b",".join(parts)
+
+    def _ends_step(self, size: int) -> bool:
+        is_full, self._step = divmod(self._step + size + BYTES_PER_KEY, STEP_BYTES)
+        return bool(is_full)
+
+    def _position(self) -> int:
+        """Return the position in the history before the next operation."""
+        before = self._reply.version - any(self._reply.counts)
+        return self._machine.key_store.history.position_after(before) + self._changes
+
+    def _position_at(self, version: int) -> int:
+        keys = self._machine.key_store
+        if version > self._reply.version:
+            raise refuse(UnknownVersion, version=version, current=keys.version, reason="keys")
+        if version < keys.compacted:
+            raise refuse(RevisionForgotten, revision=version, oldest=keys.compacted, reason="keys")
+        return keys.history.position_after(version)
+
+
+def _response_name(part: Part) -> str:
+    if isinstance(part, Write):
+        return "response_put" if type(part.operation) is PutKey else "response_delete_range"
+    return "response_txn" if isinstance(part, Txn) else "response_range"
+
+
+def _check_size(keys: int, size: int) -> None:
+    if keys > MAX_KEYS or size > MAX_BYTES:
+        raise LimitReached(
+            f"a response may return or sort {MAX_KEYS} keys and {MAX_BYTES} bytes; read a smaller"
+            " range, or pages in the order of the keys",
+            field="range",
+            limit=MAX_KEYS if keys > MAX_KEYS else MAX_BYTES,
+        )

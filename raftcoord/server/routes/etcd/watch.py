@@ -1,0 +1,125 @@
+"""etcd's watch: one per request, as lines of JSON."""
+
+from itertools import groupby
+from operator import attrgetter
+from typing import Any, Final
+
+from raftcoord.commands import CommitKeys, ReadKeys
+from raftcoord.errors import NotReady, RevisionForgotten
+from raftcoord.machine.keys.records import KeyChange, unpack_optional
+from raftcoord.server.context import AppContext, authorize, reauthorize
+from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import JSON, NO_STORE, Response
+from raftcoord.server.handling.streaming import Message as StreamMessage
+from raftcoord.server.routes.etcd.wire import (
+    Code,
+    Message,
+    enum_name,
+    etcd_error,
+    header,
+    key_value,
+)
+
+_FILTERS: Final = ("NOPUT", "NODELETE")
+
+
+async def watch(context: AppContext, request: Request) -> Response:
+    """Stream the changes of a range."""
+    body = await Message.of(request)
+    if "create_request" not in body:
+        raise etcd_error(Code.UNIMPLEMENTED, "raftcoord serves one create_request per watch")
+    create = body.child("create_request")
+    span = create.span(create.data("key") or b"\0")
+    messages = _Messages(context, request, create, CommitKeys((ReadKeys(span),)))
+    start = create.integer("start_revision")
+    await authorize(context, request, messages.read)
+    _, revision = await context.gateway.read(lambda: None)
+    reauthorize(context, request, messages.read)
+    since = start - 1 if start > 0 else context.machine.key_store.version
+    messages.begin(context.gateway.watches.of_keys.open(span, since), start)
+    return Response(None, revision, headers=NO_STORE, messages=messages, media=JSON)
+
+
+class _Messages:
+    """The messages of a watch. It ends after one that cancels it.
+
+    Args:
+        read: a command with the permission that the watcher needs.
+    """
+
+    def __init__(
+        self, context: AppContext, request: Request, create: Message, read: CommitKeys
+    ) -> None:
+        self.read = read
+        self._context = context
+        self._request = request
+        self._filters = {enum_name("filters", one, _FILTERS) for one in create.items("filters")}
+        self._shows_previous = create.flag("prev_kv")
+        self._shows_progress = create.flag("progress_notify")
+        self._id = create.integer("watch_id")
+        self._pending: list[StreamMessage] = []
+        self._is_cancelled = False
+
+    def begin(self, cursor: KeyWatch, start: int) -> None:
+        """Queue the first messages of a watch from the revision `start`, or from now if it is 0."""
+        self._watch, created = cursor, {"created": True}
+        if cursor.span.start >= cursor.span.end:
+            reason = "mvcc: watcher range is empty"
+            self._pending.append(self._cancel(**created, watch_id="-1", cancel_reason=reason))
+            return
+        self._pending.append(self._message(0, created))
+        if 0 < start < self._context.machine.key_store.compacted:
+            self._pending.append(self._cancel_as_compacted())
+
+    async def next(self) -> list[StreamMessage]:
+        while not self._pending:
+            if self._is_cancelled:
+                raise NotReady("the watch was cancelled", reason="cancelled")
+            try:
+                found = await self._watch.follow(self._context.gateway.read)
+            except RevisionForgotten:
+                return [self._cancel_as_compacted()]
+            reauthorize(self._context, self._request, self.read)
+            if events := self._events(found):
+                return [self._message(0, {"events": events})]
+            if self._shows_progress and not found:
+                seen = min(self._watch.seen, self._context.machine.key_store.version)
+                return [self._message(seen, {})]
+        pending, self._pending = self._pending, []
+        return pending
+
+    def _events(self, changes: list[KeyChange]) -> list[dict[str, Any]]:
+        events = []
+        for version, group in groupby(changes, attrgetter("version")):
+            before: dict[bytes, Any] = {}  # `prev_kv` is the key before the whole revision
+            for change in group:
+                key, new = change.key, unpack_optional(change.new)
+                packed = before.setdefault(key, change.old)
+                if ("NODELETE" if new is None else "NOPUT") in self._filters:
+                    continue
+                event: dict[str, Any]
+                if new is None:
+                    event = {"type": "DELETE", "kv": {"key": key, "mod_revision": str(version)}}
+                else:
+                    event = {"kv": key_value(key, new)}
+                if self._shows_previous and (old := unpack_optional(packed)) is not None:
+                    event["prev_kv"] = key_value(key, old)
+                events.append(event)
+        return events
+
+    def _cancel_as_compacted(self) -> StreamMessage:
+        keys = self._context.machine.key_store
+        return self._cancel(compact_revision=str(max(keys.compacted, keys.history.oldest + 1)))
+
+    def _cancel(self, **fields: Any) -> StreamMessage:
+        self._is_cancelled = True
+        return self._message(0, {"canceled": True, **fields})
+
+    def _message(self, version: int, fields: dict[str, Any]) -> StreamMessage:
+        named = {"watch_id": str(self._id)} if self._id else {}
+        result = {"header": header(self._context, version), **named, **fields}
+        return StreamMessage("", "", {"result": result})
+
+    def close(self) -> None:
+        self._watch.close()

@@ -1,0 +1,121 @@
+"""Reads of one key, and lists by prefix."""
+
+from collections.abc import Iterator
+from itertools import islice
+
+from raftcoord.commands import Span
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import Malformed, PreconditionFailed, UnknownKey, UnknownVersion
+from raftcoord.machine import Machine
+from raftcoord.machine.keys.reads import read_span
+from raftcoord.machine.keys.records import Packed, unpack
+from raftcoord.server.context import (
+    LIST_PARAMS,
+    MAX_REVISION,
+    READ_PARAMS,
+    AppContext,
+    page,
+    page_size,
+    read,
+    read_paced,
+)
+from raftcoord.server.handling import conditions
+from raftcoord.server.handling.request import PACED_BODY, Request, parse_int
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
+from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, view
+from raftcoord.server.schemas import keys as schemas
+from raftcoord.steps import Steps
+
+ONE_KEY = "/v1/keys/{key}"
+_LIST_PARAMS = (*LIST_PARAMS, "version", "values")
+
+
+async def get_key(context: AppContext, request: Request) -> Response:
+    """Get a key."""
+    name = request.names[0]
+    key = parse_key("key", name)
+    params = request.query(*READ_PARAMS)
+    result = await read(context, params, lambda: context.machine.key_store.get(key))
+    entry = result.value
+    if entry is None:
+        error = refuse(UnknownKey, key=name)
+        error.revision = result.revision
+        raise error
+    tag = conditions.entity_tag(request.headers, entry.version)
+    headers = b"%bCache-Control: no-cache\r\nETag: %b\r\n" % (result.headers, tag.encode())
+    if "If-Match" in request.headers and conditions.is_excluded(request.headers, tag):
+        detail = f"key {name} is at version {entry.version}, which If-Match does not list"
+        raise PreconditionFailed(detail, name=name, version=entry.version)
+    if "If-None-Match" in request.headers and conditions.is_cached(request.headers, tag):
+        return Response(None, result.revision, 304, headers)
+    if len(entry.value) > PACED_BODY:
+        await request.next_turn()
+    return Response(view(context, name, entry), result.revision, 200, headers)
+
+
+async def list_keys(context: AppContext, request: Request) -> Response:
+    """List the keys with a prefix in ascending order, as they are now or were at a version."""
+    params = request.query(*_LIST_PARAMS)
+    size, span = page_size(params), parse_prefix("prefix", params.get("prefix", ""))
+    if "after" in params:
+        span = Span(max(span.start, params["after"].encode() + b"\0"), span.end)
+    wanted = parse_int(params, "version", None, 1, MAX_REVISION)
+    values = params.get("values", "true").lower()
+    if values not in ("true", "false"):
+        raise Malformed("values must be true or false", field="values", allowed="true, false")
+
+    def locate() -> tuple[int, int]:
+        keys = context.machine.key_store
+        version = wanted or keys.version
+        if version > keys.version:
+            raise refuse(UnknownVersion, version=version, current=keys.version, reason="keys")
+        return version, keys.history.position_after(version)
+
+    def show(row: tuple[str, Packed]) -> schemas.KeyEntry:
+        return view(context, row[0], unpack(row[1]), values=values == "true")
+
+    def unshown_bytes(row: tuple[str, Packed]) -> int:
+        return 0 if values == "true" else len(row[1]) // 16
+
+    result = await read_paced(context, request, params, locate)
+    version, position = result.value
+    rows = await context.pacer.run(_first_rows(context.machine, span, position, size + 1))
+    await request.next_turn()
+    entries, cursor = page(rows, size, lambda row: row[0], show, unshown_bytes)
+    body: schemas.Keys = {"keys": entries, "version": version, "next": cursor}
+    return Response(body, result.revision, headers=result.headers)
+
+
+def _first_rows(
+    machine: Machine, span: Span, position: int, count: int
+) -> Steps[list[tuple[str, Packed]]]:
+    """Return the first keys of a span that are text, as they were at a position."""
+    rows: list[tuple[str, Packed]] = []
+    rest: Span | None = span
+    enough = count
+    while rest is not None and len(rows) < count:
+        found = yield from read_span(machine, rest, position, enough)
+        rows += islice(_text_rows(found.keys, found.rows), count - len(rows))
+        rest, enough = found.rest, 4 * enough  # each round reads the history since the position
+    return rows
+
+
+def _text_rows(keys: list[bytes], rows: dict[bytes, Packed]) -> Iterator[tuple[str, Packed]]:
+    for key in keys:
+        if (text := as_text(key)) is not None:
+            yield text, rows[key]
+
+
+ROUTES = (
+    Route("GET", "/v1/keys", list_keys, schemas.Keys, query=_LIST_PARAMS, id_prefix="keys"),
+    Route(
+        "GET",
+        ONE_KEY,
+        get_key,
+        schemas.KeyEntry,
+        query=READ_PARAMS,
+        conditional=True,
+        id_prefix="keys",
+    ),
+)

@@ -1,0 +1,103 @@
+"""/v1/keys:watch: the changes of keys as server-sent events.
+
+| event | data | meaning |
+|---|---|---|
+| `start` | `{version}` | the first message; the changes after this version follow |
+| (none) | `{version, changes}` | the changes of one commit |
+| `current` | `{version}` | the client has all changes until just now; see `KeyWatch.follow` |
+| `resync` | `{version}` | changes were lost; list the keys at this version, and go on |
+"""
+
+from itertools import groupby
+from operator import attrgetter
+from typing import Any
+
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import RevisionForgotten, UnknownVersion
+from raftcoord.machine.keys.records import KeyChange, unpack_optional
+from raftcoord.server.context import MAX_REVISION, AppContext
+from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.streaming import Message
+from raftcoord.server.routes.keys.values import as_text, parse_prefix, view
+
+
+async def watch_keys(context: AppContext, request: Request) -> Response:
+    """Stream every change of the keys with a prefix, in order and exactly once."""
+    params = request.query("prefix", "since")
+    span = parse_prefix("prefix", params.get("prefix", ""))
+    since = parse_int(params, "since", None, 0, MAX_REVISION)
+    _, revision = await context.gateway.read(lambda: None)
+    history = context.machine.key_store.history
+    # Versions start again in a cluster that is founded anew, so an id names its founding.
+    origin = f"{context.names[0]}:{context.machine.founding.first_revision}"
+    is_lost = False
+    if last := request.headers.get("Last-Event-ID"):
+        given, _, version = last.rpartition(":")
+        since = parse_int({"Last-Event-ID": version}, "Last-Event-ID", 0, 0, MAX_REVISION) or 0
+        is_lost = given != origin or not history.oldest <= since <= history.version
+    elif since is not None and since > history.version:
+        raise refuse(UnknownVersion, version=since, current=history.version, reason="keys")
+    elif since is not None:
+        history.position_after(since)  # raises RevisionForgotten
+    start = history.version if since is None or is_lost else since
+    watch = context.gateway.watches.of_keys.open(span, start)
+    messages = _Messages(context, watch, origin, "resync" if is_lost else "start")
+    return Response(None, revision, headers=NO_STORE, messages=messages)
+
+
+class _Messages:
+    """The messages of a watch.
+
+    Args:
+        origin: the part of each id before the version.
+        first: kind of the first message.
+    """
+
+    def __init__(self, context: AppContext, watch: KeyWatch, origin: str, first: str) -> None:
+        self._context = context
+        self._watch = watch
+        self._origin = origin
+        self._first: list[Message] = [self._mark(first)]
+
+    async def next(self) -> list[Message]:
+        first, self._first = self._first, []
+        if first:
+            return first
+        try:
+            found = await self._watch.follow(self._context.gateway.read)
+        except RevisionForgotten:
+            self._watch.seen = self._context.machine.key_store.version
+            return [self._mark("resync")]
+        if not found:
+            return [self._mark("current")]
+        messages = []
+        for version, group in groupby(found, attrgetter("version")):
+            changes = [shown for change in group if (shown := self._show(change)) is not None]
+            value = {"version": version, "changes": changes} if changes else None
+            messages.append(Message("", f"{self._origin}:{version}", value))
+        return messages
+
+    def _mark(self, kind: str) -> Message:
+        seen = self._watch.seen
+        return Message(kind, f"{self._origin}:{seen}", {"version": seen})
+
+    def _show(self, change: KeyChange) -> Any:
+        key, entry = as_text(change.key), unpack_optional(change.new)
+        if key is None:
+            return None
+        if entry is None:
+            return {"key": key, "version": change.version, "deleted": True}
+        return view(self._context, key, entry)
+
+    def close(self) -> None:
+        self._watch.close()
+
+
+ROUTES = (
+    Route(
+        "GET", "/v1/keys:watch", watch_keys, query=("prefix", "since"), head=False, id_prefix="keys"
+    ),
+)

@@ -1,0 +1,253 @@
+"""Writes of one key, and commits of several."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, get_type_hints
+
+from msgspec import UNSET
+
+from raftcoord.commands import (
+    AddToKey,
+    Choice,
+    CommitKeys,
+    Comparison,
+    DeleteKeys,
+    Guard,
+    KeyOperation,
+    KeysCommitted,
+    PutKey,
+    Span,
+    bounds,
+)
+from raftcoord.errors import Malformed, PreconditionFailed
+from raftcoord.server.context import AppContext, to_response
+from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.handling import fields
+from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.conditions import HEADERS, Condition
+from raftcoord.server.handling.fields import Allowed, Milliseconds
+from raftcoord.server.handling.guards import Guards
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.router import Route
+from raftcoord.server.routes import declare
+from raftcoord.server.routes.keys.reads import ONE_KEY
+from raftcoord.server.routes.keys.values import (
+    DATA_ALLOWED,
+    VALUE_ALLOWED,
+    parse_key,
+    parse_prefix,
+    parse_value,
+)
+from raftcoord.server.schemas import keys as schemas
+
+_CONDITION = "{key, version} or {key, exists}"
+_OPERATIONS = (
+    '{op: "put", key, value or data, session?, ttl?}, {op: "add", key, amount?, ttl?},'
+    ' {op: "delete", key}, {op: "delete_prefix", prefix, limit?}'
+)
+
+
+class _Put(Fields):
+    value: Annotated[Any, Allowed(VALUE_ALLOWED, size=bounds.VALUE_BYTES)] = UNSET
+    data: Annotated[bytes | None, Allowed(DATA_ALLOWED)] = None
+    session: fields.Session = None
+    ttl: Annotated[Milliseconds | None, fields.seconds(1, bounds.KEY_TTL)] = None
+    guards: Guards = ()
+
+
+class _Condition(Fields):
+    key: str
+    version: fields.Id | None = None
+    exists: bool | None = None
+
+
+class _PutOperation(Fields, tag_field="op", tag="put"):
+    key: str
+    value: Any = UNSET
+    data: bytes | None = None
+    session: fields.Id | None = None
+    ttl: float | None = None
+
+
+class _AddOperation(Fields, tag_field="op", tag="add"):
+    key: str
+    amount: int = 1
+    ttl: float | None = None
+
+
+class _DeleteOperation(Fields, tag_field="op", tag="delete"):
+    key: str
+
+
+class _DeletePrefixOperation(Fields, tag_field="op", tag="delete_prefix"):
+    prefix: str
+    limit: int | None = None
+
+
+_Operation = _PutOperation | _AddOperation | _DeleteOperation | _DeletePrefixOperation
+
+
+class _Commit(Fields):
+    operations: Annotated[
+        list[_Operation], Allowed(f"up to {bounds.COMMIT_OPERATIONS} of {_OPERATIONS}")
+    ]
+    conditions: Annotated[
+        tuple[_Condition, ...], Allowed(f"up to {bounds.COMMIT_OPERATIONS} of {_CONDITION}")
+    ] = ()
+    guards: Guards = ()
+
+
+def put_key(context: AppContext, request: Request, body: _Put) -> CommitKeys:
+    """Create or replace a key."""
+    key = parse_key("key", request.names[0])
+    put = _put(key, body, body.ttl or 0)
+    return _command(_preconditions(request, key), (put,), body.guards)
+
+
+def delete_key(context: AppContext, request: Request, body: Fields) -> CommitKeys:
+    """Delete a key, if it exists. Guards need a commit: proxies may drop the body of a DELETE."""
+    key = parse_key("key", request.names[0])
+    return _command(_preconditions(request, key), (DeleteKeys(Span.of_key(key)),), ())
+
+
+def commit(context: AppContext, request: Request, body: _Commit) -> CommitKeys:
+    """Change several keys at once, if all conditions and guards hold."""
+    fields.number("operations", len(body.operations), 1, bounds.COMMIT_OPERATIONS)
+    fields.number("conditions", len(body.conditions), 0, bounds.COMMIT_OPERATIONS)
+    conditions = tuple([_comparison(condition) for condition in body.conditions])
+    return _command(conditions, tuple([_operation(one) for one in body.operations]), body.guards)
+
+
+def _command(
+    conditions: tuple[Comparison, ...],
+    operations: tuple[KeyOperation, ...],
+    guards: tuple[Guard, ...],
+) -> CommitKeys:
+    return CommitKeys((Choice(conditions, operations),) if conditions else operations, guards)
+
+
+def _put(key: bytes, body: _Put | _PutOperation, ttl: int) -> PutKey:
+    if body.session == 0:  # the command would take it for a key without a session
+        raise Malformed("session is 0", field="session", allowed="the id of a session")
+    return PutKey(key, *parse_value(body.value, body.data), body.session or 0, ttl)
+
+
+def _operation(given: _Operation) -> KeyOperation:
+    if isinstance(given, _DeletePrefixOperation):
+        if given.limit is not None:
+            fields.number("operations.limit", given.limit, 1, bounds.COMMIT_KEYS)
+        return DeleteKeys(parse_prefix("operations.prefix", given.prefix), given.limit or 0)
+    key = parse_key("operations.key", given.key)
+    if isinstance(given, _DeleteOperation):
+        return DeleteKeys(Span.of_key(key))
+    ttl = 0
+    if given.ttl is not None:
+        ttl = fields.milliseconds("operations.ttl", given.ttl, 1, bounds.KEY_TTL)
+    if isinstance(given, _PutOperation):
+        return _put(key, given, ttl)
+    fields.number("operations.amount", given.amount, -fields.MAX_ID, fields.MAX_ID)
+    return AddToKey(key, given.amount, ttl)
+
+
+def _comparison(given: _Condition) -> Comparison:
+    span = Span.of_key(parse_key("conditions.key", given.key))
+    if (given.version is None) == (given.exists is None):
+        raise Malformed(f"a condition is {_CONDITION}", field="conditions", allowed=_CONDITION)
+    return Comparison(span, "version", "!=" if given.exists else "=", (given.version or 0,))
+
+
+def _preconditions(request: Request, key: bytes) -> tuple[Comparison, ...]:
+    """Return the conditions in If-Match and If-None-Match. A missing key has the version 0."""
+    if not any(map(request.headers.__contains__, HEADERS)):
+        return ()
+    condition, on_version = Condition.of(request.headers), partial(Comparison, Span.of_key(key))
+    found = []
+    if None not in condition.versions:
+        found.append(on_version("version", "=", tuple(filter(None, condition.versions))))
+    if condition.exists is not None:
+        found.append(on_version("version", "!=" if condition.exists else "=", (0,)))
+    if excluded := tuple(sorted(condition.excluded - {0})):
+        found.append(on_version("version", "!=", excluded))
+    return tuple(found)
+
+
+def _precondition_failed(condition: Comparison, number: int) -> PreconditionFailed:
+    name, versions = condition.span.start.decode(), " or ".join(map(str, condition.numbers))
+    if condition.relation == "=":
+        state = "already exists" if versions == "0" else f"is not at version {versions or 'given'}"
+    else:
+        state = "does not exist" if versions == "0" else f"is at version {versions}"
+    return PreconditionFailed(
+        f"key {name} {state}; nothing was changed", name=name, condition=number
+    )
+
+
+def _respond(
+    render: Callable[[CommitKeys, KeysCommitted], Any],
+    request: Request,
+    command: CommitKeys,
+    result: CommandResult,
+) -> Response:
+    """Build the response to a commit.
+
+    The log stores a failed condition as a reply. A retry under the same idempotency key therefore
+    fails again, and so does a late duplicate, even if the condition holds by then.
+    """
+    reply, first, headers = result.reply, command.operations[0], b""
+    if isinstance(reply, KeysCommitted) and any(reply.failed) and isinstance(first, Choice):
+        number = reply.failed[0] - 1
+        error = _precondition_failed(first.conditions[number], number)
+        result = CommandResult(error, result.revision, result.replayed)
+    elif isinstance(reply, KeysCommitted) and request.method == "PUT":
+        headers = b'ETag: "%d"\r\n' % reply.version
+    return to_response(result, partial(render, command), headers)
+
+
+def _actions(command: CommitKeys) -> tuple[Any, ...]:
+    """Return the operations of a result of `_command`."""
+    first = command.operations[0]
+    return first.then if isinstance(first, Choice) else command.operations
+
+
+def _written(command: CommitKeys, reply: KeysCommitted) -> schemas.KeyWritten:
+    return {"key": _actions(command)[0].key.decode(), "version": reply.version}
+
+
+def _deleted(command: CommitKeys, reply: KeysCommitted) -> schemas.KeyDeleted:
+    key = _actions(command)[0].span.start.decode()
+    return {"key": key, "deleted": any(reply.counts), "version": reply.version}
+
+
+def _committed(command: CommitKeys, reply: KeysCommitted) -> schemas.KeysCommitted:
+    results: list[schemas.OperationResult] = []
+    sums = iter(reply.sums)
+    for action, count in zip(_actions(command), reply.counts, strict=True):
+        if isinstance(action, DeleteKeys):
+            results.append({"deleted": count})
+        else:
+            results.append({"value": next(sums)} if isinstance(action, AddToKey) else {})
+    return {"version": reply.version, "results": results, "more": reply.more}
+
+
+def _write(
+    method: str, path: str, to_command: Callable[..., CommitKeys], render: Callable[..., Any]
+) -> Route:
+    return declare.write(
+        method,
+        path,
+        to_command,
+        get_type_hints(render)["return"],
+        respond=lambda context, request, command, result: _respond(
+            render, request, command, result
+        ),
+        conditional=path == ONE_KEY,
+        id_prefix="keys",
+    )
+
+
+ROUTES = (
+    _write("PUT", ONE_KEY, put_key, _written),
+    _write("DELETE", ONE_KEY, delete_key, _deleted),
+    _write("POST", "/v1/keys:commit", commit, _committed),
+)
