@@ -31,6 +31,7 @@ nav:
       - client.md
       - cli.md
       - locks.md
+      - keys.md
       - rings.md
       - transactions.md
       - sagas.md
@@ -39,6 +40,7 @@ nav:
       - frameworks.md
       - migrating.md
       - dtm.md
+      - etcd.md
       - api.md
       - reference.md
   - Operations:

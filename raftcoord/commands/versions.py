@@ -36,7 +36,7 @@ class Change(NamedTuple):
 
     version: int
     fields: tuple[str, ...] = ()
-    has_new_value: Callable[[Any], bool] = lambda command: False
+    has_new_value: Callable[[Any], bool] | None = None
 
 
 class _ChangesByType(dict[type[Command], list[tuple[int, Change]]]):
@@ -88,7 +88,9 @@ class Levels:
 def _uses(command: Command, change: Change) -> bool:
     names, defaults = command.__struct_fields__, command.__struct_defaults__
     first = len(names) - len(defaults)
-    return change.has_new_value(command) or any(
+    if change.has_new_value is not None and change.has_new_value(command):
+        return True
+    return any(
         getattr(command, name) != defaults[names.index(name) - first] for name in change.fields
     )
 

@@ -50,6 +50,7 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     (old.folder / "settings.toml").write_text("[raft]\nsnapshot_bytes = 65536\nkeep_entries = 10\n")
     old.up()
     ask(old.port, "PUT", "/v1/rings/cache/members/a", {})
+    ask(old.port, "PUT", "/v1/keys/offset", {"value": 1})
     load = Load(old)
     load.more()
     before = dict(load.granted)
@@ -57,6 +58,7 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     load.more()
     load.end()
     ring = ask(old.port, "PUT", "/v1/rings/cache/members/b", {})
+    lost = ask(old.port, "PUT", "/v1/keys/offset", {"value": 2})
     assert '"locks": 0' not in backup("show", str(file), "--json")
     assert set(listed(old.port, "held-")) >= set(before), "the backup must not fail any request"
 
@@ -72,6 +74,8 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
         ["a"],
         True,
     )
+    assert ask(new.port, "GET", "/v1/keys/offset")["value"] == 1
+    assert ask(new.port, "PUT", "/v1/keys/offset", {"value": 3})["version"] > lost["version"]
     status = ask(new.port, "GET", "/v1/status")
     assert status["ancestors"][0]["cluster"] == old.status()["cluster"] != status["cluster"]
     leader = new.status()["leader"]

@@ -25,6 +25,10 @@ NUMBERS = (1, 2, 3)
 NEWEST = LEVELS.highest
 SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 3600}
 CONDITIONAL_LEAVE = "/v1/rings/r/members/a?if_session=0"
+NEED_KEYS = {
+    "/v1/keys/a": {"value": 1},
+    "/v1/roles/a": {"rules": [{"verb": "read", "kind": "keys"}]},
+}
 
 
 @pytest.fixture
@@ -154,11 +158,16 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
             cluster.shows_in_status(f"{old} (knows {NEWEST})", number)
             rejected = ask(cluster, number, "DELETE", CONDITIONAL_LEAVE)
             assert rejected.body["type"] == "upgrade-unfinished"
+        if number == 1:
+            for path, body in NEED_KEYS.items():
+                assert ask(cluster, 1, "PUT", path, body).body["type"] == "upgrade-unfinished"
     wait_for(
         lambda: {levels(cluster, n) for n in NUMBERS} == {(NEWEST, NEWEST)}, "the level to rise"
     )
     assert ask(cluster, 1, "POST", "/v1/transactions", SAGA).status == 200
     assert ask(cluster, 1, "DELETE", CONDITIONAL_LEAVE).body["changed"] is False
+    assert ask(cluster, 1, "PUT", "/v1/keys/a", NEED_KEYS["/v1/keys/a"]).status == 200
+    assert ask(cluster, 3, "GET", "/v1/keys/a").body["value"] == 1
     for path, before in stored.items():
         after = ask(cluster, 1, "GET", path).body
         assert is_kept(before, after), (before, after)

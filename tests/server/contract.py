@@ -10,7 +10,7 @@ import msgspec
 from raftcoord.errors import ERRORS, RaftcoordError
 from raftcoord.server.app import ALL
 from raftcoord.server.handling.problems import Problem
-from raftcoord.server.handling.router import Router
+from raftcoord.server.handling.router import ETCD_PREFIXES, Router
 
 if TYPE_CHECKING:
     from tests.server.harness import Reply
@@ -21,6 +21,8 @@ _ROUTER = Router(ALL)
 def check(method: str, target: str, reply: Reply) -> None:
     """Fail if the response does not match its schema."""
     if not reply.body or reply.headers["content-type"].startswith(("text/", "image/")):
+        return
+    if target.startswith(ETCD_PREFIXES):
         return
     packed = reply.headers["content-type"] == "application/msgpack"
     value = reply.msgpack() if packed else reply.json()

@@ -119,6 +119,7 @@ def test_tags_are_unique_and_name_a_resource() -> None:
         "lock",
         "election",
         "once",
+        "key",
         "ring",
         "transaction",
         "simple",

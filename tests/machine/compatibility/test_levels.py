@@ -63,15 +63,15 @@ def test_a_default_is_not_written() -> None:
     assert decode(entry(PLAIN), TODAY).command == PLAIN
 
 
-def structs(shape: Any) -> Iterator[type[Struct]]:
-    """Yield all structs within a type, outermost first."""
-    if isinstance(shape, type) and issubclass(shape, Struct):
+def structs(shape: Any, outer: tuple[Any, ...] = ()) -> Iterator[type[Struct]]:
+    """Yield all structs within a type, outermost first. A struct may contain itself."""
+    if isinstance(shape, type) and issubclass(shape, Struct) and shape not in outer:
         yield shape
         hints = get_type_hints(shape)
         for name in shape.__struct_fields__:
-            yield from structs(hints[name])
+            yield from structs(hints[name], (*outer, shape))
     for part in get_args(shape):
-        yield from structs(part)
+        yield from structs(part, outer)
 
 
 def test_no_default_is_written_anywhere_in_a_command_or_a_reply() -> None:

@@ -309,7 +309,9 @@ def test_every_new_command_has_a_feature_level() -> None:
 
 
 def test_released_levels_are_frozen() -> None:
-    released = LEVELS.steps[: LATEST.level]
+    steps = LEVELS.steps[: LATEST.level]
+    assert not any(change.has_new_value for step in steps for change in step.values())
+    released = [{tag: change[:2] for tag, change in step.items()} for step in steps]
     assert json.loads(json.dumps(released)) == run_released(LATEST, PRINT_LEVELS)
 
 

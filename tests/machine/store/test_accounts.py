@@ -39,6 +39,17 @@ def join_with_handoff(cluster, number):
     return join(cluster, number, session=cluster.call(c.OpenSession(HOUR)).id)
 
 
+def put_key(cluster, number, **lifetime):
+    put = c.PutKey(b"services/web/%08d" % number, bytes(40), **lifetime)
+    return cluster.call(c.CommitKeys((put,)))
+
+
+def put_ephemeral_key(cluster, number):
+    if number % 600 == 0:
+        cluster.session = cluster.call(c.OpenSession(HOUR)).id
+    return put_key(cluster, number, session=cluster.session)
+
+
 CASES = {
     "slots": lambda cluster, n: cluster.call(c.ClaimSlot("webhooks", f"evt_{n:020}", "web", HOUR)),
     "sessions": lambda cluster, n: cluster.call(c.OpenSession(HOUR)),
@@ -47,7 +58,10 @@ CASES = {
     "readers": lambda cluster, n: cluster.call(acquire(f"{n // 10}", f"w-{n}", mode="shared")),
     "waiters": lambda cluster, n: cluster.call(acquire(f"{n // 100}", f"w-{n}", wait=HOUR)),
     "elections": lambda cluster, n: cluster.call(acquire(f"{c.ELECTION_PREFIX}{n:08}", f"w-{n}")),
-    "keys": keyed_cycle,
+    "idempotency-keys": keyed_cycle,
+    "keys": put_key,
+    "keys-with-ttl": lambda cluster, n: put_key(cluster, n, ttl=HOUR),
+    "keys-with-session": put_ephemeral_key,
     "rings": lambda cluster, n: cluster.call(c.PutRing(f"cache-{n:08}")),
     "members": join,
     "members-with-handoff": join_with_handoff,
@@ -57,6 +71,7 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_counted_bytes_are_within_a_quarter(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Feed, "add", lambda *arguments: None)  # it has a fixed limit of its own
+    monkeypatch.setattr(c.bounds, "KEY_HISTORY", 1)  # and so has the history of keys
     cluster = Cluster()
     gc.collect()
     blocks = sys.getallocatedblocks()

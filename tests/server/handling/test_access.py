@@ -74,6 +74,7 @@ BODIES: dict[str, Any] = {
     "/v1/transactions/{id}/votes": {"participant": "a", "vote": "commit"},
     "/v1/transactions/{id}/failures": {"participant": "a", "error": "e"},
     "/v1/transactions/{id}/acks": {"participant": "a"},
+    "/v1/keys:commit": {"operations": [{"op": "delete", "key": "a"}]},
     "/v1/access:begin": {"identity": "a"},
     "/transaction": {"key": "a", "expire": 5, "value": "v"},
 }
@@ -376,7 +377,7 @@ async def test_bad_names_are_refused() -> None:
             ("/v1/identities/a", {"roles": ["none"]}, "unknown-role"),
             ("/v1/identities/@operator", {"roles": []}, "malformed"),
             ("/v1/roles/a", {"rules": [{"verb": "steal", "kind": "locks"}]}, "malformed"),
-            ("/v1/roles/a", {"rules": [{"verb": "read", "kind": "keys"}]}, "malformed"),
+            ("/v1/roles/a", {"rules": [{"verb": "read", "kind": "toys"}]}, "malformed"),
             ("/v1/roles/a", {"rules": [{"verb": "read", "kind": "once"}] * 257}, "limit-reached"),
         ):
             assert (await admin("PUT", target, body)).json()["type"] == slug

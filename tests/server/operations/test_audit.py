@@ -336,3 +336,21 @@ def test_a_partial_last_line_is_terminated(tmp_path: Path) -> None:
 def test_an_unwritable_path_fails_at_startup(tmp_path: Path) -> None:
     with pytest.raises(ConfigInvalid, match=r"audit.file \(.*\) cannot be written: No such file"):
         AuditFile(str(tmp_path / "none" / "audit"))
+
+
+@in_loop
+async def test_writes_of_keys_are_logged_without_their_values(tmp_path: Path) -> None:
+    async with audited(tmp_path / "audit.log") as (_, admin, log):
+        user = await identity(admin, "app", "write keys app/")
+        await user("PUT", "/v1/keys/app/password", {"value": "hunter2"})
+        await user("POST", "/v3/kv/put", {"key": "YXBwL2E=", "value": "aHVudGVyMg=="})
+        await user("PUT", "/v1/keys/other", {"value": "hunter2"})
+        await user("POST", "/v3/kv/put", {"key": "b3RoZXI=", "value": "aHVudGVyMg=="})
+        lines = [line for line in log.lines() if line["identity"] == "app"]
+    assert [(line.get("resource"), line["outcome"]) for line in lines] == [
+        (["keys/app/password"], "done"),
+        (["keys/app/a"], "done"),
+        (["keys/other"], "forbidden"),
+        (None, "forbidden"),
+    ]
+    assert not any(secret in log.path.read_text() for secret in ("hunter2", "aHVudGVyMg"))

@@ -1,5 +1,6 @@
 """/openapi.json matches the input of the routes. `contract` checks their responses."""
 
+import json
 import re
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ def named(route: Route) -> str:
 async def test_it_is_served() -> None:
     async with served() as server:
         reply = await server.get("/openapi.json")
-    assert reply.json() == document(ALL)
+    assert reply.json() == json.loads(json.dumps(document(ALL)))
     assert set(reply.json()["paths"]) == {route.path for route in ALL}
 
 
@@ -56,7 +57,7 @@ def test_operations_have_summaries_and_stable_ids() -> None:
     assert {one["operationId"].partition(".")[0] for one in operations} == {
         *("access", "bundles", "cluster", "console", "elections", "locks", "metrics", "once"),
         *("openapi", "ring_lookups", "ring_shares", "ring_spans", "rings", "sessions", "simple"),
-        *("snapshot", "status", "stream", "transactions", "watch", "budget"),
+        *("snapshot", "status", "stream", "transactions", "watch", "budget", "keys"),
     }
 
 

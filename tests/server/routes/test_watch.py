@@ -362,4 +362,4 @@ async def test_lagging_watchers_do_not_block_the_event_loop() -> None:
 
 
 def test_every_collection_can_be_listed_for_a_resync() -> None:
-    assert LISTS.keys() == COLLECTIONS.keys()
+    assert LISTS.keys() == COLLECTIONS.keys() - {"keys"}  # they have a watch of their own
