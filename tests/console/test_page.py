@@ -23,7 +23,7 @@ from tests.server.operations.stuck_sagas import ERROR, apply, begin_working_saga
 
 Open = Callable[..., Window]
 HOSTILE = "<img src=x onerror=alert(1)>\u202e&amp;"
-SECTIONS = ("", "locks", "elections", "rings", "transactions", "sessions")
+SECTIONS = ("", "locks", "elections", "keys", "rings", "transactions", "sessions")
 
 expect.set_options(timeout=TIMEOUT)
 
@@ -64,6 +64,7 @@ def populate(api: Caller) -> None:
     api.acquire(HOSTILE, owner=HOSTILE)
     campaign = {"owner": HOSTILE, "ttl": 600, "value": [HOSTILE], "meta": {HOSTILE: HOSTILE}}
     api("POST", "elections", "x" * 250, "campaign", body=campaign)
+    api("PUT", "keys", "k" * 900 + HOSTILE, body={"value": HOSTILE})
     for member in ("a", "b", HOSTILE):
         api("PUT", "rings", HOSTILE, "members", member, body={})
     api("POST", "transactions", body={"participants": [HOSTILE, "y" * 250], "timeout": 600})

@@ -22,18 +22,22 @@ export function announce(text) {
  * @param what.text explanation
  * @param what.verb button label
  * @param what.field label of a text field, if the action needs a value
+ * @param what.form further controls, which keep their own values
  * @param what.run performs the action with that value. Its result is announced; an error is shown
  *   in the dialog.
  */
 export function confirm(what) {
   asked = { ...what, value: "", busy: false, error: null };
+  dialog.replaceChildren(); // a reused control would keep what the user typed into it
   show();
   dialog.showModal();
-  dialog.querySelector(what.field ? "input" : "[value=no]").focus();
+  const first = dialog.querySelector("input, textarea, [value=no]");
+  first.focus();
+  if (first.localName === "input") first.selectionStart = first.value.length;
 }
 
 function show() {
-  const { title, text, field, verb, busy, error } = asked;
+  const { title, text, field, form, verb, busy, error } = asked;
   dialog.setAttribute("aria-labelledby", "dialog-title");
   dialog.setAttribute("aria-describedby", "dialog-text");
   draw(
@@ -41,6 +45,7 @@ function show() {
     h("h2", { id: "dialog-title" }, title),
     h("p", { id: "dialog-text" }, text),
     field && input(asked),
+    form && h("div", { class: "form" }, form),
     error && h("p", { class: "refusal", role: "alert" }, error),
     h(
       "div",

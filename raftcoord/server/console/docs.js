@@ -6,8 +6,17 @@ import { curl, send } from "./node.js";
 import { state } from "./state.js";
 import { latency, t } from "./texts.js";
 
-const FIRST = ["locks", "sessions", "elections", "once", "rings", "transactions", "cluster"];
-const ENDLESS = ["/watch", "/v1/stream", "/v1/snapshot"];
+const FIRST = [
+  "locks",
+  "sessions",
+  "elections",
+  "once",
+  "keys",
+  "rings",
+  "transactions",
+  "cluster",
+];
+const ENDLESS = ["/watch", ":watch", "/v1/stream", "/v1/snapshot"];
 
 let api = null;
 let wanted = "";

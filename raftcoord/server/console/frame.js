@@ -6,7 +6,17 @@ import { state } from "./state.js";
 import { changeLanguage, number, say, t } from "./texts.js";
 
 const MAKE = "raftcoord access credential NAME";
-const SECTIONS = ["", "locks", "elections", "rings", "transactions", "sessions", "capacity", "api"];
+const SECTIONS = [
+  "",
+  "locks",
+  "elections",
+  "keys",
+  "rings",
+  "transactions",
+  "sessions",
+  "capacity",
+  "api",
+];
 
 /** Render the header above the section `shown`. `changed` redraws the page. */
 export function top(shown, changed) {
@@ -26,7 +36,8 @@ export function top(shown, changed) {
 }
 
 function links(shown) {
-  const counts = { rings: state.numbers?.rings, sessions: state.numbers?.sessions };
+  const { keys, rings, sessions } = state.numbers ?? {};
+  const counts = { keys, rings, sessions };
   const href = (name) => (name === "api" ? "/docs" : `/#/${name}`);
   return SECTIONS.map((name) =>
     h(

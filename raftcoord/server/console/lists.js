@@ -11,7 +11,7 @@ const SKIPPED = 25;
 
 export class List {
   /**
-   * @param what locks, elections, rings, sessions or transactions
+   * @param what locks, elections, keys, rings, sessions or transactions
    * @param changed called when the user selects other entries
    * @param query returns extra query parameters for each request
    */
@@ -33,7 +33,7 @@ export class List {
   async load() {
     const asked = ++this.asked;
     const query = { limit: this.size, after: this.befores.at(-1), ...this.query() };
-    if (this.named) query.prefix = this.prefix ?? prefixFor(this.what);
+    if (this.named) query.prefix = this.chosenPrefix();
     try {
       const read = performance.now();
       let found = await look(`/v1/${this.what}`, query);
@@ -62,20 +62,24 @@ export class List {
     this.changed();
   }
 
+  /** Return the prefix that the user typed, or else the one that the user may list. */
+  chosenPrefix() {
+    return this.prefix ?? prefixFor(this.what) ?? "";
+  }
+
   /** Render the prefix filter. */
   filter() {
     const type = (event) => {
       this.prefix = event.target.value;
       this.restart();
     };
-    const value = this.prefix ?? prefixFor(this.what) ?? "";
     return h(
       "label",
       { class: "filter" },
       h("span", null, t("begins-with")),
       h("input", {
         type: "search",
-        value,
+        value: this.chosenPrefix(),
         oninput: type,
         spellcheck: "false",
         autocomplete: "off",

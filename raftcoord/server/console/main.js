@@ -8,6 +8,7 @@ import { Elections } from "./elections.js";
 import { happened, setUnavailable } from "./events.js";
 import { follow } from "./feed.js";
 import { signInForm, top } from "./frame.js";
+import { Keys } from "./keys.js";
 import { Locks } from "./locks.js";
 import { Gone, Refused, ask, credential, look } from "./node.js";
 import { other, seek, way } from "./others.js";
@@ -26,6 +27,7 @@ const views = Object.fromEntries(
     "": Cluster,
     locks: Locks,
     elections: Elections,
+    keys: Keys,
     rings: Rings,
     transactions: Transactions,
     sessions: Sessions,
@@ -36,10 +38,10 @@ let from = null;
 
 /** Read the current section from the URL, and the previous node after a failover. */
 function place() {
-  const [, name = "", query] = /^#\/(\w*)(?:\?(.*))?$/.exec(location.hash) ?? [];
+  const [, name = "", rest, query] = /^#\/(\w*)([^?]*)(?:\?(.*))?$/.exec(location.hash) ?? [];
   if (query) {
     from = new URLSearchParams(query).get("from");
-    history.replaceState(null, "", `#/${name}`);
+    history.replaceState(null, "", `#/${name}${rest}`);
   }
   return name in views ? name : "";
 }

@@ -49,27 +49,36 @@ let changed = 0;
 
 /** Send a request and return the parsed body. Throws Refused or Gone. */
 export async function ask(method, path, body, headers) {
+  return JSON.parse(await askText(method, path, JSON.stringify(body), headers));
+}
+
+/** Do the same as `ask`, with both bodies as JSON text. */
+export async function askText(method, path, body, headers) {
   const signal = AbortSignal.timeout(TIMEOUT);
-  const sent = body === undefined ? undefined : JSON.stringify(body);
   let response;
+  let text;
   let value;
   try {
-    response = await send(method, path, { body: sent, headers, signal });
-    value = await response.json();
+    response = await send(method, path, { body, headers, signal });
+    text = await response.text();
+    value = JSON.parse(text);
   } catch (error) {
     throw new Gone(error.message);
   }
   if (!response.ok) throw new Refused(response.status, value);
   if (method !== "GET") changed = Number(response.headers.get("Raftcoord-Revision"));
-  return value;
+  return text;
 }
 
 /** Perform a stale read, which works without a leader. Throws Refused or Gone. */
-export async function look(path, query = {}) {
+export const look = async (path, query) => JSON.parse(await lookText(path, query));
+
+/** Do the same as `look`, but return the JSON text. */
+export async function lookText(path, query = {}) {
   const wanted = Object.entries(query).filter(([, value]) => value !== null && value !== "");
   const how = new URLSearchParams([...wanted, ["consistency", "stale"], ["min_revision", changed]]);
   try {
-    return await ask("GET", `${path}?${how}`);
+    return await askText("GET", `${path}?${how}`);
   } catch (error) {
     // A recreated cluster may take a long time to reach that revision.
     if (error instanceof Refused && error.status === 504) changed = 0;

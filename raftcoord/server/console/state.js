@@ -16,6 +16,8 @@ export const state = {
 };
 
 const VERBS = ["read", "write", "admin"];
+/** Kinds that /v1/watch does not report. */
+const WITHOUT_EVENTS = ["cluster", "keys"];
 
 /** Return whether the user seems to have a permission. The node makes the real check. */
 export function may(verb, kind, name = "") {
@@ -42,7 +44,7 @@ export function prefixFor(kind) {
  */
 export function toldOf() {
   if (may("read", "*")) return "";
-  const rule = (state.access?.rules ?? []).find(({ kind }) => kind !== "cluster");
+  const rule = (state.access?.rules ?? []).find(({ kind }) => !WITHOUT_EVENTS.includes(kind));
   return rule ? `${rule.kind === "*" ? "locks" : rule.kind}/${rule.prefix ?? ""}` : null;
 }
 
