@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftcoord.commands import BeginTransaction
+from raftcoord.commands import BeginTransaction, bounds
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from raftcoord.server.operations import backlog, metrics
@@ -75,6 +75,21 @@ async def test_the_state_is_counted() -> None:
     assert value(found, "raftcoord_is_leader") == 1
     assert value(found, "raftcoord_member_connected", member="n2") == 1
     assert value(found, "process_cpu_seconds_total") > 0
+
+
+@in_loop
+async def test_keys_and_their_history_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bounds, "KEY_HISTORY", 4)
+    async with served() as server:
+        for key in "abcaba":
+            put = {"op": "put", "key": key, "value": 1}
+            await server.post("/v1/keys:commit", {"operations": [put]})
+        found = await samples(server)
+    assert value(found, "raftcoord_keys") == 3
+    assert value(found, "raftcoord_keys_version") == 7
+    retained = value(found, "raftcoord_keys_history_changes")
+    assert 0 < retained <= 4
+    assert value(found, "raftcoord_keys_oldest_version") == 7 - retained
 
 
 @in_loop
