@@ -43,8 +43,8 @@ from raftcoord.server.schemas import keys as schemas
 
 _CONDITION = "{key, version} or {key, exists}"
 _OPERATIONS = (
-    '{op: "put", key, value or data, session?, ttl?}, {op: "add", key, amount?, ttl?},'
-    ' {op: "delete", key}, {op: "delete_prefix", prefix, limit?}'
+    '{op: "put", key, value or data, session?, ttl?, keep_lifetime?},'
+    ' {op: "add", key, amount?, ttl?}, {op: "delete", key}, {op: "delete_prefix", prefix, limit?}'
 )
 
 
@@ -68,6 +68,7 @@ class _PutOperation(Fields, tag_field="op", tag="put"):
     data: bytes | None = None
     session: fields.Id | None = None
     ttl: float | None = None
+    keep_lifetime: bool = False
 
 
 class _AddOperation(Fields, tag_field="op", tag="add"):
@@ -130,7 +131,11 @@ def _command(
 def _put(key: bytes, body: _Put | _PutOperation, ttl: int) -> PutKey:
     if body.session == 0:  # the command would take it for a key without a session
         raise Malformed("session is 0", field="session", allowed="the id of a session")
-    return PutKey(key, *parse_value(body.value, body.data), body.session or 0, ttl)
+    keeps = isinstance(body, _PutOperation) and body.keep_lifetime
+    if keeps and (body.session or ttl):
+        text = "keep_lifetime excludes session and ttl"
+        raise Malformed(text, field="operations.keep_lifetime", allowed="false")
+    return PutKey(key, *parse_value(body.value, body.data), body.session or 0, ttl, keeps)
 
 
 def _operation(given: _Operation) -> KeyOperation:
