@@ -13,7 +13,8 @@ The implementation, from top to bottom:
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
 - `options`: option types and their validation.
-- `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `guards`: the conditions that keys and transactions share.
 - `leases`: sessions and their renewal.
 - `transport`: connections, leader discovery and retries.
 - `runtime`: the background thread, the clock and process exit.
@@ -22,6 +23,7 @@ The implementation, from top to bottom:
 
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.elections import AsyncElection, AsyncTerm
+from raftcoord.client.aio.keys import AsyncKeys, AsyncKeyWatch, AsyncMirror
 from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
 from raftcoord.client.aio.rings import AsyncMember, AsyncRing
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
@@ -34,6 +36,7 @@ from raftcoord.client.errors import (
     NotOwner,
     Unavailable,
 )
+from raftcoord.client.keys.values import KeyChange, KeyEntry
 from raftcoord.client.options import (
     DeliveryOptions,
     LeadOptions,
@@ -50,6 +53,7 @@ from raftcoord.client.sagas.steps import Saga
 from raftcoord.client.sagas.worker import SagaStep, StepRefused
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.elections import Election, Term
+from raftcoord.client.sync.keys import Keys, KeyWatch, Mirror
 from raftcoord.client.sync.locks import Grant, Lock
 from raftcoord.client.sync.rings import Member, Ring
 from raftcoord.client.sync.transactions import TrackedTransaction, Transaction
@@ -64,20 +68,25 @@ from raftcoord.errors import (
     LimitReached,
     LockHeld,
     Malformed,
+    NotACounter,
     NotHolder,
     OutcomeLost,
     OutcomeUnknown,
+    PreconditionFailed,
     RaftcoordError,
     RateLimited,
+    RevisionForgotten,
     RingInUse,
     SessionGone,
     TransactionDecided,
     TransactionExists,
     TransactionOpen,
     Unauthenticated,
+    UnknownKey,
     UnknownMember,
     UnknownRing,
     UnknownTransaction,
+    UpgradeUnfinished,
     VoteConflict,
     VotesMissing,
     WaitCancelled,
@@ -90,8 +99,11 @@ __all__ = [
     "AsyncClient",
     "AsyncElection",
     "AsyncGrant",
+    "AsyncKeyWatch",
+    "AsyncKeys",
     "AsyncLock",
     "AsyncMember",
+    "AsyncMirror",
     "AsyncRing",
     "AsyncTerm",
     "AsyncTrackedTransaction",
@@ -107,6 +119,10 @@ __all__ = [
     "Grant",
     "GuardFailed",
     "InvalidMessage",
+    "KeyChange",
+    "KeyEntry",
+    "KeyWatch",
+    "Keys",
     "LeadOptions",
     "LimitReached",
     "Lock",
@@ -118,14 +134,18 @@ __all__ = [
     "Member",
     "MemberOptions",
     "Message",
+    "Mirror",
     "Misused",
+    "NotACounter",
     "NotHolder",
     "NotOwner",
     "OutcomeLost",
     "OutcomeUnknown",
+    "PreconditionFailed",
     "RaftcoordError",
     "Range",
     "RateLimited",
+    "RevisionForgotten",
     "Ring",
     "RingInUse",
     "RingOptions",
@@ -143,9 +163,11 @@ __all__ = [
     "TransactionOpen",
     "Unauthenticated",
     "Unavailable",
+    "UnknownKey",
     "UnknownMember",
     "UnknownRing",
     "UnknownTransaction",
+    "UpgradeUnfinished",
     "VoteConflict",
     "VotesMissing",
     "WaitCancelled",

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from weakref import finalize
 
 from raftcoord.client.errors import Misused
+from raftcoord.client.keys.ephemeral import EphemeralKeys
 from raftcoord.client.leases import LeaseManager
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.owners import OwnerNames, parse_client_name, process_meta
@@ -70,6 +71,7 @@ class Core:
         meta = process_meta(self.name)
         new_leases = partial(LeaseManager, self.background, self.connection, meta)
         self.leases = new_leases()
+        self.ephemeral_keys = EphemeralKeys(self.background, self.connection, self.leases)
         self.members = Memberships(self.connection, new_leases)
         self.sweeper = Sweeper(self.connection, self.registry, self.background.submit)
         self.locker = self.locker_for(self.connection)

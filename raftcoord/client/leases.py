@@ -229,6 +229,7 @@ class LeaseManager:
         meta: session metadata, visible to other clients.
 
     Attributes:
+        is_closed: whether renewals have stopped for good.
         closes_ended: whether to close a session as soon as the client counts it as ended.
         is_wanted: returns whether user code can still release its resources. If not, renewal stops.
         check_holders: starts a check for resources of a session whose holder is gone.
@@ -250,7 +251,7 @@ class LeaseManager:
         self._by_ttl: dict[float, list[Lease]] = {}
         self._opening: dict[float, asyncio.Task[None]] = {}
         self._renewers: dict[Lease, asyncio.Task[None]] = {}
-        self._is_closed = False
+        self.is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
     def find(self, ttl: float, resource: object, slots: int = 1) -> Lease | None:
@@ -279,7 +280,7 @@ class LeaseManager:
         """Open a session unless there are more than `known`. Concurrent calls share it."""
         if len(self._by_ttl.get(ttl, ())) > known:
             return
-        if self._is_closed:  # a new session would stay open
+        if self.is_closed:  # a new session would stay open
             raise Misused("the client is closed", reason="closed")
         opening = self._opening.get(ttl)
         if opening is None:
@@ -416,7 +417,7 @@ class LeaseManager:
 
     def stop_renewing(self) -> list[Lease]:
         """Let all sessions expire, and open no more. Return their leases."""
-        self._is_closed = True
+        self.is_closed = True
         for task in (*self._renewers.values(), *self._opening.values(), *self._verifying.values()):
             task.cancel()
         return list(self._renewers)

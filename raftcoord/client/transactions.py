@@ -11,8 +11,8 @@ from typing import Any, Final, Literal
 import msgspec
 
 from raftcoord import arguments
+from raftcoord.client.guards import Guard, parse_guards
 from raftcoord.client.leases import Lease, ignore_loss
-from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import (
     Duration,
@@ -35,8 +35,6 @@ from raftcoord.errors import (
     VotesMissing,
 )
 
-Guard = BaseGrant | Mapping[str, Any]
-"""A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
 MAX_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""
 MAX_RESULT: Final = 16 << 10
@@ -85,7 +83,7 @@ class TransactionHandle:
         body = {
             "participants": [arguments.name("participants", each) for each in participants],
             "timeout": arguments.seconds("timeout", timeout),
-            "guards": _all_guards(guards),
+            "guards": parse_guards(guards),
         }
         check_fields(body)
         body |= parse_transaction_options(fields)
@@ -365,29 +363,3 @@ async def fetch_transaction(
         value: dict[str, Any] = response.value
         if has_reached(value, until) or now() >= deadline:
             return value
-
-
-def _all_guards(guards: Iterable[Guard] | Guard | None) -> list[dict[str, Any]]:
-    if guards is None:
-        return []
-    if isinstance(guards, BaseGrant | Mapping):
-        guards = [guards]
-    if not isinstance(guards, Iterable):
-        raise _not_a_guard(guards)
-    return [one for guard in guards for one in _guards(guard)]
-
-
-def _not_a_guard(guard: object) -> arguments.WrongType:
-    text = f"a guard must be a grant (`with lock as grant`), not {type(guard).__name__}"
-    return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
-
-
-def _guards(guard: Guard) -> list[dict[str, Any]]:
-    if isinstance(guard, Mapping):
-        return [dict(guard)]
-    if not isinstance(guard, BaseGrant):
-        raise _not_a_guard(guard)
-    if guard._held.kind != "locks":
-        text = f"the leadership of {guard.name} cannot be a guard: use a lock or a session"
-        raise Malformed(text, field="guards", allowed="grants of locks, or the API's guards")
-    return [{"lock": name, "token": token} for name, token in guard.tokens.items()]

@@ -10,12 +10,14 @@ from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from raftcoord import arguments
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.aio.elections import AsyncElection
+from raftcoord.client.aio.keys import AsyncKeys
 from raftcoord.client.aio.locks import AsyncLock
 from raftcoord.client.aio.rings import AsyncRing
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.core import Core
 from raftcoord.client.errors import LockTimeout
+from raftcoord.client.guards import Guard
 from raftcoord.client.locks import elections
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import (
@@ -33,7 +35,6 @@ from raftcoord.client.runtime.callables import IfLocked, check_decorator, decora
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transactions import (
     SAGA_TIMEOUT,
-    Guard,
     TransactionHandle,
     begin_tracked,
     fetch_transaction,
@@ -89,6 +90,11 @@ class AsyncClient(Handle):
 
     def _label(self) -> str:
         return ", ".join(self._binding.core.urls)
+
+    @property
+    def keys(self) -> AsyncKeys:
+        """The cluster's keys and values; see `AsyncKeys`."""
+        return AsyncKeys(self._binding)
 
     def lock(self, *names: str, **options: Unpack[LockOptions]) -> AsyncLock:
         """Return a lock object. No request is sent until it is acquired.

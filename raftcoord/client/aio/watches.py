@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Self
+from typing import Generic, Self, TypeVar
 
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.watches import Change, WatchStream
+from raftcoord.client.watches import Change, EventSource
+
+T = TypeVar("T")
 
 
-class AsyncWatch(Handle):
-    """Asynchronous iterator over changes in the cluster. It ends with `close` or the event loop.
+class BaseAsyncWatch(Handle, Generic[T]):
+    """Asynchronous iterator over the changes of a source that runs in the caller's event loop."""
 
-    Example:
-        async for change in client.watch("locks/"):
-            print(change.kind, change.path)
-    """
-
-    def __init__(self, stream: WatchStream) -> None:
+    def __init__(self, stream: EventSource[T]) -> None:
         self._stream = stream
 
     async def ready(self) -> Self:
@@ -25,10 +22,10 @@ class AsyncWatch(Handle):
         await self._stream.ready()
         return self
 
-    def __aiter__(self) -> AsyncIterator[Change]:
+    def __aiter__(self) -> AsyncIterator[T]:
         return self
 
-    async def __anext__(self) -> Change:
+    async def __anext__(self) -> T:
         change = await self._stream.next()
         if change is None:
             raise StopAsyncIteration
@@ -37,3 +34,12 @@ class AsyncWatch(Handle):
     async def close(self) -> None:
         """Stop watching and end the iteration."""
         await self._stream.close()
+
+
+class AsyncWatch(BaseAsyncWatch[Change]):
+    """Asynchronous iterator over changes in the cluster. It ends with `close` or the event loop.
+
+    Example:
+        async for change in client.watch("locks/"):
+            print(change.kind, change.path)
+    """

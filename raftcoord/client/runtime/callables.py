@@ -88,6 +88,19 @@ def check_callback(option: str, function: Any, *, awaited: bool) -> None:
         raise _unprotected(f"{option}={display_name(function)}", f"is a {kind}", field=option)
 
 
+def check_function(option: str, function: Any, *, awaited: bool, optional: bool = False) -> None:
+    """Do the same as `check_callback` for a function that runs under no lock.
+
+    Args:
+        optional: whether None is allowed.
+    """
+    kind = _kind(function) if callable(function) else type(function).__name__
+    if kind is None or (awaited and kind == COROUTINE) or (optional and function is None):
+        return
+    allowed = "a plain function or a coroutine function" if awaited else "a plain function"
+    raise WrongType(f"{option} must be {allowed}, not a {kind}", field=option, allowed=allowed)
+
+
 def ensure_finished(function: Callable[..., Any], result: T) -> T:
     """Return the result of a function. Raises WrongType if its body has not run yet."""
     if isinstance(result, Coroutine):

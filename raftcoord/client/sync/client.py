@@ -10,6 +10,7 @@ from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout
+from raftcoord.client.guards import Guard
 from raftcoord.client.locks import elections
 from raftcoord.client.options import (
     RETRY_TIMEOUT,
@@ -25,13 +26,13 @@ from raftcoord.client.options import (
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.elections import Election
+from raftcoord.client.sync.keys import Keys
 from raftcoord.client.sync.locks import Lock
 from raftcoord.client.sync.rings import Ring
 from raftcoord.client.sync.transactions import TrackedTransaction, Transaction
 from raftcoord.client.sync.watches import Watch
 from raftcoord.client.transactions import (
     SAGA_TIMEOUT,
-    Guard,
     TransactionHandle,
     begin_tracked,
     fetch_transaction,
@@ -86,6 +87,11 @@ class Client(Forkable, Handle):
 
     def _label(self) -> str:
         return ", ".join(self._core.urls)
+
+    @property
+    def keys(self) -> Keys:
+        """The cluster's keys and values; see `Keys`."""
+        return Keys(self._original_core)
 
     def lock(self, *names: str, **options: Unpack[LockOptions]) -> Lock:
         """Return a lock object. No request is sent until it is acquired.

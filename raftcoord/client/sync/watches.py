@@ -3,38 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Self
+from typing import Generic, Self, TypeVar
 
 from raftcoord.client.core import Core
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.watches import Change, WatchStream
+from raftcoord.client.watches import Change, EventSource, WatchStream
+
+T = TypeVar("T")
 
 
-class Watch(Handle):
-    """Iterator over changes in the cluster. It ends when `close` is called.
+class BaseWatch(Handle, Generic[T]):
+    """Iterator over the changes of a source that runs in the background thread."""
 
-    Example:
-        for change in client.watch("locks/"):
-            print(change.kind, change.path)
-    """
-
-    def __init__(self, core: Core, prefix: str, since: int | None) -> None:
+    def __init__(self, core: Core, stream: EventSource[T]) -> None:
         self._core = core
-
-        async def create() -> WatchStream:
-            return WatchStream(core.connection, prefix, since)
-
-        self._stream = core.background.run(create())
+        self._stream = stream
 
     def ready(self) -> Self:
         """Wait until the watch is established, so that no later change is missed. Return self."""
         self._core.background.run(self._stream.ready())
         return self
 
-    def __iter__(self) -> Iterator[Change]:
+    def __iter__(self) -> Iterator[T]:
         return self
 
-    def __next__(self) -> Change:
+    def __next__(self) -> T:
         change = self._core.background.run(self._stream.next())
         if change is None:
             raise StopIteration
@@ -43,3 +36,18 @@ class Watch(Handle):
     def close(self) -> None:
         """Stop watching and end the iteration."""
         self._core.background.run(self._stream.close())
+
+
+class Watch(BaseWatch[Change]):
+    """Iterator over changes in the cluster. It ends when `close` is called.
+
+    Example:
+        for change in client.watch("locks/"):
+            print(change.kind, change.path)
+    """
+
+    def __init__(self, core: Core, prefix: str, since: int | None) -> None:
+        async def create() -> WatchStream:
+            return WatchStream(core.connection, prefix, since)
+
+        super().__init__(core, core.background.run(create()))

@@ -1,0 +1,287 @@
+"""Keys of the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import inspect
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Self, TypeVar
+
+from raftcoord.client.aio.binding import LoopBinding
+from raftcoord.client.aio.watches import BaseAsyncWatch
+from raftcoord.client.errors import Misused
+from raftcoord.client.guards import Guards
+from raftcoord.client.keys.events import KeyChanges
+from raftcoord.client.keys.mirror import BaseMirror, Replica
+from raftcoord.client.keys.store import NO_DEFAULT, KeyStore, Update
+from raftcoord.client.keys.values import KeyChange, KeyEntry
+from raftcoord.client.options import Duration
+from raftcoord.client.runtime.callables import check_function
+from raftcoord.client.runtime.handles import Handle
+
+T = TypeVar("T")
+OnChange = Callable[[list[KeyChange]], object]
+
+
+async def _result(value: T | Awaitable[T]) -> T:
+    """Return the result of a call of a plain function or of a coroutine function."""
+    return await value if inspect.isawaitable(value) else value
+
+
+class AsyncKeyWatch(BaseAsyncWatch[KeyChange]):
+    """Asynchronous iterator over the changes of keys, each once and in order, until `close`.
+
+    It raises RevisionForgotten if it has missed changes; after a gap, the iteration can go on.
+
+    Example:
+        async for change in client.keys.watch("config/"):
+            print(change.key, "deleted" if change.deleted else change.value)
+    """
+
+
+class AsyncMirror(BaseMirror):
+    """Read-only mapping of the keys with a prefix, which stays current; see `AsyncKeys.mirror`.
+
+    Use it with `async with`, or `await` it and keep it open.
+    """
+
+    def __init__(self, binding: LoopBinding, prefix: str, on_change: OnChange | None) -> None:
+        super().__init__(prefix)
+        self._binding = binding
+        self._on_change = on_change
+        self._core = binding.core
+
+    async def _open(self) -> Self:
+        if self._opened is None:
+            self._binding.enter()
+            on_change, background = self._on_change, self._core.background
+            replica = Replica(
+                self._core.connection, self._prefix, has_callback=on_change is not None
+            )
+            try:
+                await asyncio.wrap_future(background.submit(replica.open()))
+            except BaseException:  # after a cancellation, the background thread still opens it
+                with suppress(Misused):
+                    background.submit(replica.close())
+                raise
+            self._opened = replica
+            if on_change is not None:
+                self._binding.call_soon(self._report, on_change)
+        return self
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self._open().__await__()
+
+    async def _report(self, on_change: OnChange) -> None:
+        replica, submit = self._replica, self._core.background.submit
+        with suppress(Misused):  # the mirror or the client is closed
+            while True:
+                changes = await asyncio.wrap_future(submit(replica.next_changes()))
+                try:
+                    await _result(on_change(changes))
+                except Exception:  # noqa: BLE001  # keep reporting later changes
+                    self._log_failure()
+
+    async def wait_for(
+        self, version: int | None = None, *, timeout: Duration | None = None
+    ) -> None:
+        """Wait until the mirror shows a write. `on_change` may still be about to get it.
+
+        Args:
+            version: result of a `put` or `commit`. None waits for all writes before this call.
+            timeout: seconds to wait. Defaults to the client's `retry_timeout`.
+
+        Raises:
+            TimeoutError: the mirror has not caught up in time.
+        """
+        waiting = self._replica.wait_for(version, timeout)
+        await asyncio.wrap_future(self._core.background.submit(waiting))
+
+    async def close(self) -> None:
+        """Stop the updates and the calls of `on_change`. The last contents stay readable."""
+        with suppress(Misused):  # the client is closed, or the mirror belongs to the parent
+            closing = self._core.background.submit(self._replica.close())
+            await asyncio.shield(asyncio.wrap_future(closing))
+
+    async def __aenter__(self) -> Self:
+        return await self._open()
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
+
+class AsyncKeys(Handle):
+    """The cluster's keys: small values in the replicated log. Get it as `client.keys`.
+
+    Reads are linearizable, and a write is executed at most once, however often it is resent. Each
+    write takes `guards`: one or more grants, or guard objects of the HTTP API. If one of them does
+    not hold any more, the write changes nothing and raises GuardFailed.
+
+    Example:
+        async with client.lock("import") as grant:
+            await client.keys.put("import/offset", 4711, guards=[grant])
+    """
+
+    def __init__(self, binding: LoopBinding) -> None:
+        self._binding = binding
+
+    @property
+    def _store(self) -> KeyStore:
+        return KeyStore(self._binding.connection, self._binding.core.ephemeral_keys)
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Return a key's value, or `default` if the key does not exist."""
+        entry = await self.entry(key)
+        return default if entry is None else entry.value
+
+    async def entry(self, key: str) -> KeyEntry | None:
+        """Return a key with its value, version and lifetime, or None if it does not exist."""
+        return await self._store.entry(key)
+
+    async def list(self, prefix: str = "") -> builtins.list[KeyEntry]:
+        """Return the keys with a prefix in ascending order, all as they were at one moment."""
+        return await self._store.entries(prefix)
+
+    async def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        ttl: Duration | None = None,
+        ephemeral: bool = False,
+        on_lost: Callable[[str], object] | None = None,
+        guards: Guards = (),
+        if_version: int | None = None,
+    ) -> int:
+        """Create or replace a key, including its lifetime, and return its new version.
+
+        Args:
+            key: 1 to 1,024 bytes of UTF-8 without control characters.
+            value: a JSON value or bytes, up to 256 KiB. Tuples are stored as lists.
+            ttl: seconds after which the key is deleted; None for never. For an ephemeral key they
+                count from the death of this process, as for a lock, and default to 15.
+            ephemeral: delete the key when this client is closed or dies.
+            on_lost: called with the key, in the event loop, if an ephemeral key has
+                ended with its session while this client lives. The call waits for the cluster to
+                respond again, so that it can put the key back.
+            guards: see `AsyncKeys`.
+            if_version: write only if the key is at this version; 0 if it must not exist.
+
+        Raises:
+            PreconditionFailed: the key is not at `if_version`.
+            Malformed: an argument is invalid, or JSON cannot hold the value.
+        """
+        check_function("on_lost", on_lost, awaited=True, optional=True)
+        notify = None if on_lost is None else partial(self._binding.call_soon, on_lost)
+        return await self._store.put(key, value, ttl, ephemeral, notify, guards, if_version)
+
+    async def add(
+        self, key: str, amount: int = 1, *, ttl: Duration | None = None, guards: Guards = ()
+    ) -> int:
+        """Add to a counter atomically, and return its new value. A missing key counts as 0.
+
+        Args:
+            key: name of the counter.
+            amount: integer to add; it may be negative.
+            ttl: seconds after which the key is deleted, if this call creates it.
+            guards: see `AsyncKeys`.
+
+        Raises:
+            NotACounter: the value or the sum is not a 64-bit integer.
+        """
+        return await self._store.add(key, amount, ttl, guards)
+
+    async def update(
+        self,
+        key: str,
+        function: Callable[[Any], T | Awaitable[T]],
+        *,
+        default: Any = NO_DEFAULT,
+        guards: Guards = (),
+    ) -> T:
+        """Replace a value by a function of it, and return the result. The key keeps its lifetime.
+
+        Example:
+            await client.keys.update("limits", lambda old: {**old, "rate": 5}, default={})
+
+        Args:
+            key: key to change.
+            function: returns the new value for the old one. It runs in the calling task,
+                and runs again if another write came first.
+            default: old value of a missing key, which is then created without a `ttl`.
+            guards: see `AsyncKeys`.
+
+        Raises:
+            UnknownKey: the key does not exist, and there is no `default`.
+            PreconditionFailed: other writes came first for the whole `retry_timeout`.
+        """
+        check_function("function", function, awaited=True)
+        update = Update(self._store, key, default, guards)
+        while True:
+            value = await _result(function(await update.read()))
+            if await update.write(value):
+                return value
+
+    async def delete(self, key: str, *, guards: Guards = (), if_version: int | None = None) -> bool:
+        """Delete a key, and return whether it existed. The options are as in `put`."""
+        return await self._store.delete(key, guards, if_version)
+
+    async def delete_prefix(self, prefix: str, *, guards: Guards = ()) -> int:
+        """Delete all keys with a prefix, and return their number.
+
+        More than 4,096 keys or 16 MiB take several commits, each of which checks the guards.
+        """
+        return await self._store.delete_prefix(prefix, guards)
+
+    async def commit(
+        self,
+        put: Mapping[str, Any] | None = None,
+        *,
+        add: Mapping[str, int] | None = None,
+        delete: Iterable[str] | str = (),
+        if_versions: Mapping[str, int] | None = None,
+        guards: Guards = (),
+    ) -> int:
+        """Change up to 128 keys, either all or none, and return the version of the commit.
+
+        Example:
+            await client.keys.commit({"done/7": True}, delete=["todo/7"], if_versions={"done/7": 0})
+
+        Args:
+            put: values by key. They are written after the deletions, and are permanent.
+            add: amounts by counter. They are added last.
+            delete: keys to delete.
+            if_versions: versions that keys must have, as `if_version` of `put`.
+            guards: see `AsyncKeys`.
+
+        Raises:
+            PreconditionFailed: a key is at another version; `fields["name"]` is that key.
+        """
+        return await self._store.commit(put, add, delete, if_versions, guards)
+
+    def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncKeyWatch:
+        """Return an iterator over the changes of the keys with a prefix; see `AsyncKeyWatch`.
+
+        Args:
+            prefix: start of the keys to watch. Empty for all keys.
+            since: deliver the changes after this version. None starts at `ready` or the first read.
+        """
+        return AsyncKeyWatch(KeyChanges(self._binding.connection, prefix, since))
+
+    def mirror(self, prefix: str = "", *, on_change: OnChange | None = None) -> AsyncMirror:
+        """Return a mapping of the keys with a prefix, which stays current until it is closed.
+
+        Example:
+            async with client.keys.mirror("config/") as config:
+                print(config["config/rate"])
+
+        Args:
+            prefix: start of the keys to copy. The mapping has the whole keys.
+            on_change: called with the list of changes of each later commit, in order and in
+                the event loop. Its exceptions are logged.
+        """
+        check_function("on_change", on_change, awaited=True, optional=True)
+        return AsyncMirror(self._binding, prefix, on_change)

@@ -1,0 +1,42 @@
+"""Guards: the conditions under which a transaction commits or keys are written."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from raftcoord import arguments
+from raftcoord.client.locks.grants import BaseGrant
+from raftcoord.client.options import check_fields
+from raftcoord.errors import Malformed
+
+Guard = BaseGrant | Mapping[str, Any]
+"""A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
+Guards = Iterable[Guard] | Guard
+
+
+def parse_guards(guards: Guards | None) -> list[dict[str, Any]]:
+    """Return one or several guards as the API's objects. Raises Malformed."""
+    if guards is None:
+        return []
+    if isinstance(guards, BaseGrant | Mapping):
+        guards = [guards]
+    if not isinstance(guards, Iterable):
+        raise _not_a_guard(guards)
+    parsed = [one for guard in guards for one in _guards(guard)]
+    check_fields({"guards": parsed})
+    return parsed
+
+
+def _not_a_guard(guard: object) -> arguments.WrongType:
+    text = f"a guard must be a grant (`with lock as grant`), not {type(guard).__name__}"
+    return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
+
+
+def _guards(guard: Guard) -> list[dict[str, Any]]:
+    if isinstance(guard, Mapping):
+        return [dict(guard)]
+    if not isinstance(guard, BaseGrant):
+        raise _not_a_guard(guard)
+    if guard._held.kind != "locks":
+        text = f"the leadership of {guard.name} cannot be a guard: use a lock or a session"
+        raise Malformed(text, field="guards", allowed="grants of locks, or the API's guards")
+    return [{"lock": name, "token": token} for name, token in guard.tokens.items()]

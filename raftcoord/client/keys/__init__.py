@@ -1,0 +1,8 @@
+"""Keys, shared by the blocking and asyncio clients; see docs/keys.md.
+
+- `mirror`: the local copy of a prefix.
+- `store`: reads and writes.
+- `events`: watches.
+- `ephemeral`: the keys that end with the client's sessions.
+- `values`: validation of arguments, and the records that reads return.
+"""

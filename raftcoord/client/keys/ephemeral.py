@@ -1,0 +1,179 @@
+"""The keys that end with a client's sessions.
+
+Each key is a resource of its lease, so the session is not closed as idle, and a full session is
+followed by another. If a session is lost, the client tells the program and does not write the keys
+again: the cluster does not say whether a key ended with its session or was deleted just before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+from raftcoord.client.errors import Misused
+from raftcoord.client.leases import RETRY_DELAY, Lease, LeaseManager, Submitter
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.retries import is_permanent
+from raftcoord.errors import OutcomeUnknown, RaftcoordError, SessionGone
+
+CHECK_INTERVAL = 30.0
+"""Seconds between checks for keys that other clients have deleted or replaced."""
+KEYS_LOGGED: Final = 5
+_log = logging.getLogger("raftcoord.client")
+
+Notify = Callable[[str], object]
+"""Called in the background thread with a key that was lost. It must not block."""
+
+
+class _Holding(NamedTuple):
+    """A key in a session. `version` is that of the put, or 0 if its outcome is unknown."""
+
+    lease: Lease
+    resource: object
+    version: int
+    notify: Notify | None
+
+
+class EphemeralKeys:
+    """The ephemeral keys of one client. Any event loop can use it.
+
+    Args:
+        connection: the background thread's connection.
+    """
+
+    def __init__(
+        self, background: Submitter, connection: ClusterConnection, leases: LeaseManager
+    ) -> None:
+        self._background = background
+        self._connection = connection
+        self._leases = leases
+        self._lock = threading.Lock()
+        self._held: dict[str, _Holding] = {}
+        self._ending: set[Lease] = set()
+        self._is_checking = False
+
+    async def put(
+        self,
+        key: str,
+        ttl: float,
+        write: Callable[[int], Coroutine[Any, Any, int]],
+        notify: Notify | None,
+    ) -> int:
+        """Write a key in a session with this TTL, and return the key's version.
+
+        Args:
+            write: sends the put for a session id, and returns the version.
+        """
+        while True:
+            resource = object()
+            lease = await self._leases.get(ttl, resource)
+            try:
+                version = await write(lease.id)
+            except SessionGone:
+                lease.end("the cluster ended its session")
+            except (OutcomeUnknown, asyncio.CancelledError):  # the key may exist
+                self._hold(key, _Holding(lease, object(), 0, notify), resource)
+                raise
+            else:
+                self._hold(key, _Holding(lease, object(), version, notify), resource)
+                return version
+            finally:
+                lease.detach(resource)
+
+    def _hold(self, key: str, holding: _Holding, pending: object) -> None:
+        """Record a put, unless a later one is known. It takes over the slot of `pending`."""
+        lease = holding.lease
+        with self._lock:
+            former = self._held.get(key)
+            if former is not None and former.version >= holding.version:
+                return
+            self._held[key] = holding
+            is_alive = lease.transfer(pending, holding.resource, lambda _: self._lose(lease))
+            was_checking, self._is_checking = self._is_checking, True
+        if former is not None:
+            former.lease.detach(former.resource)
+        if not is_alive:
+            self._lose(lease)
+        if not was_checking:
+            self._submit(self._check_regularly())
+
+    def forget(self, key: str, version: int) -> None:
+        """Free the slot of a key that had left its session at this version."""
+        with self._lock:
+            holding = self._held.get(key)
+            if holding is None or holding.version > version:
+                return
+            del self._held[key]
+        holding.lease.detach(holding.resource)
+
+    def forget_prefix(self, prefix: str, version: int) -> None:
+        """Do the same as `forget` for all keys with a prefix."""
+        for key in self._held.copy():
+            if key.startswith(prefix):
+                self.forget(key, version)
+
+    def _submit(self, work: Coroutine[Any, Any, None]) -> None:
+        with suppress(Misused):  # the client is closed, and so are its sessions
+            self._background.submit(work)
+
+    # Keys that other clients have changed.
+
+    async def _check_regularly(self) -> None:
+        """Forget the keys that have left their session, or their slots would pile up."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            for key, holding in self._held.copy().items():
+                with suppress(RaftcoordError):
+                    await self._check(key, holding.lease)
+
+    async def _check(self, key: str, lease: Lease) -> None:
+        target = f"/v1/keys?prefix={quote(key, safe='')}&limit=1&values=false"
+        page = (await self._connection.request("GET", target)).value
+        if not any(one["key"] == key and one.get("session") == lease.id for one in page["keys"]):
+            # This raises if the key ended with its session, which `_report_loss` has to report.
+            await self._connection.request("POST", f"/v1/sessions/{lease.id}/keepalive")
+            self.forget(key, page["version"])
+
+    # Lost sessions.
+
+    def _lose(self, lease: Lease) -> None:
+        with self._lock:
+            if self._leases.is_closed or lease in self._ending:
+                return
+            self._ending.add(lease)
+            keys = self._keys_of(lease)
+        _log.warning(
+            "%d ephemeral keys have ended with session %d, because %s: %s",
+            *(len(keys), lease.id, lease.end_reason, ", ".join(keys[:KEYS_LOGGED])),
+        )
+        self._submit(self._report_loss(lease))
+
+    async def _report_loss(self, lease: Lease) -> None:
+        """Notify the program once the cluster responds and the keys are gone.
+
+        Earlier, a callback that writes its key again would fail, or find the old key.
+        """
+        while not await self._try_close(lease):  # noqa: ASYNC110  # an outage has no limit
+            await asyncio.sleep(RETRY_DELAY)
+        with self._lock:
+            self._ending.discard(lease)
+            lost = {key: self._held.pop(key) for key in self._keys_of(lease)}
+        for key, holding in lost.items():
+            if holding.notify is not None and not self._leases.is_closed:
+                holding.notify(key)
+
+    async def _try_close(self, lease: Lease) -> bool:
+        """Close a session, and return False if that is worth another attempt."""
+        try:
+            await self._connection.request("DELETE", f"/v1/sessions/{lease.id}")
+        except RaftcoordError as error:
+            return is_permanent(error) and not isinstance(error, OutcomeUnknown)
+        return True
+
+    def _keys_of(self, lease: Lease) -> list[str]:
+        return [key for key, holding in self._held.items() if holding.lease is lease]

@@ -1,0 +1,187 @@
+"""Conversion between a program's keys and values and the fields of the HTTP API."""
+
+from __future__ import annotations
+
+import math
+import re
+from base64 import b64decode
+from collections.abc import Iterator, Mapping, Set
+from contextlib import contextmanager
+from operator import index
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftcoord import arguments
+from raftcoord.client.options import Duration
+from raftcoord.errors import Malformed, NotFound, UpgradeUnfinished
+
+KEY_BYTES, VALUE_BYTES, MAX_DEPTH = 1_024, 256 << 10, 16
+MIN_TTL, MAX_TTL = 0.001, 2_592_000.0
+MAX_NUMBER: Final = (1 << 63) - 1
+"""Highest version, and highest amount of an addition."""
+_INTEGERS: Final = range(-(1 << 63), 1 << 64)
+"""The integers that MessagePack can encode."""
+_CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f]")
+_BINARY: Final = (bytes, bytearray, memoryview)
+_KEY_ALLOWED: Final = f"1-{KEY_BYTES} bytes of UTF-8 without control characters, not . or .."
+_VALUE_ALLOWED: Final = f"a JSON value or bytes, of at most {VALUE_BYTES} bytes"
+
+
+class KeyEntry(NamedTuple):
+    """A key with its value and metadata.
+
+    Attributes:
+        value: a JSON value, or bytes.
+        version: version of the key's last change; pass it as `if_version`.
+        created: version at which the key was created.
+        session: id of the session with which an ephemeral key ends; otherwise None.
+        expires_in: seconds until the key's `ttl` ends; None if it has no deadline.
+    """
+
+    key: str
+    value: Any
+    version: int
+    created: int
+    session: int | None = None
+    expires_in: float | None = None
+
+
+class KeyChange(NamedTuple):
+    """A write or deletion of a key.
+
+    Attributes:
+        value: the new value; None after a deletion.
+        version: version of the commit, which all its changes share.
+        deleted: whether the key was deleted, has expired or has ended with its session.
+    """
+
+    key: str
+    value: Any
+    version: int
+    deleted: bool = False
+
+
+def entry_of(fields: Mapping[str, Any]) -> KeyEntry:
+    """Return the entry in a response."""
+    lifetime = fields.get("session"), fields.get("expires_in")
+    return KeyEntry(fields["key"], _value(fields), fields["version"], fields["created"], *lifetime)
+
+
+def change_of(fields: Mapping[str, Any]) -> KeyChange:
+    """Return the change in a message of a watch."""
+    return KeyChange(fields["key"], _value(fields), fields["version"], "deleted" in fields)
+
+
+def _value(fields: Mapping[str, Any]) -> Any:
+    data = fields.get("data")
+    if data is None:
+        return fields.get("value")
+    return b64decode(data) if isinstance(data, str) else data  # server-sent events are JSON
+
+
+@contextmanager
+def needing_keys() -> Iterator[None]:
+    """Raise UpgradeUnfinished if the node lacks the routes for keys."""
+    try:
+        yield
+    except NotFound as error:
+        text = "the node runs a version of raftcoord that has no keys; upgrade the cluster"
+        raise UpgradeUnfinished(text) from error
+
+
+def parse_key(key: object) -> str:
+    """Return a valid key. Raises Malformed."""
+    name = arguments.name("key", key)
+    if (size := len(name.encode())) > KEY_BYTES:
+        problem = f"has {size} bytes"
+    elif _CONTROL.search(name):
+        problem = "has control characters"
+    elif name in ("", ".", ".."):
+        problem = "is reserved" if name else "is empty"
+    else:
+        return name
+    text = f"key {arguments.shown(name)} {problem}; allowed: {_KEY_ALLOWED}"
+    raise Malformed(text, field="key", allowed=_KEY_ALLOWED)
+
+
+def parse_integer(option: str, value: Any, low: int = 0) -> int:
+    """Return a version or an amount. Raises Malformed."""
+    allowed = f"an int from {low} to {MAX_NUMBER}"
+    text = f"{option} is {arguments.shown(value)}; allowed: {allowed}"
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise arguments.WrongType(text, field=option, allowed=allowed)
+    if not low <= index(value) <= MAX_NUMBER:
+        raise Malformed(text, field=option, allowed=allowed)
+    return index(value)
+
+
+def ttl_field(ttl: Duration | None) -> dict[str, float]:
+    """Return the field for a key's deadline, if it has one. Raises Malformed."""
+    return {} if ttl is None else {"ttl": arguments.seconds("ttl", ttl, low=MIN_TTL, high=MAX_TTL)}
+
+
+def value_field(value: object) -> dict[str, Any]:
+    """Return the field `value` or `data`, as a copy that the caller cannot change between retries.
+
+    Raises:
+        Malformed: the value is too large, or JSON cannot hold it.
+    """
+    if isinstance(value, _BINARY):
+        field, copy = "data", bytes(value)
+        size = len(copy)
+    else:
+        field, copy = "value", _as_json(value, ())
+        size = len(msgspec.json.encode(copy))
+    if size > VALUE_BYTES:
+        text = f"value has {size} bytes, at most {VALUE_BYTES} are allowed"
+        raise Malformed(text, field="value", limit=VALUE_BYTES, allowed=_VALUE_ALLOWED)
+    return {field: copy}
+
+
+def _as_json(value: object, path: tuple[str | int, ...]) -> Any:
+    """Return a copy that has only JSON's own types.
+
+    MessagePack would accept more, but a set or a datetime would come back as a list or a string.
+
+    Args:
+        path: keys and indexes that lead to this part of the whole value.
+    """
+    if value is None or isinstance(value, bool):
+        return value
+    if isinstance(value, str):
+        return arguments.name("value", value)
+    if isinstance(value, int):
+        if int(value) not in _INTEGERS:
+            raise _not_json(path, "is an integer of more than 64 bits: store it as a str")
+        return int(value)
+    if isinstance(value, float):
+        if not math.isfinite(value):
+            raise _not_json(path, f"is {value}, which JSON cannot hold: use None or a str")
+        return float(value)
+    if not isinstance(value, Mapping | list | tuple):
+        problem = f"has the type {type(value).__name__}, which JSON cannot hold"
+        raise _not_json(path, f"{problem}: {_advice(value)}")
+    if len(path) >= MAX_DEPTH:
+        raise _not_json((), f"is nested deeper than {MAX_DEPTH} levels, or contains itself")
+    if not isinstance(value, Mapping):
+        return [_as_json(item, (*path, at)) for at, item in enumerate(value)]
+    for name in value:
+        if not isinstance(name, str):
+            raise _not_json(path, f"has the key {arguments.shown(name)}; JSON's keys are str")
+    return {_as_json(name, path): _as_json(item, (*path, name)) for name, item in value.items()}
+
+
+def _advice(value: object) -> str:
+    if isinstance(value, _BINARY):
+        return "encode it as a str, or store it as a key of its own"
+    if isinstance(value, Set):
+        return "convert it with sorted()"
+    if hasattr(value, "isoformat"):
+        return "convert it with isoformat()"
+    return "convert it to a dict, list, str or number"
+
+
+def _not_json(path: tuple[str | int, ...], problem: str) -> arguments.WrongType:
+    place = "".join(f"[{arguments.shown(step)}]" for step in path)
+    return arguments.WrongType(f"value{place} {problem}", field="value", allowed=_VALUE_ALLOWED)
