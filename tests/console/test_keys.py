@@ -32,7 +32,7 @@ def test_key_is_created_shown_and_deleted(window: Open, raftcoord_cluster: Memor
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("Value").fill(HOSTILE)
     for key, form, problem in (
-        ("..", "text", "name"),
+        ("", "text", "name"),
         ("taken", "text", "exists"),
         (name, "json", "JSON"),
         (name, "hex", "hexadecimal"),

@@ -8,7 +8,7 @@ import { FORMATS } from "./values.js";
 
 /** Return the dialog for a new key whose name starts with `prefix`. `done` receives the name. */
 export function creation(prefix, done) {
-  const draft = { key: prefix, format: "json", text: "" };
+  const draft = { key: prefix, version: 0, format: "json", text: "" };
   return {
     title: t("new-key"),
     text: t("new-key-text"),
@@ -16,10 +16,8 @@ export function creation(prefix, done) {
     form: [nameField(draft), valueFields(draft)],
     done: () => done(draft.key),
     run: async () => {
-      // A browser would resolve these names as path segments.
-      if (["", ".", ".."].includes(draft.key)) throw rejection(t("key-unnamed"));
-      const write = put(draft, {}, { "If-None-Match": "*" });
-      await explainConflict(write, t("key-exists", { name: draft.key }));
+      if (!draft.key) throw rejection(t("key-unnamed"));
+      await explainConflict(put(draft), t("key-exists", { name: draft.key }));
       return t("key-saved", { name: draft.key });
     },
   };
@@ -28,11 +26,6 @@ export function creation(prefix, done) {
 /** Return the dialog that edits a result of `parseEntry`. */
 export function editing(entry, done) {
   const draft = { ...entry };
-  const save = async () => {
-    // A put replaces the lifetime, so it has to repeat the session and the time that is left now.
-    const { session, expires_in } = await ask("GET", path("keys", entry.key));
-    await put(draft, { session, ttl: expires_in }, ifUnchanged(entry));
-  };
   return {
     title: t("edit-key-title", { name: entry.key }),
     text: t("edit-key-text"),
@@ -41,7 +34,7 @@ export function editing(entry, done) {
     done,
     run: async () => {
       if (draft.text === entry.text && draft.format === entry.format) return t("key-unchanged");
-      await explainConflict(save(), t("edit-conflict"));
+      await explainConflict(put(draft), t("edit-conflict"));
       return t("key-saved", { name: entry.key });
     },
   };
@@ -55,28 +48,31 @@ export function deletion(entry, done) {
     verb: t("delete"),
     done,
     run: async () => {
-      const write = ask("DELETE", path("keys", entry.key), undefined, ifUnchanged(entry));
+      const condition = { "If-Match": `"${entry.version}"` };
+      const write = ask("DELETE", path("keys", entry.key), undefined, condition);
       await explainConflict(write, t("delete-conflict"));
       return t("key-deleted", { name: entry.key });
     },
   };
 }
 
-const ifUnchanged = ({ version }) => ({ "If-Match": `"${version}"` });
-
 const rejection = (detail) => new Refused(400, { detail });
 
-function put({ key, format, text }, lifetime, headers) {
+/**
+ * Write a draft if the key is still at its version, which is 0 for a new key. Only a commit can
+ * keep the lifetime; a PUT would need the permission to use the key's session.
+ */
+function put({ key, version, format, text }) {
   let value;
   try {
     value = FORMATS[format](text);
   } catch (error) {
     throw rejection(error.message);
   }
-  const others = Object.entries(lifetime)
-    .filter(([, number]) => number !== undefined)
-    .map(([name, number]) => `"${name}":${number}`);
-  return askText("PUT", path("keys", key), `{${[value, ...others].join(",")}}`, headers);
+  const condition = JSON.stringify({ key, version });
+  const fields = `"op":"put","key":${JSON.stringify(key)},"keep_lifetime":${version > 0},${value}`;
+  const body = `{"conditions":[${condition}],"operations":[{${fields}}]}`;
+  return askText("POST", "/v1/keys:commit", body);
 }
 
 /** Wait for a write; fail with `message` if the key is not in the expected state. */
@@ -84,7 +80,7 @@ async function explainConflict(write, message) {
   try {
     await write;
   } catch (error) {
-    throw [404, 412].includes(error.status) ? rejection(message) : error;
+    throw error.status === 412 ? rejection(message) : error;
   }
 }
 

@@ -247,7 +247,7 @@ export default {
   "new-key": "New key",
   "new-key-text": "The key stays until it is deleted.",
   "create": "Create",
-  "key-unnamed": "Enter a name for the key. The names . and .. are not allowed.",
+  "key-unnamed": "Enter a name for the key.",
   "key-exists": "{name} already exists. Choose another name, or edit that key.",
   "edit": "Edit",
   "edit-key-title": "Edit {name}",

@@ -9,7 +9,7 @@ import { t } from "./texts.js";
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s"{}[\],:]+/g;
 const HEX_PER_LINE = 16;
 
-/** For each format, a function from its text to a member of a PUT's body. It throws SyntaxError. */
+/** For each format, a function from its text to a JSON member of a put. It throws SyntaxError. */
 export const FORMATS = {
   json(text) {
     try {

@@ -247,7 +247,7 @@ export default {
   "new-key": "新建键",
   "new-key-text": "此键会一直保留，直到被删除。",
   "create": "创建",
-  "key-unnamed": "请输入键名。键名不能是 . 或 ..。",
+  "key-unnamed": "请输入键名。",
   "key-exists": "{name} 已存在。请换一个键名，或编辑该键。",
   "edit": "编辑",
   "edit-key-title": "编辑 {name}",
