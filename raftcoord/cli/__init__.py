@@ -21,6 +21,7 @@ COMMANDS = {
     "certs": ("certs", "Create certificates for development."),
     "cluster": ("members", "Show and remove members, or transfer leadership."),
     "election": ("views", "Inspect elections, or depose a leader."),
+    "key": ("keys", "Read, write, list and watch keys."),
     "lock": ("locks", "Inspect and release locks, or run a command under one."),
     "recover": ("recovery", "Continue with one member after permanently losing the majority."),
     "ring": ("views", "Inspect and delete hash rings, and look up keys."),
@@ -105,6 +106,17 @@ class Commands(click.Group):
             options = []  # click then shows help, or reports the unknown command
         return super().parse_args(context, [*names, *options, *rest])
 
+    def invoke(self, context: click.Context) -> Any:
+        """Run the command, and succeed if the reader closes the pipe, as `head` does.
+
+        Click would exit with 1, which a script would take for a missing key or a conflict.
+        """
+        try:
+            return super().invoke(context)
+        except BrokenPipeError:
+            sys.stdout = None  # otherwise flushing the buffer fails again at exit
+            sys.exit(0)
+
     def main(self, *args: Any, **extra: Any) -> Any:
         """Run the command line and map exceptions to exit codes."""
         open_standard_streams()
@@ -120,9 +132,6 @@ class Commands(click.Group):
             sys.exit(error.exit_code)
         except (click.Abort, KeyboardInterrupt):
             sys.exit(INTERRUPTED)
-        except BrokenPipeError:  # the reader has closed the pipe, as `head` does
-            sys.stdout = None
-            sys.exit(0)
         except OSError as error:  # for example, output is redirected to a full disk
             sys.stdout = None  # otherwise flushing the buffer fails again at exit
             click.echo(f"raftcoord: {error}", err=True)
@@ -136,7 +145,7 @@ class Commands(click.Group):
 )
 @click.version_option(__version__, prog_name="raftcoord")
 def main() -> None:
-    """A coordination server: locks, a consistent hash ring and two-phase commit.
+    """A coordination server: locks, keys, a consistent hash ring and two-phase commit.
 
     These options may come before or after a command that has them: --nodes, --ca, --cert, --key,
     --client-name, --json.

@@ -121,6 +121,7 @@ def show_(file: Path, as_json: bool) -> None:
         "elections": len(machine.elections.table),
         "slots": len(machine.once.table),
         "identities": len(machine.access.identities),
+        "keys": len(machine.key_store.table),
     }
     _show(file, found, machine.revision, counts, as_json)
 

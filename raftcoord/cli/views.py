@@ -192,6 +192,8 @@ def end(client: Client, number: int) -> None:
 @with_client
 def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:
     """Stream the changes under a path: raftcoord watch locks/orders"""
+    if prefix.partition("/")[0] == "keys":
+        raise click.UsageError("Keys have a watch of their own: raftcoord key watch PREFIX")
     for change in client.watch(prefix, since=since):
         if as_json:
             echo_json(change._asdict())

@@ -59,7 +59,9 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     load.end()
     ring = ask(old.port, "PUT", "/v1/rings/cache/members/b", {})
     lost = ask(old.port, "PUT", "/v1/keys/offset", {"value": 2})
-    assert '"locks": 0' not in backup("show", str(file), "--json")
+    summary = backup("show", str(file), "--json")
+    assert '"locks": 0' not in summary
+    assert '"keys": 1' in summary
     assert set(listed(old.port, "held-")) >= set(before), "the backup must not fail any request"
 
     new = another()

@@ -1,0 +1,196 @@
+"""`raftcoord key`, and keys in the output of other commands."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from raftcoord.cli import main
+from raftcoord.cli.key_values import MAX_INPUT, print_value
+from raftcoord.client import Client
+from raftcoord.client.sync.keys import Keys
+from raftcoord.testing import MemoryCluster
+from tests.project.runner import ROOT
+
+BOM = "\ufeff".encode()
+ESCAPES = "\x1b[31m\u202e"
+
+
+class Shell:
+    """Runner of commands, with a client of the same cluster."""
+
+    def __init__(self, address: str, client: Client) -> None:
+        self.address = address
+        self.client = client
+
+    def __call__(self, *words: str, code: int = 0, stdin: bytes = b"", **variables: str) -> Result:
+        environment = {"RAFTCOORD_NODES": self.address, "RAFTCOORD_LOCK": None, **variables}
+        done = CliRunner().invoke(main, words, input=stdin, env=environment)
+        assert done.exit_code == code, (done.output, done.exception)
+        assert not isinstance(done.exception, Exception)
+        return done
+
+    def json(self, *words: str) -> Any:
+        return json.loads(self(*words, "--json").stdout)
+
+
+@pytest.fixture(scope="module")
+def connected() -> Iterator[Shell]:
+    with MemoryCluster() as cluster, cluster.client() as client:
+        yield Shell(cluster.address, client)
+
+
+@pytest.fixture
+def shell(connected: Shell) -> Shell:
+    connected.client.keys.delete_prefix("")
+    return connected
+
+
+def test_get_prints_the_argument_of_put(shell: Shell) -> None:
+    values = (42, -1.5, 1.0, 2**63 - 1, True, None, {"a": [1, "é"]}, [])
+    texts = ("", "hi", '"hi"', "1.10", "007", "1e3", "-0", "NaN", "9" * 30, " 1", "a\n", ESCAPES)
+    for value in (*values, *texts):
+        argument = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+        assert shell("key", "put", "k", argument).output == ""
+        assert repr(shell.client.keys.get("k", "missing")) == repr(value)
+        assert shell("key", "get", "k").stdout_bytes.decode() == f"{argument}\n"
+
+
+def test_format_can_be_chosen(shell: Shell) -> None:
+    for form, argument, value in (("text", "42", "42"), ("json", '"a"', "a"), ("bytes", "4", b"4")):
+        shell("key", "put", "k", argument, "--as", form)
+        assert shell.client.keys.get("k") == value
+    assert "JSON" in shell("key", "put", "k", "{'a': 1}").output
+    assert "JSON" in shell("key", "put", "k", "[NaN]", "--as", "json", code=64).output
+    assert "UTF-8" in shell("key", "put", "k", "--as", "text", stdin=b"\xe4", code=64).output
+    assert shell.client.keys.get("k") == "{'a': 1}"
+
+
+def test_values_come_from_stdin_and_files(shell: Shell, tmp_path: Path) -> None:
+    file = tmp_path / "value"
+    for content, value in (
+        (BOM + b'{\r\n  "a": 1\r\n}\r\n', {"a": 1}),
+        (b"42\r\n", 42),
+        (b"a\nb\n\n", "a\nb\n"),
+        (b"\xff\xfe\n", b"\xff\xfe\n"),
+        (b"a\0\n", b"a\0\n"),
+    ):
+        file.write_bytes(content)
+        for source in ((), ("-",), ("--file", str(file))):
+            shell.client.keys.delete("k")
+            shell("key", "put", "k", *source, stdin=b"" if "--file" in source else content)
+            assert shell.client.keys.get("k") == value
+        shell("key", "put", "k", "--as", "bytes", stdin=content)
+        assert shell("key", "get", "k").stdout_bytes == content
+
+
+def test_mistakes_change_nothing(shell: Shell) -> None:
+    shell.client.keys.put("k", "kept")
+    for words in (
+        ("put", "k"),
+        ("put", "k", "a", "--file", "-"),
+        ("put", "k", "--file", "missing"),
+        ("put", "k", "--fenecd"),
+        ("put", "k", "a", "--ttl", "0"),
+        ("put", "k", "a", "--ttl", "-5"),
+        ("put", "k", "a", "--fenced"),
+        ("put", "k", "a" * 300_000),
+        ("put", "k", "[" * 20 + "]" * 20),
+        ("put", "t\udce4glich", "a"),
+        ("delete", "--prefix", ""),
+        ("delete", "--prefix"),
+        ("delete", "--all", "other"),
+        ("delete", "--prefix", "k", "--if-version", "1"),
+    ):
+        shell("key", *words, code=64)
+    shell("key", "put", "k", stdin=b"1" + b" " * MAX_INPUT, code=64)
+    assert shell.client.keys.get("k") == "kept"
+
+
+def test_versions_and_ttl(shell: Shell) -> None:
+    assert "k" in shell("key", "get", "k", code=1).output
+    version = shell.json("key", "put", "k", "-1", "--if-version", "0", "--ttl", "600")["version"]
+    shell("key", "put", "k", "2", "--if-version", "0", code=1)
+    shell("key", "delete", "k", "--if-version", str(version + 1), code=1)
+    found = shell.json("key", "get", "k")
+    assert (found["value"], found["version"]) == (-1, version)
+    assert 0 < found["expires_in"] <= 600
+    shell("key", "delete", "k", "--if-version", str(version))
+    shell("key", "delete", "k", code=1)
+
+
+def test_guarded_write_needs_the_lock(shell: Shell) -> None:
+    with shell.client.lock("import") as grant:
+        held = {"RAFTCOORD_LOCK": "import", "RAFTCOORD_TOKEN": str(grant.token)}
+        guard = ("--guard", "import", str(grant.token))
+        shell("key", "put", "k", "1", "--fenced", **held)
+        shell("key", "put", "k", "2", *guard)
+    for words in (("put", "k", "3"), ("delete", "k"), ("delete", "--prefix", "k")):
+        shell("key", *words, "--fenced", code=1, **held)
+        shell("key", *words, *guard, code=1)
+    assert shell.client.keys.get("k") == 2
+
+
+def test_list_and_delete_by_prefix(shell: Shell) -> None:
+    shell.client.keys.commit(put={"a/\u202e": f"{ESCAPES}\n" * 99, "a/b": b"\xff\0", "b": None})
+    table = shell("key", "ls", "a/").stdout.splitlines()
+    assert len(table) == 3
+    assert all(line.isprintable() and len(line) < 120 for line in table)
+    assert shell("key", "list", "--names").stdout.split() == ["a/b", "a/\\u202e", "b"]
+    assert shell.json("key", "list", "--names", "b") == ["b"]
+    binary, text = shell.json("key", "list", "a/")
+    assert (binary["data"], text["value"]) == ("/wA=", f"{ESCAPES}\n" * 99)
+    assert shell.json("key", "delete", "--prefix", "a/") == {"deleted": 2}
+    shell("key", "delete", "a/", "--prefix", code=1)
+    assert shell.json("key", "delete", "--all") == {"deleted": 1}
+
+
+def test_terminal_gets_escapes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    print_value(f"a\tb\n{ESCAPES}\r")
+    print_value(b"\xff\x1b")
+    assert capsys.readouterr().out == "a\tb\n\\x1b[31m\\u202e\\r\n\\xff\\x1b\n"
+
+
+def test_watch_prints_one_line_per_change(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    keys, watch = shell.client.keys, Keys.watch
+    since = keys.put("other", 0)
+    keys.put("a/1", "x\ny")
+    keys.put("other", 1)
+    keys.delete("a/1")
+    monkeypatch.setattr(Keys, "watch", lambda *args, **how: islice(watch(*args, **how), 2))
+    words = ("key", "watch", "a/", "--since", str(since))
+    assert shell(*words).stdout == f"{since + 1} put a/1 x\\ny\n{since + 3} delete a/1\n"
+    put, deletion = map(json.loads, shell(*words, "--json").stdout.splitlines())
+    assert (put["value"], deletion["deleted"]) == ("x\ny", True)
+
+
+def test_closed_pipe_ends_a_watch_successfully(shell: Shell) -> None:
+    since = shell.client.keys.put("k", 1) - 1
+    words = ["key", "watch", "--since", str(since), "--nodes", shell.address]
+    command = [sys.executable, "-m", "raftcoord", *words]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=ROOT, stdout=pipe, stderr=pipe) as child:
+        try:
+            assert b"put k 1" in child.stdout.readline()
+            child.stdout.close()
+            shell.client.keys.put("k", 2)
+            assert (child.wait(60), child.stderr.read()) == (0, b"")
+        finally:
+            child.kill()
+
+
+def test_other_commands_know_keys(shell: Shell) -> None:
+    shell.client.keys.put("k", 1)
+    for path in ("keys", "keys/", "keys/k"):
+        assert "raftcoord key watch" in shell("watch", path, code=64).output
+    (keys,) = (one for one in shell.json("budget")["features"] if one["name"] == "keys")
+    assert keys["rows"] == 1
