@@ -93,7 +93,7 @@ class History:
             version = change.version
             if change.key in span:
                 found.append(change)
-                size += len(change.new)
+                size += len(change.new) + len(change.old)
         return found, max(version, self.version)
 
     def _forgotten(self, version: int) -> RevisionForgotten:

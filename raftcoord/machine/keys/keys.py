@@ -41,7 +41,7 @@ from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import MINOR_GROWTH, PackedTable, Store
+from raftcoord.machine.store.tables import PackedTable, Store
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.steps import Steps
 
@@ -58,6 +58,11 @@ _COUNTER_RANGE: Final = range(-(1 << 63), 1 << 63)
 def _index_bytes(entry: Entry) -> int:
     """Return the bytes of a key's holding and deadline."""
     return (110 if entry.session else 0) + (370 if entry.expires else 0)
+
+
+def _size_class(entry: Entry) -> int:
+    """Return a key's size in steps of 16 bytes, so that a full store lets a counter gain digits."""
+    return (len(entry.value) + _index_bytes(entry)) // 16
 
 
 class KeyStore(Resource):
@@ -157,11 +162,11 @@ class KeyStore(Resource):
         value, is_json = (old.value, old.is_json) if put.value is None else (put.value, put.is_json)
         version = self.version + 1
         created, writes = old.created or version, old.writes + 1
-        self._write(
-            key, Entry(value, is_json, version, created, writes, session, expires, identity), old
-        )
-        if len(value) // MINOR_GROWTH > len(old.value) // MINOR_GROWTH:
-            store.grown[self.table.cost.account] = identity  # or small steps could evade the budget
+        new = Entry(value, is_json, version, created, writes, session, expires, identity)
+        self._write(key, new, old)
+        if old is not ABSENT and _size_class(new) > _size_class(old):
+            # The store ignores minor growth, by which many small keys could multiply their size.
+            store.grown[self.table.cost.account] = identity
 
     def _add(self, add: AddToKey, identity: str, plan: Plan) -> int:
         old = self.table.get(add.key)

@@ -47,6 +47,8 @@ class Cursor(ABC, Generic[_T]):
             RevisionForgotten: the history has discarded changes that this watch has not seen.
             NotReady: the node is stopping.
         """
+        now = asyncio.get_running_loop().time
+        deadline = now() + seconds
         while True:
             await self._owner.wait_for_turn()
             self._owner.check_open()
@@ -58,7 +60,7 @@ class Cursor(ABC, Generic[_T]):
                 raise
             if found:
                 return found
-            if found is None and not await self._owner.wait_for_events(self, seconds):
+            if found is None and not await self._owner.wait_for_events(self, deadline - now()):
                 return []
 
     def close(self) -> None:
@@ -140,7 +142,8 @@ class Watchers:
             async with asyncio.timeout(seconds):
                 await future
         except TimeoutError:
-            if not future.cancelled():  # woken at the moment of the timeout
+            # A change may have arrived after the timeout, which had cancelled the future by then.
+            if watch not in self._waiting.get(watch.prefix, ()):
                 return True
             watch.seen = max(watch.seen, self.revision)
             return False

@@ -15,8 +15,8 @@ from raftcoord.server.gateway.cursors import Cursor, Watchers
 
 CONFIRM_INTERVAL: Final = 2.0
 """Seconds between the read barriers that show a watch to be current."""
-MATCHED_AT_ONCE: Final = 8_192
-"""Changes up to which the waiting watches are woken by prefix; after more, all are woken."""
+MATCHED_AT_ONCE: Final = 16_384
+"""Changes times prefix lengths up to which watches are woken by prefix; above it, all are woken."""
 SKIPPED_PER_READ, BYTES_PER_READ = 16, 4_096
 """Versions without a match, and bytes of values, that count as one revision of a turn."""
 
@@ -93,9 +93,10 @@ class KeyWatches(Watchers):
                 position = history.position_after(self.revision)
             except RevisionForgotten:
                 position = None
-            if position is None or history.end - position > MATCHED_AT_ONCE:
+            most = MATCHED_AT_ONCE // len(self._lengths)
+            if position is None or history.end - position > most:
                 self._all_changed(history.version)
                 return
-            for change in history.changes(position, MATCHED_AT_ONCE):
+            for change in history.changes(position, most):
                 self._changed(change.key.decode("latin-1"), change.version - 1)
         self.revision = history.version

@@ -30,7 +30,7 @@ _IPV6_NETWORK: Final = 64
 
 def is_vital(method: str, target: str) -> bool:
     """Return whether a request renews, releases or decides something, or manages the node."""
-    return (
+    return not target.startswith("/v1/keys") and (  # a key may end in any of those words
         target.endswith(VITAL)
         or method == "DELETE"
         or (target.startswith("/lock?") and "expire=0&" in f"{target}&")

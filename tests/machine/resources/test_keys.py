@@ -201,7 +201,12 @@ def test_a_full_store_accepts_deletions_and_values_of_the_same_size():
     keys.put(b"growing")
     keys.fill(lambda: keys.put(b"%d" % next(names), bytes(10_000)))
     assert keys.put(b"0", b"x" * 10_000).counts == (1,)
-    keys.fill(lambda: keys.put(b"growing", keys.values()[b"growing"] + bytes(200)))
+    for grown in (c.PutKey(b"growing", bytes(100)), c.PutKey(b"growing", b"v", ttl=HOUR)):
+        keys.call(c.SetBudget({"keys": 0}))
+        keys.put(b"ballast", bytes(200_000))
+        keys.call(c.SetBudget({"keys": MIB}))
+        assert isinstance(keys.commit(grown), LimitReached)
+    assert keys.commit(delete(b"ballast")).counts == (1,)
     assert keys.commit(delete(b"1")).counts[0] > 1
     assert not isinstance(keys.put(b"new"), LimitReached)
 

@@ -9,7 +9,7 @@ import pytest
 from raftcoord.commands import bounds
 from raftcoord.server.app import build
 from raftcoord.server.handling.request import Request
-from raftcoord.server.routes.etcd import results
+from raftcoord.server.routes.etcd import results, watch
 from tests.server.handling.test_access import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served, until
 
@@ -189,6 +189,8 @@ def nested(depth):
         ("kv/txn", {"success": [put(b"a"), put(b"a")]}, (400, 3)),
         ("kv/txn", {"success": [put(b"a"), {"request_delete_range": ALL}]}, (400, 3)),
         ("kv/txn", {"success": [7]}, (400, 3)),
+        ("kv/txn", dict.fromkeys(map(str, range(33)), 0), (400, 3)),
+        ("kv/txn", {"unknown": [0] * 20_000}, (400, 3)),
         ("kv/txn", nested(8), (400, 3)),
         ("kv/txn", {"success": [put(b"a"), {"request_range": ALL | {"revision": 1}}]}, (501, 12)),
         ("lease/grant", {"TTL": 86_401}, (400, 11)),
@@ -316,3 +318,25 @@ async def test_a_token_has_the_permissions_of_its_identity():
         assert await message() is None
         await identity(admin, "nobody", "read keys /a/")
         assert "kvs" in await anonymous("kv/range", key=b"/a/1")
+
+
+@in_loop
+async def test_a_lease_does_not_reveal_the_names_of_forbidden_keys():
+    async with locked_down() as (_, admin):
+        user = await identity(admin, "app", "read sessions")
+        session = (await admin("POST", "/v1/sessions", {"ttl": 60})).json()["id"]
+        await admin("PUT", "/v1/keys/secret", {"value": 1, "session": session})
+        reply = await user("POST", "/v3/lease/timetolive", {"ID": session, "keys": True})
+        assert (reply.status, b"secret" in reply.body) == (403, False)
+
+
+@in_loop
+async def test_a_watch_omits_previous_values_beyond_a_limit(monkeypatch):
+    monkeypatch.setattr(watch, "PREVIOUS_BYTES", 1_500)
+    async with served() as server:
+        etcd = Etcd(server)
+        await etcd("kv/txn", success=[put(key, value=bytes(1_000)) for key in (b"a", b"b")])
+        message = await etcd.watch(**ALL, prev_kv=True)
+        await message()
+        await etcd("kv/deleterange", **ALL)
+        assert ["prev_kv" in event for event in (await message())["events"]] == [True, False]

@@ -1,6 +1,8 @@
 """/v1/keys: values, conditions, lists, commits, watches and permissions."""
 
 import asyncio
+import json
+import math
 
 import msgspec
 import pytest
@@ -8,6 +10,7 @@ import pytest
 from raftcoord import commands as c
 from raftcoord.commands import bounds
 from raftcoord.server.gateway import key_watches, read_batcher
+from raftcoord.server.operations.quotas import is_vital
 from tests.machine.helpers import copy_of
 from tests.server.handling.test_access import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served
@@ -47,7 +50,10 @@ async def changed_keys(watcher):
     return [change["key"] for change in (await next_event(watcher)).data["changes"]]
 
 
-@pytest.mark.parametrize("value", [None, False, 0, 1.0, 2**63, "", "ü\n", [], {"a": [1, {}]}])
+DEEPEST = json.loads('[0, {"a": ' * 8 + '"\\\\"' + '}, "\\"[[{"]' * 8)
+
+
+@pytest.mark.parametrize("value", [None, False, 0, 1.0, 2**63, "", "ü\n", [], DEEPEST], ids=ascii)
 @in_loop
 async def test_any_json_value_comes_back_in_both_formats(value):
     async with served() as server:
@@ -63,6 +69,14 @@ async def test_binary_data_stays_binary_even_if_it_looks_like_json():
         await server.request("PUT", "/v1/keys/k", msgspec.msgpack.encode({"data": b"123"}), MSGPACK)
         entry = (await server.get("/v1/keys/k")).json()
         assert (entry["data"], "value" in entry) == ("MTIz", False)
+
+
+@pytest.mark.parametrize("value", [b"", [math.nan], {1: 2}, {(1,): 2}, msgspec.msgpack.Ext(1, b"")])
+@in_loop
+async def test_a_value_that_only_msgpack_has_is_rejected(value):
+    async with served() as server:
+        body = msgspec.msgpack.encode({"value": value})
+        assert (await server.request("PUT", "/v1/keys/k", body, MSGPACK)).json()["field"] == "value"
 
 
 @in_loop
@@ -203,6 +217,8 @@ async def test_keys_that_are_not_text_are_hidden():
         ("PUT", "/k", {"value": "x" * bounds.VALUE_BYTES}, "value"),
         ("PUT", "/k", {"value": [0] * 300_000}, "value"),
         ("PUT", "/k", {"value": 2**64}, "value"),
+        ("PUT", "/k", {"value": [[]] * 50_000}, "value"),
+        ("PUT", "/k", {"value": json.loads("[" * 17 + "]" * 17)}, "value"),
         ("PUT", "/k", {"data": "A" * 400_000}, "data"),
         ("PUT", "/k", {"data": "not base64"}, "data"),
         ("PUT", "/k", {"value": 1, "ttl": 0}, "ttl"),
@@ -267,6 +283,35 @@ async def test_an_idle_watch_outlasts_the_history(monkeypatch):
             await put(server, "busy")
         await put(server, "quiet")
         assert await changed_keys(watcher) == ["quiet"]
+
+
+@pytest.mark.parametrize("turns", range(5))
+@in_loop
+async def test_a_change_at_the_moment_of_a_timeout_is_not_lost(turns):
+    async with served() as server:
+        watch = server.gateway.watches.of_keys.open(c.Span.of_prefix(b""), 1)
+        waiting = asyncio.create_task(watch.next(0))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        put_one = c.CommitKeys((c.PutKey(b"k", b""),))
+        server.node.append(c.encode(c.Envelope("", 0, 0, 0, "", put_one)))
+        assert [change.key for change in await waiting or await watch.next(0)] == [b"k"]
+
+
+@in_loop
+async def test_changes_of_other_keys_do_not_delay_the_heartbeat():
+    async with served() as server, asyncio.timeout(TIMEOUT):
+        waiting = asyncio.create_task(
+            server.gateway.watches.of_keys.open(c.Span.of_key(b"a"), 1).next(0.2)
+        )
+        while not waiting.done():
+            await put(server, "ab")
+        assert waiting.result() == []
+
+
+@pytest.mark.parametrize("method", ["GET", "DELETE"])
+def test_keys_cannot_use_up_the_quota_of_keepalives(method):
+    assert not is_vital(method, "/v1/keys/app/release")
 
 
 @in_loop

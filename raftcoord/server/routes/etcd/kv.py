@@ -14,6 +14,7 @@ from raftcoord.server.routes.etcd import requests
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
 from raftcoord.server.routes.etcd.results import Results
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header, respond
+from raftcoord.server.routes.keys.values import ValueParser
 
 
 async def get_range(context: AppContext, request: Request) -> Response:
@@ -24,7 +25,8 @@ async def get_range(context: AppContext, request: Request) -> Response:
 
 async def put(context: AppContext, request: Request) -> Response:
     """Create or replace a key."""
-    return await _write(context, request, requests.parse_put(await Message.of(request)))
+    write = requests.parse_put(await Message.of(request), ValueParser())
+    return await _write(context, request, write)
 
 
 async def delete_range(context: AppContext, request: Request) -> Response:

@@ -15,6 +15,7 @@ from raftcoord.commands import (
     bounds,
     key_need,
 )
+from raftcoord.errors import Forbidden
 from raftcoord.machine import Machine
 from raftcoord.server.context import AppContext, seconds_left
 from raftcoord.server.handling.encoded import to_json
@@ -72,9 +73,12 @@ async def time_to_live(context: AppContext, request: Request) -> Response:
     if session is None:
         return respond(body | {"TTL": "-1"})
     keys = machine.key_store.held_by(number) if lists_keys else []
-    needs = [key_need("read", key) for key in keys]
-    is_own = session.identity in ("", request.caller.identity)
-    _require(context, request, needs if is_own else [_READ_SESSIONS, *needs])
+    if session.identity not in ("", request.caller.identity):
+        _require(context, request, [_READ_SESSIONS])
+    try:
+        _require(context, request, [key_need("read", key) for key in keys])
+    except Forbidden:  # its message would name the key
+        raise Forbidden("the lease has a key that you may not read", reason="no-rule") from None
     if left := int(seconds_left(context, machine.sessions.expires_in(session))):
         body["TTL"] = str(left)
     body["grantedTTL"] = str(session.ttl // 1000)

@@ -3,7 +3,6 @@
 Each becomes an operation for the log, with the options that only its response depends on.
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from msgspec import Struct
@@ -21,7 +20,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Malformed
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error
-from raftcoord.server.routes.keys.values import is_json
+from raftcoord.server.routes.keys.values import ValueParser
 
 MAX_DEPTH: Final = 8
 """Levels of transactions. Decoding a log entry is recursive, and must succeed on every node."""
@@ -106,7 +105,7 @@ def parse_range(message: Message) -> Range:
     )
 
 
-def parse_put(message: Message) -> Write:
+def parse_put(message: Message, values: ValueParser) -> Write:
     """Parse a put."""
     key, value, lease = message.key(), message.data("value"), message.integer("lease")
     keeps_value, keeps_lease = message.flag("ignore_value"), message.flag("ignore_lease")
@@ -120,7 +119,7 @@ def parse_put(message: Message) -> Write:
                 f"request is too large: the {name} has {len(data)} bytes, raftcoord allows {limit}"
             )
             raise etcd_error(Code.INVALID_ARGUMENT, text)
-    put = PutKey(key, None if keeps_value else value, is_json(value), lease, 0, keeps_lease)
+    put = PutKey(key, None if keeps_value else value, values.is_json(value), lease, 0, keeps_lease)
     return Write(put, message.flag("prev_kv"))
 
 
@@ -142,6 +141,7 @@ class _TxnParser:
 
     def __init__(self) -> None:
         self._parts = 0
+        self._values = ValueParser()
 
     def parse(self, message: Message, allowed: int, depth: int) -> Txn:
         """Parse one level. As in etcd, its longest list reduces `allowed` for the next."""
@@ -161,18 +161,14 @@ class _TxnParser:
     def _part(self, message: Message, allowed: int, depth: int) -> Part:
         if "request_txn" in message:
             return self.parse(message.child("request_txn"), allowed, depth + 1)
-        for name, parse in _PARSERS.items():
-            if name in message:
-                return parse(message.child(name))
-        names = ", ".join((*_PARSERS, "request_txn"))
+        if "request_put" in message:
+            return parse_put(message.child("request_put"), self._values)
+        if "request_range" in message:
+            return parse_range(message.child("request_range"))
+        if "request_delete_range" in message:
+            return parse_delete(message.child("request_delete_range"))
+        names = "request_put, request_range, request_delete_range, request_txn"
         raise Malformed(f"an operation needs one of {names}", field="body", allowed=names)
-
-
-_PARSERS: Final[dict[str, Callable[[Message], Part]]] = {
-    "request_range": parse_range,
-    "request_put": parse_put,
-    "request_delete_range": parse_delete,
-}
 
 
 def _comparison(message: Message) -> Comparison:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from msgspec import Raw
 
-from raftcoord.commands import KeysCommitted, PutKey
+from raftcoord.commands import KeysCommitted, PutKey, bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, RevisionForgotten, UnknownVersion
 from raftcoord.machine import Machine
@@ -20,9 +20,9 @@ from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
 from raftcoord.server.routes.etcd.wire import key_value
 from raftcoord.steps import Steps
 
-MAX_KEYS, MAX_BYTES = 50_000, 16 << 20
-"""Keys and bytes that one response may return or sort. A range is never cut short: clients that set
-no limit would take the part for the whole."""
+MAX_KEYS, MAX_BYTES = 50_000, bounds.COMMIT_BYTES
+"""Keys and stored bytes that a response may return or sort. A range is never cut short: clients
+that set no limit would take the part for the whole."""
 STEP_BYTES: Final = 256 << 10
 BYTES_PER_KEY: Final = 512
 """Bytes of a step that a key counts for besides its own."""
@@ -123,7 +123,7 @@ class Results:
         parts = []
         for key, packed in rows:
             parts.append(to_json(key_value(key, unpack(packed), with_value=values)))
-            self._keys, self._bytes = self._keys + 1, self._bytes + len(parts[-1])
+            self._keys, self._bytes = self._keys + 1, self._bytes + (len(packed) if values else 0)
             _check_size(self._keys, self._bytes)
             if self._ends_step(len(packed)):
                 yield

@@ -22,6 +22,9 @@ from raftcoord.server.routes.etcd.wire import (
 )
 
 _FILTERS: Final = ("NOPUT", "NODELETE")
+PREVIOUS_BYTES: Final = 2 << 20
+"""Bytes of `prev_kv` per revision, after which it is omitted, as etcd does if it lacks one. The
+keys of a lease can have 256 MiB, which would take seconds to encode."""
 
 
 async def watch(context: AppContext, request: Request) -> Response:
@@ -93,6 +96,7 @@ class _Messages:
         events = []
         for version, group in groupby(changes, attrgetter("version")):
             before: dict[bytes, Any] = {}  # `prev_kv` is the key before the whole revision
+            size = 0
             for change in group:
                 key, new = change.key, unpack_optional(change.new)
                 packed = before.setdefault(key, change.old)
@@ -103,7 +107,12 @@ class _Messages:
                     event = {"type": "DELETE", "kv": {"key": key, "mod_revision": str(version)}}
                 else:
                     event = {"kv": key_value(key, new)}
-                if self._shows_previous and (old := unpack_optional(packed)) is not None:
+                size += len(packed)
+                if (
+                    self._shows_previous
+                    and size <= PREVIOUS_BYTES
+                    and (old := unpack_optional(packed))
+                ):
                     event["prev_kv"] = key_value(key, old)
                 events.append(event)
         return events

@@ -66,6 +66,8 @@ _ERRORS: Final = {
 }
 """etcd's errors by our slug, or slug and reason. Patroni compares their exact text."""
 
+MAX_FIELDS, MAX_ITEMS = 32, 16_384
+"""Fields of an object, and items of a body. A megabyte of them would take half a second."""
 _INT64: Final = range(-(1 << 63), 1 << 63)
 _INTEGER: Final = re.compile("-?[0-9]{1,19}")
 _CAPITAL: Final = re.compile("(?<=[a-z])[A-Z]")
@@ -103,6 +105,8 @@ class Message:
     def __init__(self, value: Any, name: str) -> None:
         if type(value) is not dict:
             raise _wrong_type(name, "an object")
+        if len(value) > MAX_FIELDS:
+            raise _wrong_type(name, f"an object of at most {MAX_FIELDS} fields")
         self._fields = {
             key if key.islower() else _snake_case(key[:40]): item
             for key, item in value.items()
@@ -115,6 +119,8 @@ class Message:
         data = await request.read()
         if len(data) > PACED_BODY:
             await request.next_turn()
+            if sum(map(data.count, (b",", b"[", b"{"))) > MAX_ITEMS:  # base64 has none of these
+                raise etcd_error(Code.INVALID_ARGUMENT, "too many operations in txn request")
         try:
             return cls(_decode(data or b"{}"), "the body")
         except (ValueError, RecursionError) as error:

@@ -9,14 +9,18 @@ from raftcoord.commands import Span, bounds, text_start
 from raftcoord.errors import Malformed
 from raftcoord.machine.keys.records import Entry
 from raftcoord.server.context import AppContext, seconds_left
-from raftcoord.server.handling import fields
-from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.handling.encoded import to_json, to_msgpack
 from raftcoord.server.schemas import keys as schemas
 
 KEY_ALLOWED: Final = f"1-{bounds.KEY_BYTES} bytes of UTF-8 without control characters, not . or .."
 VALUE_ALLOWED: Final = f"any JSON value of at most {bounds.VALUE_BYTES} bytes"
 DATA_ALLOWED: Final = f"at most {bounds.VALUE_BYTES} bytes instead of a value; base64 in JSON"
+MAX_CONTAINERS: Final = 50_000
+"""Arrays and objects in the values of one request. Each read builds them again."""
 
+_NOT_JSON: Final = "contains something that JSON cannot represent; send bytes as data"
+_SQUARE: Final = bytes.maketrans(b"{}", b"[]")
+_NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _JSON_STARTS: Final = frozenset(b'{["tfn-0123456789 \t\r\n')
 _from_json = msgspec.json.Decoder().decode
 
@@ -37,42 +41,77 @@ def parse_prefix(field: str, prefix: str) -> Span:
     )
 
 
-def parse_value(value: Any, data: bytes | None) -> tuple[bytes, bool]:
-    """Return the bytes to store for the fields `value` and `data`, and whether they are JSON.
+class ValueParser:
+    """Validator of the values in one request.
 
-    Raises:
-        Malformed: the request has both fields or neither, or the value is invalid.
+    It works on their JSON, in C: walking a megabyte of small arrays in Python takes half a second.
     """
-    if (value is msgspec.UNSET) == (data is None):
-        problem = "is missing" if data is None else "and data exclude each other"
-        raise Malformed(f"value {problem}", field="value", allowed=f"{VALUE_ALLOWED}, or data")
-    field, stored = "data", data
-    if stored is None:
-        field, stored = "value", to_json(_checked(value))
-    if len(stored) > bounds.VALUE_BYTES:
-        raise Malformed(
-            f"{field} has {len(stored)} bytes, at most {bounds.VALUE_BYTES} are allowed",
-            field=field,
-            limit=bounds.VALUE_BYTES,
-            allowed=VALUE_ALLOWED if data is None else DATA_ALLOWED,
-        )
-    return stored, data is None
 
+    def __init__(self) -> None:
+        self._containers = 0
 
-def _checked(value: Any) -> Any:
-    """Validate a JSON value. MessagePack may need 9 bytes for a number that has 4 in JSON."""
-    if type(value) is str:  # the decoders return only valid text
+    def parse(self, value: Any, data: bytes | None) -> tuple[bytes, bool]:
+        """Return the bytes to store for the fields `value` and `data`, and whether they are JSON.
+
+        Raises:
+            Malformed: the request has both fields or neither, or the value is invalid.
+        """
+        if (value is msgspec.UNSET) == (data is None):
+            problem = "is missing" if data is None else "and data exclude each other"
+            raise Malformed(f"value {problem}", field="value", allowed=f"{VALUE_ALLOWED}, or data")
+        if data is not None:
+            _check_size("data", data, DATA_ALLOWED)
+            return data, False
+        try:
+            stored = to_json(value)
+        except (TypeError, ValueError, AttributeError, RecursionError):
+            raise _bad_value(_NOT_JSON) from None
+        _check_size("value", stored, VALUE_ALLOWED)
+        # MessagePack also has bytes, NaN and keys that are not text, which the encoder converts.
+        if type(value) is not str and self._decode(stored) != value:
+            raise _bad_value(_NOT_JSON)
+        return stored, True
+
+    def is_json(self, stored: bytes) -> bool:
+        """Return whether bytes from another protocol are a value that `parse` would accept."""
+        if stored and stored[0] in _JSON_STARTS:
+            with suppress(ValueError, Malformed):
+                self._decode(stored)
+                return True
+        return False
+
+    def _decode(self, stored: bytes) -> Any:
+        """Decode JSON that is within the limits. Raises Malformed, ValueError."""
+        if len(stored) > 2 * bounds.META_DEPTH:
+            self._check_containers(stored)
+        value = _from_json(stored)
+        try:
+            to_msgpack(value)
+        except OverflowError:
+            raise _bad_value("has a whole number of more than 64 bits; use a string") from None
         return value
-    return fields.any_value("value", value, 3 * bounds.VALUE_BYTES)
+
+    def _check_containers(self, stored: bytes) -> None:
+        unescaped = stored.replace(b"\\\\", b"").replace(b'\\"', b"")
+        brackets = b"".join(unescaped.split(b'"')[::2]).translate(_SQUARE, _NOT_BRACKETS)
+        self._containers += len(brackets) // 2
+        if self._containers > MAX_CONTAINERS:
+            raise _bad_value(f"exceeds the {MAX_CONTAINERS} arrays and objects of one request")
+        for _ in range(bounds.META_DEPTH):
+            brackets = brackets.replace(b"[]", b"")
+            if not brackets:
+                return
+        raise _bad_value(f"is nested deeper than {bounds.META_DEPTH}")
 
 
-def is_json(stored: bytes) -> bool:
-    """Return whether bytes from another protocol are a value that this API could have stored."""
-    if stored and stored[0] in _JSON_STARTS:
-        with suppress(ValueError, RecursionError, Malformed):
-            _checked(_from_json(stored))
-            return True
-    return False
+def _check_size(field: str, stored: bytes, allowed: str) -> None:
+    if len(stored) > bounds.VALUE_BYTES:
+        text = f"{field} has {len(stored)} bytes, at most {bounds.VALUE_BYTES} are allowed"
+        raise Malformed(text, field=field, limit=bounds.VALUE_BYTES, allowed=allowed)
+
+
+def _bad_value(problem: str) -> Malformed:
+    return Malformed(f"value {problem}", field="value", allowed=VALUE_ALLOWED)
 
 
 def as_text(key: bytes) -> str | None:

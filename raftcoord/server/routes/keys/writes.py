@@ -35,9 +35,9 @@ from raftcoord.server.routes.keys.reads import ONE_KEY
 from raftcoord.server.routes.keys.values import (
     DATA_ALLOWED,
     VALUE_ALLOWED,
+    ValueParser,
     parse_key,
     parse_prefix,
-    parse_value,
 )
 from raftcoord.server.schemas import keys as schemas
 
@@ -102,7 +102,7 @@ class _Commit(Fields):
 def put_key(context: AppContext, request: Request, body: _Put) -> CommitKeys:
     """Create or replace a key."""
     key = parse_key("key", request.names[0])
-    put = _put(key, body, body.ttl or 0)
+    put = _put(key, body, body.ttl or 0, ValueParser())
     return _command(_preconditions(request, key), (put,), body.guards)
 
 
@@ -117,7 +117,9 @@ def commit(context: AppContext, request: Request, body: _Commit) -> CommitKeys:
     fields.number("operations", len(body.operations), 1, bounds.COMMIT_OPERATIONS)
     fields.number("conditions", len(body.conditions), 0, bounds.COMMIT_OPERATIONS)
     conditions = tuple([_comparison(condition) for condition in body.conditions])
-    return _command(conditions, tuple([_operation(one) for one in body.operations]), body.guards)
+    values = ValueParser()
+    operations = tuple([_operation(one, values) for one in body.operations])
+    return _command(conditions, operations, body.guards)
 
 
 def _command(
@@ -128,17 +130,17 @@ def _command(
     return CommitKeys((Choice(conditions, operations),) if conditions else operations, guards)
 
 
-def _put(key: bytes, body: _Put | _PutOperation, ttl: int) -> PutKey:
+def _put(key: bytes, body: _Put | _PutOperation, ttl: int, values: ValueParser) -> PutKey:
     if body.session == 0:  # the command would take it for a key without a session
         raise Malformed("session is 0", field="session", allowed="the id of a session")
     keeps = isinstance(body, _PutOperation) and body.keep_lifetime
     if keeps and (body.session or ttl):
         text = "keep_lifetime excludes session and ttl"
         raise Malformed(text, field="operations.keep_lifetime", allowed="false")
-    return PutKey(key, *parse_value(body.value, body.data), body.session or 0, ttl, keeps)
+    return PutKey(key, *values.parse(body.value, body.data), body.session or 0, ttl, keeps)
 
 
-def _operation(given: _Operation) -> KeyOperation:
+def _operation(given: _Operation, values: ValueParser) -> KeyOperation:
     if isinstance(given, _DeletePrefixOperation):
         if given.limit is not None:
             fields.number("operations.limit", given.limit, 1, bounds.COMMIT_KEYS)
@@ -150,7 +152,7 @@ def _operation(given: _Operation) -> KeyOperation:
     if given.ttl is not None:
         ttl = fields.milliseconds("operations.ttl", given.ttl, 1, bounds.KEY_TTL)
     if isinstance(given, _PutOperation):
-        return _put(key, given, ttl)
+        return _put(key, given, ttl, values)
     fields.number("operations.amount", given.amount, -fields.MAX_ID, fields.MAX_ID)
     return AddToKey(key, given.amount, ttl)
 
