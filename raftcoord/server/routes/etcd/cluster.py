@@ -32,7 +32,11 @@ async def get_health(context: AppContext, request: Request) -> Response:
 
 
 async def list_members(context: AppContext, request: Request) -> Response:
-    """List the members. Patroni replaces its configured hosts by their `clientURLs`."""
+    """List the members. Patroni replaces its configured hosts by their `clientURLs`.
+
+    The route is public, because Patroni 4.0 requests it before its login. Under access control it
+    omits `peerURLs`: /v1/status does not show the peer address of the node itself.
+    """
     await Message.of(request)
     transport = request.transport
     is_secure = transport is not None and transport.get_extra_info("ssl_object") is not None
@@ -40,7 +44,8 @@ async def list_members(context: AppContext, request: Request) -> Response:
     members = []
     for name, member in members_of(context.status()).items():
         shown: dict[str, Any] = {"ID": numeric_id(name), "name": name}
-        shown["peerURLs"] = [f"{scheme}://{member.peer}"]
+        if not context.machine.access.begun:
+            shown["peerURLs"] = [f"{scheme}://{member.peer}"]
         shown["clientURLs"] = [f"{scheme}://{member.http}"]
         members.append(shown if member.voter else shown | {"isLearner": True})
     head = header(context)
