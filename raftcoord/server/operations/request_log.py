@@ -17,7 +17,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.operations.request_metrics import RequestMetrics
 
-_PROBES: Final = ("/readyz",)
+_PROBES: Final = ("/readyz", "/health")
 """Paths for which a 5xx status is a normal response and is not logged."""
 
 StallsSince = Callable[[float], dict[str, float]]

@@ -7,6 +7,7 @@ from base64 import b64decode, b64encode
 import pytest
 
 from raftcoord.commands import bounds
+from raftcoord.errors import NoLeader
 from raftcoord.server.app import build
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes.etcd import results, watch
@@ -214,6 +215,25 @@ async def test_a_cluster_that_cannot_write_is_unavailable():
     async with served() as server:
         server.node.faults.append("storage-full")
         assert await Etcd(server)("kv/put", key=b"a") == (503, 14)
+
+
+@in_loop
+async def test_a_node_that_cannot_read_is_unhealthy(monkeypatch):
+    async def fail(query):
+        raise NoLeader("no leader confirmed the read")
+
+    async with served() as server:
+        assert (await server.get("/health")).json()["health"] == "true"
+        monkeypatch.setattr(server.gateway, "read", fail)
+        reply = await (await server.connect()).request("GET", "/health")
+        assert (reply.status, reply.json()["health"]) == (503, "false")
+
+
+@in_loop
+async def test_the_public_member_list_has_no_peer_addresses():
+    async with locked_down() as (server, _):
+        members = (await Etcd(server)("cluster/member/list"))["members"]
+        assert {field for member in members for field in member} == {"ID", "name", "clientURLs"}
 
 
 @in_loop

@@ -25,9 +25,8 @@ async def get_health(context: AppContext, request: Request) -> Response:
     try:
         await context.gateway.read(lambda: None)
     except ClusterError as error:
-        response = respond({"health": "false", "reason": error.detail})
-        response.status = 503
-        return response
+        # Not encoded yet, because traces read the fields of every 5xx response.
+        return Response({"health": "false", "reason": error.detail}, status=503)
     return respond({"health": "true", "reason": ""})
 
 
