@@ -90,7 +90,7 @@ class EphemeralKeys:
         lease = holding.lease
         with self._lock:
             former = self._held.get(key)
-            if former is not None and former.version >= holding.version:
+            if former and former.version >= holding.version and not former.lease.end_reason:
                 return
             self._held[key] = holding
             is_alive = lease.transfer(pending, holding.resource, lambda _: self._lose(lease))

@@ -35,6 +35,8 @@ from raftcoord.errors import Malformed, PreconditionFailed, RevisionForgotten, U
 PAGE_SIZE = 1_000
 DELETED_AT_ONCE = 4_096
 """Most keys that one commit may change."""
+MAX_CONFLICT_DELAY: Final = 0.2
+"""Most seconds between two attempts of `update`. With longer pauses, busy writers starve it."""
 NO_DEFAULT: Final[Any] = ...
 """Default of `update` that makes a missing key an error. None is a valid value."""
 
@@ -131,7 +133,7 @@ class KeyStore:
         count = 0
         while True:
             reply = await self.send([operation], conditions)
-            count += reply["results"][0]["deleted"]
+            count += int(reply["results"][0]["deleted"])
             if not reply["more"]:
                 self._ephemeral.forget_prefix(prefix, reply["version"])
                 return count
@@ -145,9 +147,7 @@ class KeyStore:
         guards: Guards,
     ) -> Coroutine[Any, Any, int]:
         """Change several keys at once, and return the version after the commit."""
-        deleted = (
-            delete if isinstance(delete, Iterable) and not isinstance(delete, str) else [delete]
-        )
+        deleted = [delete] if isinstance(delete, str) else delete or ()
         operations = [
             *({"op": "delete", "key": parse_key(key)} for key in deleted),
             *(_put(key, value) for key, value in _mapping("put", put).items()),
@@ -182,7 +182,7 @@ class Update:
         self._default = default
         self._guards = parse_guards(guards)  # once: they may be an iterator
         self._version = 0
-        self._backoff = Backoff()
+        self._backoff = Backoff(MAX_CONFLICT_DELAY)
         self._until = math.inf
 
     async def read(self) -> Any:

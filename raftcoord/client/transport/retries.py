@@ -26,9 +26,10 @@ MIN_DELAY, MAX_DELAY = 0.02, 1.0
 
 
 class Backoff:
-    """Exponential backoff with jitter."""
+    """Exponential backoff with jitter, up to a delay of `longest` seconds."""
 
-    def __init__(self) -> None:
+    def __init__(self, longest: float | None = None) -> None:
+        self._longest = longest or MAX_DELAY
         self._next = MIN_DELAY
 
     async def sleep(self, until: float, wanted: float = 0.0) -> None:
@@ -40,7 +41,7 @@ class Backoff:
                 together from retrying together.
         """
         seconds = max(self._next * jitter.uniform(0.5, 1.0), wanted * jitter.uniform(1.0, 2.0))
-        self._next = min(self._next * 2, MAX_DELAY)
+        self._next = min(self._next * 2, self._longest)
         await asyncio.sleep(min(seconds, max(until - now(), 0.0)))
 
 

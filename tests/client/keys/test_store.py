@@ -168,7 +168,7 @@ def test_update_runs_in_the_caller_and_again_after_a_conflict(driver: Driver) ->
 
 
 def test_update_gives_up_if_it_never_wins(cluster: InspectedCluster) -> None:
-    with cluster.client() as rival, cluster.client(retry_timeout=0.2) as client:
+    with cluster.client() as rival, cluster.client(retry_timeout=1) as client:
         with pytest.raises(PreconditionFailed):
             client.keys.update("a", lambda old: -rival.keys.add("a"), default=0)
         assert rival.keys.get("a") > 1
