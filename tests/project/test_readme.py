@@ -101,6 +101,12 @@ def test_client_examples_run(node: int) -> None:
         assert words in output
 
 
+def test_key_examples_run(node: int) -> None:
+    output = run_example("\n".join(examples("docs/keys.md")), node)
+    for line in ("{'burst': 20, 'rate': 5}", "rate 9", "['web/10.0.0.1']", "imported 300 rows"):
+        assert line in output
+
+
 def test_transaction_example_commits(node: int) -> None:
     (code,) = examples("docs/transactions.md")
     (line,) = run_example(code, node)
