@@ -29,7 +29,7 @@ from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff, requested_delay
 from raftcoord.client.watches import RESYNC
-from raftcoord.errors import RaftcoordError, RevisionForgotten, UnknownVersion
+from raftcoord.errors import ClusterError, RaftcoordError, RevisionForgotten, UnknownVersion
 
 STALE_AFTER = 5.0
 """Seconds without a confirmation after which a copy is stale. Nodes send one every 2 s."""
@@ -186,8 +186,8 @@ class Replica:
                     while (event := await probe.next()) is not None and event.kind != CURRENT:
                         version = event.version
                 return version
-            except (RevisionForgotten, UnknownVersion):  # the copy is about to list the keys again
-                await self._next_update()
+            except (RevisionForgotten, UnknownVersion, ClusterError):
+                await self._next_update()  # the copy has to reconnect or list the keys again
 
     def _on_stopped(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
