@@ -13,15 +13,19 @@ Guard = BaseGrant | Mapping[str, Any]
 Guards = Iterable[Guard] | Guard
 
 
-def parse_guards(guards: Guards | None) -> list[dict[str, Any]]:
-    """Return one or several guards as the API's objects. Raises Malformed."""
+def parse_guards(guards: Guards | None, *, terms: bool = False) -> list[dict[str, Any]]:
+    """Return one or several guards as the API's objects. Raises Malformed.
+
+    Args:
+        terms: whether the term of an election is allowed, as it is for keys.
+    """
     if guards is None:
         return []
     if isinstance(guards, BaseGrant | Mapping):
         guards = [guards]
     if not isinstance(guards, Iterable):
         raise _not_a_guard(guards)
-    parsed = [one for guard in guards for one in _guards(guard)]
+    parsed = [one for guard in guards for one in _guards(guard, terms=terms)]
     check_fields({"guards": parsed})
     return parsed
 
@@ -31,12 +35,14 @@ def _not_a_guard(guard: object) -> arguments.WrongType:
     return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
 
 
-def _guards(guard: Guard) -> list[dict[str, Any]]:
+def _guards(guard: Guard, *, terms: bool) -> list[dict[str, Any]]:
     if isinstance(guard, Mapping):
         return [dict(guard)]
     if not isinstance(guard, BaseGrant):
         raise _not_a_guard(guard)
     if guard._held.kind != "locks":
-        text = f"the leadership of {guard.name} cannot be a guard: use a lock or a session"
+        if terms:
+            return [{"election": guard.name, "token": guard.token}]
+        text = f"the term of {guard.name} cannot be a guard of a transaction: use a lock or session"
         raise Malformed(text, field="guards", allowed="grants of locks, or the API's guards")
     return [{"lock": name, "token": token} for name, token in guard.tokens.items()]

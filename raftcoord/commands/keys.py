@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from raftcoord.commands import bounds
 from raftcoord.commands.base import Command, Need, Reply, Verb
+from raftcoord.commands.locks import lock_need
 from raftcoord.commands.transactions import Guard
 
 AFTER_ALL_KEYS: Final = b"\xff" * (bounds.KEY_BYTES + 1)
@@ -177,7 +178,9 @@ class CommitKeys(Command, frozen=True, tag="key.commit"):
                 yield part
 
     def needs(self) -> Iterable[Need]:
-        needs = [need for guard in self.guards for need in guard.needs()]
+        needs: list[Need] = []
+        for guard in self.guards:  # the lock may be that of an election
+            needs += guard.needs() if guard.lock is None else [lock_need("read", guard.lock)]
         for part in reversed(list(self.parts())):
             if isinstance(part, PutKey | AddToKey):
                 needs.append(key_need("write", part.key))

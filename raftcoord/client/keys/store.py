@@ -180,7 +180,7 @@ class Update:
         self._store = store
         self._key = parse_key(key)
         self._default = default
-        self._guards = parse_guards(guards)  # once: they may be an iterator
+        self._guards = parse_guards(guards, terms=True)  # once: they may be an iterator
         self._version = 0
         self._backoff = Backoff(MAX_CONFLICT_DELAY)
         self._until = math.inf
@@ -237,7 +237,7 @@ def _conditions(versions: Mapping[str, int], guards: Guards) -> Fields:
         {"key": parse_key(key), "version": parse_integer("if_version", version)}
         for key, version in versions.items()
     ]
-    return {"conditions": conditions, "guards": parse_guards(guards)}
+    return {"conditions": conditions, "guards": parse_guards(guards, terms=True)}
 
 
 def _mapping(option: str, given: object) -> Mapping[str, Any]:

@@ -85,8 +85,8 @@ class Keys(Forkable, Handle):
     """The cluster's keys: small values in the replicated log. Get it as `client.keys`.
 
     Reads are linearizable, and a write is executed at most once, however often it is resent. Each
-    write takes `guards`: one or more grants, or guard objects of the HTTP API. If one of them does
-    not hold any more, the write changes nothing and raises GuardFailed.
+    write takes `guards`: one or more grants, terms of elections, or guard objects of the HTTP API.
+    If one of them does not hold, the write changes nothing and raises GuardFailed.
 
     Example:
         with client.lock("import") as grant:

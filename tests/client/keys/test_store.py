@@ -13,6 +13,7 @@ import pytest
 
 from raftcoord.client import (
     Client,
+    Forbidden,
     GuardFailed,
     KeyChange,
     Malformed,
@@ -29,6 +30,7 @@ from raftcoord.server.routes import keys as routes
 from tests.client.harness import Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
 from tests.client.runtime.test_forks import in_child
+from tests.client.transport.test_access import begin, worker
 
 Color = StrEnum("Color", ["red"])
 Size = IntEnum("Size", ["small"])
@@ -122,6 +124,35 @@ def test_a_stale_holder_cannot_write(driver: Driver) -> None:
         assert await call(keys.get("k")) == 2
 
     driver.run(scenario)
+
+
+def test_a_deposed_leader_cannot_write(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        keys, call = driver.client.keys, driver.call
+        term = await call(driver.client.election("e").lead().acquire())
+        assert await call(keys.update("k", lambda old: 1, default=0, guards=term)) == 1
+        with pytest.raises(GuardFailed):  # a lock of the same name is another resource
+            await call(keys.put("k", 2, guards={"lock": "e", "token": term.token}))
+        driver.request_as_operator("DELETE", "/v1/elections/e")
+        with pytest.raises(GuardFailed) as caught:
+            await call(keys.put("k", 2, guards=[term]))
+        assert caught.value.fields["guard"] == {"election": "e", "token": term.token}
+        assert await call(keys.get("k")) == 1
+
+    driver.run(scenario)
+
+
+def test_the_guard_of_an_election_is_validated_and_needs_permission(
+    cluster: InspectedCluster,
+) -> None:
+    with cluster.client(credential=worker(cluster, begin(cluster))) as client:
+        with client.election("a/e").lead() as term:
+            assert client.keys.add("a/k", guards=term) == 1
+        with pytest.raises(Forbidden):
+            client.keys.add("a/k", guards={"election": "b/e", "token": 1})
+        for fields in ({}, {"token": 1, "lock": "a/e"}, {"token": 1, "election": ""}):
+            with pytest.raises(Malformed):
+                client.keys.add("a/k", guards={"election": "a/e", **fields})
 
 
 def test_a_write_whose_response_is_lost_is_executed_once(driver: Driver) -> None:

@@ -19,18 +19,18 @@ from raftcoord.commands import (
     Span,
     bounds,
 )
-from raftcoord.errors import Malformed, PreconditionFailed
+from raftcoord.errors import GuardFailed, Malformed, PreconditionFailed
 from raftcoord.server.context import AppContext, to_response
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.conditions import HEADERS, Condition
 from raftcoord.server.handling.fields import Allowed, Milliseconds
-from raftcoord.server.handling.guards import Guards
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
+from raftcoord.server.routes.keys.guards import KeyGuards, in_api_terms
 from raftcoord.server.routes.keys.reads import ONE_KEY
 from raftcoord.server.routes.keys.values import (
     DATA_ALLOWED,
@@ -53,7 +53,7 @@ class _Put(Fields):
     data: Annotated[bytes | None, Allowed(DATA_ALLOWED)] = None
     session: fields.Session = None
     ttl: Annotated[Milliseconds | None, fields.seconds(1, bounds.KEY_TTL)] = None
-    guards: Guards = ()
+    guards: KeyGuards = ()
 
 
 class _Condition(Fields):
@@ -96,7 +96,7 @@ class _Commit(Fields):
     conditions: Annotated[
         tuple[_Condition, ...], Allowed(f"up to {bounds.COMMIT_OPERATIONS} of {_CONDITION}")
     ] = ()
-    guards: Guards = ()
+    guards: KeyGuards = ()
 
 
 def put_key(context: AppContext, request: Request, body: _Put) -> CommitKeys:
@@ -206,6 +206,8 @@ def _respond(
         number = reply.failed[0] - 1
         error = _precondition_failed(first.conditions[number], number)
         result = CommandResult(error, result.revision, result.replayed)
+    elif isinstance(reply, GuardFailed):
+        result = CommandResult(in_api_terms(reply), result.revision, result.replayed)
     elif isinstance(reply, KeysCommitted) and request.method == "PUT":
         headers = b'ETag: "%d"\r\n' % reply.version
     return to_response(result, partial(render, command), headers)
