@@ -1,8 +1,8 @@
 """Reads and writes of keys. `Keys` documents the arguments.
 
 Every write is a commit with an idempotency key, so a retry never executes it twice. The methods
-that take a value are plain functions that return a coroutine: they copy the value in the caller's
-thread, where a large one cannot delay the renewal of leases.
+that take a value are plain functions that return a coroutine. They copy the value in the caller's
+thread, because a large one would delay the renewal of leases in the background thread.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class KeyStore:
         return self._write(operations, _conditions(_mapping("if_versions", if_versions), guards))
 
     async def _write(self, operations: list[Fields], conditions: Fields) -> int:
-        """Commit operations whose puts have no session, and return the version."""
+        """Send a commit without ephemeral puts, and return the version."""
         version = int((await self.send(operations, conditions))["version"])
         for operation in operations:
             if operation["op"] != "add":  # a counter keeps its session
