@@ -6,15 +6,21 @@ undoes all changes since its position. A key that has no such change was the sam
 The functions take the machine and not its keys, because a snapshot may replace those in between.
 """
 
-import sys
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from raftcoord.commands import Span
+from raftcoord.machine.keys.keys import KeyStore
 from raftcoord.machine.keys.records import NO_ENTRY, Packed
-from raftcoord.machine.machine import Machine
 from raftcoord.steps import Steps
 
 ROWS_PER_STEP: Final = 1_024
+ALL: Final = 1 << 62
+
+
+class HasKeys(Protocol):
+    """The state machine."""
+
+    key_store: KeyStore
 
 
 class Found(NamedTuple):
@@ -31,9 +37,7 @@ class Found(NamedTuple):
     rest: Span | None
 
 
-def read_span(
-    machine: Machine, span: Span, position: int, enough: int = sys.maxsize
-) -> Steps[Found]:
+def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) -> Steps[Found]:
     """Return the keys of a span as they were at a position of the history.
 
     Args:
@@ -56,7 +60,7 @@ def read_span(
     return Found(sorted(rows), rows, rest)
 
 
-def _undo(machine: Machine, rows: dict[bytes, Packed], span: Span, position: int) -> Steps[None]:
+def _undo(machine: HasKeys, rows: dict[bytes, Packed], span: Span, position: int) -> Steps[None]:
     """Give each key of the span the entry that it had before its first change since a position."""
     undone: set[bytes] = set()
     for start in range(position, machine.key_store.history.end, ROWS_PER_STEP):
