@@ -36,6 +36,18 @@ def loading() -> Iterator[None]:
         gc.enable()
 
 
+@contextmanager
+def paused() -> Iterator[None]:
+    """Delay collections while a block decodes a value. Passes would triple the time for arrays."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 def limit_passes() -> None:
     """Keep the passes of this process short from now on."""
     gc.set_threshold(*THRESHOLDS)

@@ -7,9 +7,9 @@ it. Before it is called, the query string and the path's `{name}` and `{slot}` h
 
 from collections.abc import Awaitable, Callable
 from functools import update_wrapper
+from inspect import iscoroutinefunction
 from typing import Any, get_type_hints
 
-from raftcoord.commands import AnyCommand
 from raftcoord.server.context import READ_PARAMS, AppContext, read, submit, to_response
 from raftcoord.server.gateway.outcomes import CommandResult, too_many
 from raftcoord.server.handling import fields
@@ -30,7 +30,7 @@ LISTS: dict[str, tuple[Handler, bool]] = {}
 def write(
     method: str,
     path: str,
-    to_command: Callable[..., AnyCommand],
+    to_command: Callable[..., Any],
     schema: Any,
     render: Callable[[Any], Any] = lambda reply: reply,
     *,
@@ -42,7 +42,8 @@ def write(
 
     Args:
         to_command: takes the context, the request and, if it has a parameter `body`, the body as
-            the struct that this parameter is annotated with. It is annotated with its command.
+            the struct that this parameter is annotated with. It is annotated with its command,
+            and is a coroutine function if its work needs several turns.
         schema: type of the response body.
         render: converts a successful reply to the response body.
         respond: builds the response to a command, if `render` is not enough.
@@ -51,6 +52,7 @@ def write(
     """
     body, names, query = _body(to_command), _names(path), options.get("query", ())
     is_priority = get_type_hints(to_command)["return"].priority
+    is_paced = iscoroutinefunction(to_command)
 
     async def handler(context: AppContext, request: Request) -> Response:
         gateway = context.gateway
@@ -61,6 +63,8 @@ def write(
             command = to_command(context, request)
         else:
             command = to_command(context, request, await request.body(body))
+        if is_paced:
+            command = await command
         result = await execute(context, request, command)
         if respond is None:
             return to_response(result, render)

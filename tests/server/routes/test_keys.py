@@ -53,7 +53,11 @@ async def changed_keys(watcher):
 DEEPEST = json.loads('[0, {"a": ' * 8 + '"\\\\"' + '}, "\\"[[{"]' * 8)
 
 
-@pytest.mark.parametrize("value", [None, False, 0, 1.0, 2**63, "", "ü\n", [], DEEPEST], ids=ascii)
+@pytest.mark.parametrize(
+    "value",
+    [None, False, 0, 1.0, 2**63, "", "ü\n", [], DEEPEST, pytest.param(["ü\n"] * 999, id="large")],
+    ids=ascii,
+)
 @in_loop
 async def test_any_json_value_comes_back_in_both_formats(value):
     async with served() as server:

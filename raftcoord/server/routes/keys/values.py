@@ -10,19 +10,58 @@ from raftcoord.errors import Malformed
 from raftcoord.machine.keys.records import Entry
 from raftcoord.server.context import AppContext, seconds_left
 from raftcoord.server.handling.encoded import to_json, to_msgpack
+from raftcoord.server.handling.fields import is_far_too_large
+from raftcoord.server.handling.request import PACED_BODY
+from raftcoord.server.operations.collector import paused
 from raftcoord.server.schemas import keys as schemas
 
 KEY_ALLOWED: Final = f"1-{bounds.KEY_BYTES} bytes of UTF-8 without control characters, not . or .."
 VALUE_ALLOWED: Final = f"any JSON value of at most {bounds.VALUE_BYTES} bytes"
 DATA_ALLOWED: Final = f"at most {bounds.VALUE_BYTES} bytes instead of a value; base64 in JSON"
 MAX_CONTAINERS: Final = 50_000
-"""Arrays and objects in the values of one request. Each read builds them again."""
+"""Arrays and objects in the values of one request. A read in MessagePack builds them again."""
 
+STEP_BYTES: Final = 64 << 10
+BYTES_PER_KEY: Final = 512
+"""Bytes of a step that a key counts for besides its own."""
+
+_MAX_ITEMS: Final = bounds.VALUE_BYTES // 2 + 2
+"""Items that a value can have: each takes two bytes of JSON. The 2 admits the longest string."""
 _NOT_JSON: Final = "contains something that JSON cannot represent; send bytes as data"
 _SQUARE: Final = bytes.maketrans(b"{}", b"[]")
 _NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _JSON_STARTS: Final = frozenset(b'{["tfn-0123456789 \t\r\n')
 _from_json = msgspec.json.Decoder().decode
+_from_msgpack = msgspec.msgpack.Decoder().decode
+
+
+class StepSize:
+    """The amount of keys and values that the current step of a response has handled."""
+
+    _bytes = 0
+
+    def is_full_before(self, size: int) -> bool:
+        """Count the next key, whose entry has this size. Return whether it begins a new step."""
+        is_full = self._bytes + size > STEP_BYTES
+        self._bytes = size + BYTES_PER_KEY + (0 if is_full else self._bytes)
+        return is_full
+
+
+class _LargeValue:
+    """Stored JSON that the encoders accept like an `Encoded`. Only MessagePack has to decode it."""
+
+    def __init__(self, stored: bytes) -> None:
+        self._stored = stored
+
+    @property
+    def json(self) -> msgspec.Raw:
+        """The value without line breaks, which would end a server-sent event."""
+        return msgspec.Raw(self._stored.translate(None, b"\r\n"))
+
+    @property
+    def msgpack(self) -> msgspec.Raw:
+        with paused():
+            return msgspec.Raw(to_msgpack(_from_json(self._stored)))
 
 
 def parse_key(field: str, key: str) -> bytes:
@@ -45,32 +84,47 @@ class ValueParser:
     """Validator of the values in one request.
 
     It works on their JSON, in C: walking a megabyte of small arrays in Python takes half a second.
+
+    Args:
+        msgpack: the request is in MessagePack.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, msgpack: bool = False) -> None:
+        self._is_msgpack = msgpack
         self._containers = 0
 
-    def parse(self, value: Any, data: bytes | None) -> tuple[bytes, bool]:
+    def parse(self, value: msgspec.Raw, data: bytes | None) -> tuple[bytes, bool]:
         """Return the bytes to store for the fields `value` and `data`, and whether they are JSON.
+
+        Args:
+            value: as it was sent, so that an oversized one is not decoded; empty for none.
 
         Raises:
             Malformed: the request has both fields or neither, or the value is invalid.
         """
-        if (value is msgspec.UNSET) == (data is None):
+        if bool(value) == (data is not None):
             problem = "is missing" if data is None else "and data exclude each other"
             raise Malformed(f"value {problem}", field="value", allowed=f"{VALUE_ALLOWED}, or data")
         if data is not None:
             _check_size("data", data, DATA_ALLOWED)
             return data, False
+        sent = bytes(value)
+        if len(sent) > _MAX_ITEMS and is_far_too_large(sent, _MAX_ITEMS, msgpack=self._is_msgpack):
+            _check_size("value", sent, VALUE_ALLOWED)
         try:
-            stored = to_json(value)
+            with paused():
+                return self._to_json(sent), True
         except (TypeError, ValueError, AttributeError, RecursionError):
             raise _bad_value(_NOT_JSON) from None
+
+    def _to_json(self, sent: bytes) -> bytes:
+        stored = to_json(_from_msgpack(sent) if self._is_msgpack else _from_json(sent))
         _check_size("value", stored, VALUE_ALLOWED)
+        value = self._decode(stored)
         # MessagePack also has bytes, NaN and keys that are not text, which the encoder converts.
-        if type(value) is not str and self._decode(stored) != value:
+        if self._is_msgpack and value != _from_msgpack(sent):
             raise _bad_value(_NOT_JSON)
-        return stored, True
+        return stored
 
     def is_json(self, stored: bytes) -> bool:
         """Return whether bytes from another protocol are a value that `parse` would accept."""
@@ -82,7 +136,7 @@ class ValueParser:
 
     def _decode(self, stored: bytes) -> Any:
         """Decode JSON that is within the limits. Raises Malformed, ValueError."""
-        if len(stored) > 2 * bounds.META_DEPTH:
+        if len(stored) > 2 * bounds.META_DEPTH and not stored.startswith(b'"'):
             self._check_containers(stored)
         value = _from_json(stored)
         try:
@@ -126,7 +180,8 @@ def view(context: AppContext, key: str, entry: Entry, *, values: bool = True) ->
     if not values:
         shown["size"] = len(entry.value)
     elif entry.is_json:
-        shown["value"] = _from_json(entry.value)
+        is_large = len(entry.value) > PACED_BODY
+        shown["value"] = _LargeValue(entry.value) if is_large else _from_json(entry.value)
     else:
         shown["data"] = entry.value
     if entry.session:

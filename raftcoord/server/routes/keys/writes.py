@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any, get_type_hints
 
-from msgspec import UNSET
+from msgspec import Raw, field
 
 from raftcoord.commands import (
     AddToKey,
@@ -26,7 +26,8 @@ from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.conditions import HEADERS, Condition
 from raftcoord.server.handling.fields import Allowed, Milliseconds
-from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.media import is_msgpack
+from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.router import Route
 from raftcoord.server.routes import declare
@@ -49,7 +50,7 @@ _OPERATIONS = (
 
 
 class _Put(Fields):
-    value: Annotated[Any, Allowed(VALUE_ALLOWED, size=bounds.VALUE_BYTES)] = UNSET
+    value: Annotated[Raw, Allowed(VALUE_ALLOWED)] = field(default_factory=Raw)
     data: Annotated[bytes | None, Allowed(DATA_ALLOWED)] = None
     session: fields.Session = None
     ttl: Annotated[Milliseconds | None, fields.seconds(1, bounds.KEY_TTL)] = None
@@ -64,7 +65,7 @@ class _Condition(Fields):
 
 class _PutOperation(Fields, tag_field="op", tag="put"):
     key: str
-    value: Any = UNSET
+    value: Raw = field(default_factory=Raw)
     data: bytes | None = None
     session: fields.Id | None = None
     ttl: float | None = None
@@ -102,7 +103,7 @@ class _Commit(Fields):
 def put_key(context: AppContext, request: Request, body: _Put) -> CommitKeys:
     """Create or replace a key."""
     key = parse_key("key", request.names[0])
-    put = _put(key, body, body.ttl or 0, ValueParser())
+    put = _put(key, body, body.ttl or 0, _value_parser(request))
     return _command(_preconditions(request, key), (put,), body.guards)
 
 
@@ -112,14 +113,21 @@ def delete_key(context: AppContext, request: Request, body: Fields) -> CommitKey
     return _command(_preconditions(request, key), (DeleteKeys(Span.of_key(key)),), ())
 
 
-def commit(context: AppContext, request: Request, body: _Commit) -> CommitKeys:
+async def commit(context: AppContext, request: Request, body: _Commit) -> CommitKeys:
     """Change several keys at once, if all conditions and guards hold."""
     fields.number("operations", len(body.operations), 1, bounds.COMMIT_OPERATIONS)
     fields.number("conditions", len(body.conditions), 0, bounds.COMMIT_OPERATIONS)
     conditions = tuple([_comparison(condition) for condition in body.conditions])
-    values = ValueParser()
-    operations = tuple([_operation(one, values) for one in body.operations])
-    return _command(conditions, operations, body.guards)
+    values, operations = _value_parser(request), []
+    for given in body.operations:
+        if len(request.data or b"") > PACED_BODY:
+            await request.next_turn()
+        operations.append(_operation(given, values))
+    return _command(conditions, tuple(operations), body.guards)
+
+
+def _value_parser(request: Request) -> ValueParser:
+    return ValueParser(msgpack=is_msgpack(request.headers.get("Content-Type")))
 
 
 def _command(
@@ -240,7 +248,7 @@ def _committed(command: CommitKeys, reply: KeysCommitted) -> schemas.KeysCommitt
 
 
 def _write(
-    method: str, path: str, to_command: Callable[..., CommitKeys], render: Callable[..., Any]
+    method: str, path: str, to_command: Callable[..., Any], render: Callable[..., Any]
 ) -> Route:
     return declare.write(
         method,
