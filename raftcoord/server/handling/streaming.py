@@ -13,7 +13,13 @@ from aiohttp.web import BaseRequest
 from raftcoord.errors import RaftcoordError, SlowReader
 from raftcoord.server.handling.encoded import Encoded, to_json
 from raftcoord.server.handling.problems import problem
-from raftcoord.server.handling.response import JSON, Response, SerializedResponse, streaming_head
+from raftcoord.server.handling.response import (
+    JSON,
+    Pieces,
+    Response,
+    SerializedResponse,
+    streaming_head,
+)
 
 SLOW_READER_TIMEOUT = 15.0
 LINGER = 2.0
@@ -89,16 +95,22 @@ class ChunkStream(SerializedResponse):
         try:
             await super().prepare(request)
             while True:
-                lines = [to_json(message.value) + b"\n" for message in await self._messages.next()]
-                await _write(request, [self._frame(line) for line in lines])
+                for message in await self._messages.next():
+                    await _write(request, self._line(message.value))
         except RaftcoordError:
-            _close(request, self._frame(b""))
+            _close(request, b"0\r\n\r\n" * self._chunked)
         finally:
             self._messages.close()
         return None
 
-    def _frame(self, data: bytes) -> bytes:
-        return b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data
+    def _line(self, value: Any) -> list[Any]:
+        """Return the pieces of a line. Those of a large value are not copied: it can have 24 MB."""
+        pieces: list[Any] = list(value) if type(value) is Pieces else [to_json(value)]
+        pieces[-1] += b"\n"
+        if self._chunked:
+            pieces[0] = b"%x\r\n%b" % (sum(map(len, pieces)), pieces[0])
+            pieces[-1] += b"\r\n"
+        return pieces
 
 
 def _pieces(messages: list[Message]) -> list[bytes | memoryview]:

@@ -13,6 +13,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.routes.etcd import results, watch
 from tests.server.handling.test_access import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served, until
+from tests.server.routes.test_keys import next_event, watching
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 
@@ -281,6 +282,28 @@ async def test_a_watch_sends_one_message_per_chunk_from_its_start_revision():
         assert (event["type"], event["prev_kv"]["value"]) == ("DELETE", "Mg==")
         await etcd.put(b"z")
         assert [event["kv"]["key"] for event in (await future())["events"]] == ["eg=="]
+
+
+@in_loop
+async def test_a_large_revision_is_one_message():
+    async with served() as server:
+        etcd, value = Etcd(server), bytes(bounds.VALUE_BYTES)
+        message = await etcd.watch(**ALL)
+        await message()
+        await etcd(
+            "kv/txn", success=[{"request_put": {"key": k, "value": value}} for k in (b"a", b"b")]
+        )
+        assert [b64decode(one["kv"]["value"]) for one in (await message())["events"]] == [value] * 2
+
+
+@in_loop
+async def test_a_native_watch_gets_json_that_was_stored_with_line_breaks():
+    value = list(range(1_000))
+    async with served() as server:
+        watcher = await watching(server)
+        await next_event(watcher)
+        await Etcd(server).put(b"k", json.dumps(value, indent=1).encode())
+        assert (await next_event(watcher)).data["changes"][0]["value"] == value
 
 
 @pytest.mark.parametrize("by_request", [True, False])

@@ -5,7 +5,7 @@ this node finds the entries that the operation saw or replaced.
 """
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
 from msgspec import Raw
 
@@ -18,14 +18,12 @@ from raftcoord.machine.keys.records import NO_ENTRY, Packed, unpack
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
 from raftcoord.server.routes.etcd.wire import key_value
+from raftcoord.server.routes.keys.values import StepSize
 from raftcoord.steps import Steps
 
 MAX_KEYS, MAX_BYTES = 50_000, bounds.COMMIT_BYTES
 """Keys and stored bytes that a response may return or sort. A range is never cut short: clients
 that set no limit would take the part for the whole."""
-STEP_BYTES: Final = 256 << 10
-BYTES_PER_KEY: Final = 512
-"""Bytes of a step that a key counts for besides its own."""
 
 Body = dict[str, Any]
 
@@ -42,7 +40,8 @@ class Results:
         self._reply = reply
         self._counts, self._failed = iter(reply.counts), iter(reply.failed)
         self._changes = 0  # of the operations so far
-        self._keys = self._bytes = self._step = 0
+        self._keys = self._bytes = 0
+        self._step = StepSize()
 
     def of(self, part: Part) -> Steps[Body]:
         """Return the response to the next executed operation, without its header.
@@ -107,31 +106,27 @@ class Results:
         """Return the keys that pass the filters, in the requested order."""
         ranks: dict[bytes, Any] = {}
         for key in found.keys:
-            entry = unpack(packed := found.rows[key])
+            if self._step.is_full_before(len(packed := found.rows[key])):
+                yield
+            entry = unpack(packed)
             if all(
                 sign * (getattr(entry, name) - bound) >= 0 for name, sign, bound in read.filters
             ):
                 ranks[key] = getattr(entry, read.sort_by) if read.sort_by else key
                 _check_size(len(ranks), self._bytes)
                 self._bytes += len(entry.value) if read.sort_by == "value" else 0
-            if self._ends_step(len(packed)):
-                yield
         return sorted(ranks, key=ranks.__getitem__, reverse=read.descending)
 
     def _encode(self, rows: Iterable[tuple[bytes, Packed]], values: bool = True) -> Steps[bytes]:
         """Return keys in etcd's form, separated by commas."""
         parts = []
         for key, packed in rows:
+            if self._step.is_full_before(len(packed)):
+                yield
             parts.append(to_json(key_value(key, unpack(packed), with_value=values)))
             self._keys, self._bytes = self._keys + 1, self._bytes + (len(packed) if values else 0)
             _check_size(self._keys, self._bytes)
-            if self._ends_step(len(packed)):
-                yield
         return b",".join(parts)
-
-    def _ends_step(self, size: int) -> bool:
-        is_full, self._step = divmod(self._step + size + BYTES_PER_KEY, STEP_BYTES)
-        return bool(is_full)
 
     def _position(self) -> int:
         """Return the position in the history before the next operation."""

@@ -1,5 +1,6 @@
 """etcd's watch: one per request, as lines of JSON."""
 
+from collections.abc import Iterator
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final
@@ -9,8 +10,9 @@ from raftcoord.errors import NotReady, RevisionForgotten
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext, authorize, reauthorize
 from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import JSON, NO_STORE, Response
+from raftcoord.server.handling.response import JSON, NO_STORE, Pieces, Response
 from raftcoord.server.handling.streaming import Message as StreamMessage
 from raftcoord.server.routes.etcd.wire import (
     Code,
@@ -20,6 +22,8 @@ from raftcoord.server.routes.etcd.wire import (
     header,
     key_value,
 )
+from raftcoord.server.routes.keys.values import StepSize
+from raftcoord.steps import Steps
 
 _FILTERS: Final = ("NOPUT", "NODELETE")
 PREVIOUS_BYTES: Final = 2 << 20
@@ -83,20 +87,36 @@ class _Messages:
                 found = await self._watch.follow(self._context.gateway.read)
             except RevisionForgotten:
                 return [self._cancel_as_compacted()]
+            messages = await self._context.pacer.run(self._encode(found))
             reauthorize(self._context, self._request, self.read)
-            if events := self._events(found):
-                return [self._message(0, {"events": events})]
+            if messages:
+                return messages
             if self._shows_progress and not found:
                 seen = min(self._watch.seen, self._context.machine.key_store.version)
                 return [self._message(seen, {})]
         pending, self._pending = self._pending, []
         return pending
 
-    def _events(self, changes: list[KeyChange]) -> list[dict[str, Any]]:
-        events = []
+    def _encode(self, changes: list[KeyChange]) -> Steps[list[StreamMessage]]:
+        """Return the message with the events of these changes, unless all are filtered out."""
+        pieces, step = Pieces([bytearray()]), StepSize()
+        start = b'{"result":%b,"events":[' % to_json(self._message(0, {}).value["result"])[:-1]
+        for event, size in self._events(changes):
+            if step.is_full_before(size):
+                pieces.append(bytearray())
+                yield
+            pieces[-1] += start + to_json(event)
+            start = b","
+        if not any(pieces):
+            return []
+        pieces[-1] += b"]}}"
+        return [StreamMessage("", "", pieces)]
+
+    def _events(self, changes: list[KeyChange]) -> Iterator[tuple[dict[str, Any], int]]:
+        """Yield the events, each with the bytes of its entries."""
         for version, group in groupby(changes, attrgetter("version")):
             before: dict[bytes, Any] = {}  # `prev_kv` is the key before the whole revision
-            size = 0
+            previous_left = PREVIOUS_BYTES if self._shows_previous else 0
             for change in group:
                 key, new = change.key, unpack_optional(change.new)
                 packed = before.setdefault(key, change.old)
@@ -107,15 +127,10 @@ class _Messages:
                     event = {"type": "DELETE", "kv": {"key": key, "mod_revision": str(version)}}
                 else:
                     event = {"kv": key_value(key, new)}
-                size += len(packed)
-                if (
-                    self._shows_previous
-                    and size <= PREVIOUS_BYTES
-                    and (old := unpack_optional(packed))
-                ):
+                previous_left -= len(packed)
+                if previous_left >= 0 and (old := unpack_optional(packed)) is not None:
                     event["prev_kv"] = key_value(key, old)
-                events.append(event)
-        return events
+                yield event, len(change.new) + len(packed)
 
     def _cancel_as_compacted(self) -> StreamMessage:
         keys = self._context.machine.key_store

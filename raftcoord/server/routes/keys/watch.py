@@ -17,11 +17,13 @@ from raftcoord.errors import RevisionForgotten, UnknownVersion
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import MAX_REVISION, AppContext
 from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.router import Route
 from raftcoord.server.handling.streaming import Message
-from raftcoord.server.routes.keys.values import as_text, parse_prefix, view
+from raftcoord.server.routes.keys.values import StepSize, as_text, parse_prefix, view
+from raftcoord.steps import Steps
 
 
 async def watch_keys(context: AppContext, request: Request) -> Response:
@@ -73,9 +75,18 @@ class _Messages:
             return [self._mark("resync")]
         if not found:
             return [self._mark("current")]
-        messages = []
+        return await self._context.pacer.run(self._of_changes(found))
+
+    def _of_changes(self, found: list[KeyChange]) -> Steps[list[Message]]:
+        """Return one message per version. A version can have 4,096 changes, or 16 MiB."""
+        messages, step = [], StepSize()
         for version, group in groupby(found, attrgetter("version")):
-            changes = [shown for change in group if (shown := self._show(change)) is not None]
+            changes = []
+            for change in group:
+                if step.is_full_before(len(change.new)):
+                    yield
+                if (shown := self._show(change)) is not None:
+                    changes.append(Encoded(shown))
             value = {"version": version, "changes": changes} if changes else None
             messages.append(Message("", f"{self._origin}:{version}", value))
         return messages
