@@ -19,15 +19,15 @@ from bench.report.terminal import console, show, show_changes, show_comparison
 from bench.runner import measure
 from bench.scenarios import ALL, Plan
 from bench.scenarios.stages import STAGES
-from bench.scenarios.stalls.measure import report, stalls
+from bench.scenarios.stalls.measure import report, stalls, write_many_keys
 from bench.smoke import smoke, smoke_stalls
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
 from cluster.errors import ClusterError
 
-ONLY_IF_SELECTED = ("crowds",)
-"""Scenarios that would take half the time of a complete run."""
-QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200)
+ONLY_IF_SELECTED = ("crowds", "many_keys")
+"""Scenarios that would take minutes of a complete run."""
+QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200, keys=2_000)
 
 NAMES = {**ALL, "stages": STAGES}
 
@@ -55,7 +55,11 @@ def _go(options: argparse.Namespace) -> int:
     if options.smoke:
         return smoke(options.data, _say) | smoke_stalls(options.data, _say)
     if options.stalls:
-        return report(stalls(options.data, _say, is_short=options.quick))
+        found = stalls(options.data, _say, is_short=options.quick, only=options.only or ())
+        status = report(found)
+        if options.report:
+            write_many_keys(options.report, found)
+        return status
     if options.versus:
         return _compare_revisions(options)
     # Read first, so that an unreadable file does not waste minutes of measuring.
@@ -181,6 +185,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--sessions", type=_number(int, 1, 100_000), help="sessions to renew")
     parser.add_argument(
         "--watchers", type=_number(int, 1, 1_000), help="connections that watch a change"
+    )
+    parser.add_argument(
+        "--keys", type=_number(int, 2_000, 500_000), help="keys in the larger of two stores"
     )
     return parser
 

@@ -7,7 +7,7 @@ import resource
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic, sleep
@@ -99,7 +99,7 @@ def run(
         for scenario in scenarios:
             if not scenario.repeats:
                 share = BEFORE_FILLING if filling and not scenario.fills else 1.0
-                with course.timed(scenario):
+                with course.timed(scenario), closing(scenario):
                     course.once(scenario, share)
     results.took = monotonic() - begun
 

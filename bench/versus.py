@@ -50,6 +50,9 @@ class Selected(Scenario):
             if OURS in case.measures and (chosen is None or case.label in chosen):
                 yield Case(case.label, {OURS: case.measures[OURS]}, times=case.times)
 
+    def close(self) -> None:
+        self._scenario.close()
+
 
 def commit_of(revision: str) -> str:
     """Return the short hash of a revision. Raises BenchError if git does not know it."""

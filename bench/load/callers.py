@@ -8,6 +8,7 @@ from time import perf_counter
 
 from bench.load.dialects import DIALECTS, Conversation, UnexpectedResponse
 from bench.load.jobs import CONNECT, PAUSE, Job, Tally
+from bench.load.keys import PROTOCOLS
 from bench.load.wire import Connection, with_production_headers
 
 
@@ -23,7 +24,11 @@ class HttpCaller:
         self._renamed = 0
         ttl = 60 + int(job.seconds + job.warmup)
         host = f"{job.host}:{job.port}"
-        self._dialect = DIALECTS[job.system](host, self._name, ttl, job.prefix)
+        self._dialect = (
+            PROTOCOLS[job.protocol](host, self._name, job.keys)
+            if job.protocol
+            else DIALECTS[job.system](host, self._name, ttl, job.prefix)
+        )
         self._operation = self._dialect.operations[job.operation]
         self._connection: Connection | None = None
         self._began = 0.0
@@ -53,7 +58,7 @@ class HttpCaller:
     async def _open(self) -> None:
         job = self._job
         _, self._connection = await self._loop.create_connection(
-            lambda: Connection(self._on_response, self._on_lost),
+            lambda: self._dialect.connection(self._on_response, self._on_lost),
             job.host,
             job.port,
             ssl=ssl.create_default_context(cafile=job.ca) if job.ca else None,

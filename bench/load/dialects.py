@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Generator
 from typing import Any
 
-from bench.load.wire import delete, get, post, post_template
+from bench.load.wire import Connection, delete, get, post, post_template
 
 Response = tuple[int, bytes]
 """Status and body."""
@@ -62,6 +62,8 @@ class Dialect:
         ttl: lease duration in seconds.
         shared_lock: name of the lock for which all callers contend.
     """
+
+    connection: type[Connection] = Connection
 
     def __init__(self, host: str, name: str, ttl: int, shared_lock: str = "shared_lock") -> None:
         self.host = host

@@ -33,6 +33,8 @@ class Job:
         threads: with `client`, use the blocking client and one thread per caller.
         ca: file of the CA that signed the node's certificate; "" for HTTP without TLS.
         authorization: Authorization header for production requests; "" for plain requests.
+        protocol: for an operation on keys, one of `bench.load.keys.PROTOCOLS`; else "".
+        keys: with `protocol`, the number of stored keys.
     """
 
     system: str
@@ -47,6 +49,8 @@ class Job:
     threads: bool = False
     ca: str = ""
     authorization: str = ""
+    protocol: str = ""
+    keys: int = 0
 
 
 @dataclass(frozen=True)

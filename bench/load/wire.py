@@ -44,9 +44,9 @@ def post(host: str, path: str, body: bytes) -> bytes:
     return post_template(host, path) % (len(body), body)
 
 
-def post_template(host: str, path: str) -> bytes:
-    """Return a POST with placeholders for the length of its JSON body and for the body."""
-    head = f"POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
+def post_template(host: str, path: str, method: str = "POST") -> bytes:
+    """Return a request with placeholders for the length of its JSON body and for the body."""
+    head = f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
     return head.replace("%", "%%").encode() + b"Content-Length: %d\r\n\r\n%b"
 
 

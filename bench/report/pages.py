@@ -2,7 +2,8 @@
 
 The text between `<!-- bench: NAMES -->` and `<!-- /bench -->` is replaced. NAMES are scenarios,
 `all`, `machine`, `stages`, or `brief` for the README. `all` also writes plots into a folder named
-after the page. Only `bench.soak` fills the section `soak`.
+after the page. Only `bench.soak` fills the section `soak`, and only `--stalls` the section
+`stalls`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _MARK = re.compile(r"<!-- bench: ([\w, ]+) -->")
 _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOTALL)
-_ELSEWHERE = "soak"
+_SEPARATE = ("soak", "stalls", "many_keys")
+"""Sections for which a complete run has no figures."""
 
 
 def fill(page: Path, results: Results, sections: Collection[str] = ()) -> int:
@@ -39,7 +41,7 @@ def fill(page: Path, results: Results, sections: Collection[str] = ()) -> int:
         raise ValueError(f"{page} has no section {min(unknown)!r}, only {', '.join(sorted(asked))}")
 
     def lines(name: str) -> Iterable[str] | None:
-        if name == _ELSEWHERE or (sections and name not in sections):
+        if (name not in sections) if sections else name in _SEPARATE:
             return None
         if name == "all":
             write_plots(results, plots)

@@ -2,6 +2,7 @@
 
 from bench.scenarios.crowds import Crowds
 from bench.scenarios.failover import Failover
+from bench.scenarios.keys import Keys, ManyKeys
 from bench.scenarios.loads import Clients, Contended, Locks, Reads, Transactions
 from bench.scenarios.overload import Overload
 from bench.scenarios.production import Production
@@ -18,8 +19,8 @@ ALL: dict[str, Scenario] = {
     scenario.name: scenario
     for scenario in (
         Production(), Locks(), Clients(), Contended(), Transactions(), Sagas(), Reads(), Lookups(),
-        Failover(), Queues(), Watchers(), Crowds(), Sessions(), Overload(), Variants(),
-        Held(), Memory(), Restart(), Download(), Backup(),
+        Keys(), Failover(), Queues(), Watchers(), Crowds(), Sessions(), Overload(), Variants(),
+        ManyKeys(), Held(), Memory(), Restart(), Download(), Backup(),
     )
 }  # fmt: skip
 

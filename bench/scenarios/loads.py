@@ -32,6 +32,7 @@ class Operation:
 
     Attributes:
         production: send production requests, as a new identity. This enables access control.
+        protocol, keys: see `Job`.
     """
 
     name: str
@@ -40,6 +41,8 @@ class Operation:
     client: bool = False
     threads: bool = False
     production: bool = False
+    protocol: str = ""
+    keys: int = 0
 
     def measure(self, plan: Plan, system: System, number: int) -> Sample:
         """Run the generator once. The sample records errors and leader changes."""
@@ -61,6 +64,8 @@ class Operation:
             threads=self.threads,
             ca=system.ca,
             authorization=system.add_identity(f"client-{number}") if self.production else "",
+            protocol=self.protocol,
+            keys=self.keys,
         )
         before, begun = system.cpu_seconds(), monotonic()
         outcome = generate(job, system.source)

@@ -23,6 +23,7 @@ class Plan:
         minutes: time after which no measurement starts.
         kills: leader failures per system.
         locks: held locks in the restart and backup scenarios.
+        keys: stored keys in the larger cluster of `many_keys`; the smaller has a tenth.
     """
 
     seconds: float = 1.0
@@ -32,6 +33,7 @@ class Plan:
     locks: int = 1_000_000
     sessions: int = 10_000
     watchers: int = 1_000
+    keys: int = 200_000
 
     @property
     def warmup(self) -> float:
@@ -76,3 +78,6 @@ class Scenario(ABC):
     @abstractmethod
     def cases(self, plan: Plan) -> Iterator[Case]:
         """Yield the cases in table order."""
+
+    def close(self) -> None:  # noqa: B027 (most scenarios have nothing to do)
+        """Stop the clusters that the cases share. Only for scenarios outside the rounds."""

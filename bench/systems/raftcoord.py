@@ -1,4 +1,4 @@
-"""Three raftcoord nodes, configured as a user would: by TOML file, with every default."""
+"""Three raftcoord nodes, configured as a user would: by TOML file, with default limits."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ class Raftcoord(System):
     """
 
     name = "raftcoord"
+    protocols: tuple[str, ...] = ("etcd",)
+    """Other systems' protocols to serve, if the revision in `source` has them."""
 
     def __init__(self, folder: Path, more: str = "", source: Path = ROOT) -> None:
         super().__init__(folder)
@@ -39,7 +41,10 @@ class Raftcoord(System):
         return f"raftcoord {getattr(raftcoord, '__version__', 'of this folder')}"
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
-        with new_cluster(self.folder, port=ports[0], settings=self._more) as folder:
+        routes = self.source / "raftcoord" / "server" / "routes"
+        served = [f"{one}_protocol = true\n" for one in self.protocols if (routes / one).is_dir()]
+        settings = f"[http]\n{''.join(served)}{self._more}"
+        with new_cluster(self.folder, port=ports[0], settings=settings) as folder:
             places = folder.nodes()
         return [
             Node(Child(at.id, self._command(at.id, "--init"), at.log, self.source), at.port)

@@ -134,7 +134,8 @@ SHORT = [
 
 @pytest.mark.slow
 def test_every_scenario_runs_against_real_nodes(tmp_path: Path) -> None:
-    code = main(["--against", OURS, *SHORT, "--data", str(tmp_path)])
+    only = ",".join([*ALL, "stages"])
+    code = main(["--against", OURS, "--only", only, *SHORT, "--data", str(tmp_path)])
     found = read(tmp_path / "last.json")
     assert found.errors == {}
     assert code == 0
@@ -152,7 +153,10 @@ def test_every_scenario_runs_against_real_nodes(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "scenarios"),
     [
-        ("etcd", "production,contended,reads,watchers,sessions,failover,restart,download,backup"),
+        (
+            "etcd",
+            "production,contended,reads,keys,watchers,sessions,failover,restart,download,backup",
+        ),
         ("redis", "clients,contended"),
         ("zookeeper", "clients,contended"),
     ],

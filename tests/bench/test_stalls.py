@@ -16,6 +16,7 @@ from bench.scenarios.stalls import measure, routes, timed_node
 from bench.scenarios.stalls.run import REJECTION, SUCCESS, Call, Run
 from raftcoord.server.app import ALL
 from raftcoord.server.connections.stream import MAX_FRAME
+from raftcoord.server.routes import etcd
 from raftcoord.server.routes.dtm import handlers as dtm
 from tests.server.harness import until
 
@@ -57,7 +58,9 @@ def test_every_route_gets_an_allowed_and_a_refused_request() -> None:
     recorder = Recorder()
     for section in routes.SECTIONS:
         asyncio.run(section(cast(Run, recorder)))
-    served = {f"{route.method} {route.path}" for route in (*ALL, *dtm.ROUTES)}
+    served = {f"{route.method} {route.path}" for route in (*ALL, *dtm.ROUTES, *etcd.ROUTES)}
+    # An older prefix has the same handlers, and etcd's other routes are always refused.
+    served = {route for route in served if "/v3beta/" not in route} - {"POST /v3/{rest}"}
     assert recorder.routes[SUCCESS] == served, "add the route to bench/scenarios/stalls/routes.py"
     assert recorder.routes[REJECTION] == served
 

@@ -2,6 +2,7 @@
 
 - `routes`: every route with its largest allowed and its smallest refused input.
 - `states`: requests that are expensive because of the state of the cluster.
+- `keys`: the same for many or large keys.
 - `run`: sends the requests and collects the stalls.
 - `measure`: starts the clusters and prints the report.
 - `timed_node`: a node that records the processor time of its turns.

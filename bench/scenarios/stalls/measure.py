@@ -8,8 +8,11 @@ from pathlib import Path
 
 import aiohttp
 
+from bench.errors import BenchError
 from bench.folders import data_folder
-from bench.scenarios.stalls import routes, states
+from bench.report.pages import markdown, put
+from bench.report.tables import Grid
+from bench.scenarios.stalls import keys, routes, states
 from bench.scenarios.stalls.run import Run, TimedCluster
 from bench.systems.nodes import running
 
@@ -43,13 +46,41 @@ def measure(
         return asyncio.run(run_all())
 
 
-def stalls(data: Path, say: Callable[[str], None], *, is_short: bool) -> dict[str, float]:
-    """Measure all routes, and unless `is_short`, the large states on a second cluster."""
+def stalls(
+    data: Path, say: Callable[[str], None], *, is_short: bool, only: Sequence[str] = ()
+) -> dict[str, float]:
+    """Measure all routes, and unless `is_short`, the large states on further clusters.
+
+    Args:
+        only: run only the sections whose names end with one of these; empty for all.
+
+    Raises:
+        BenchError: a request failed, or no section was selected.
+    """
+    found: dict[str, float] = {}
+    parts = (routes.SECTIONS,) if is_short else (routes.SECTIONS, states.SECTIONS, keys.SECTIONS)
     with data_folder(data, anywhere=True) as folder:
-        found = measure(TimedCluster(folder / "routes"), routes.SECTIONS, say, is_short=is_short)
-        if not is_short:
-            found |= measure(TimedCluster(folder / "states"), states.SECTIONS, say, is_short=False)
+        for number, part in enumerate(parts):
+            if chosen := [one for one in part if one.__name__.endswith(tuple(only) or "")]:
+                found |= measure(TimedCluster(folder / str(number)), chosen, say, is_short=is_short)
+    if not found:
+        raise BenchError(f"--stalls has no cases for {', '.join(only)}; try --only keys")
     return found
+
+
+def write_many_keys(page: Path, found: dict[str, float]) -> None:
+    """Fill the page's section `stalls` with the cases of `keys.many_keys`. Raises ValueError."""
+    counts = [f"{count:,} keys" for count in keys.COUNTS]
+    labels = [label.partition(": ") for label in found]
+    rows = [
+        [case, *(f"{found[f'{count}: {case}'] * 1000:.0f}" for count in counts)]
+        for start, _, case in labels
+        if start == counts[0]
+    ]
+    if not rows:
+        raise ValueError("this run has no figures for many keys; use --stalls --only keys")
+    table = Grid(["case", *(f"{count}, ms" for count in counts)], rows)
+    put(page, lambda name: markdown(table, 1) if name == "stalls" else None)
 
 
 def report(found: dict[str, float]) -> int:

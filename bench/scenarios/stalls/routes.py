@@ -16,6 +16,7 @@ from raftcoord.commands import bounds
 from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.handling.request import MAX_BODY
+from raftcoord.server.routes.keys.values import MAX_CONTAINERS
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
 from raftcoord.server.saga_callbacks.option_fields import MAX_HEADERS
 
@@ -40,6 +41,10 @@ META: dict[str, Any] = {"a": [[]] * (bounds.META_BYTES - 6)}
 LONG_META = {"a": [*META["a"], []]}
 TRANSACTION_META: dict[str, Any] = {"a": [[]] * (bounds.TRANSACTION_META_BYTES - 6)}
 OWNER, BAD_OWNER = {"owner": NAME}, {"owner": LONG_NAME}
+KEY, LONG_KEY = text(size=bounds.KEY_BYTES), text(size=bounds.KEY_BYTES + 1)
+_CONTAINERS = b"[" + b"[0]," * (MAX_CONTAINERS - 1)
+LARGEST_VALUE = _CONTAINERS + b"0," * ((bounds.VALUE_BYTES - len(_CONTAINERS)) // 2 - 1) + b"10]"
+COMMIT = "POST /v1/keys:commit"
 
 
 @cache
@@ -57,7 +62,8 @@ def _floods(kind: type, media: str) -> list[Any]:
 def _flooded(call: Call, is_short: bool) -> Iterator[Call]:
     for field, value in (call.body or {}).items():
         if isinstance(value, dict | list) or (isinstance(value, str) and not is_short):
-            for media in (MSGPACK,) if is_short or isinstance(value, str) else (MSGPACK, JSON):
+            encodings = (JSON,) if "/v3/" in call.route else (MSGPACK, JSON)
+            for media in encodings[: 1 if is_short or isinstance(value, str) else None]:
                 for flood in _floods(type(value), media)[: 1 if is_short else None]:
                     yield call._replace(body={**call.body, field: flood}, media=media)
 
@@ -75,7 +81,8 @@ async def limits(run: Run, call: Call, *too_large: dict[str, Any]) -> Any:
     else:
         refused = [call._replace(body={**call.body, **more}) for more in too_large]
     if call.names:
-        refused.append(call._replace(names=(LONG_NAME, *call.names[1:])))
+        long_name = LONG_KEY if call.route.endswith("{key}") else LONG_NAME
+        refused.append(call._replace(names=(long_name, *call.names[1:])))
     else:
         refused.append(call._replace(query={"a": "a" * REQUEST_LINE}))
     async with run.case(f"{call.route}: {REFUSED}"):
@@ -251,6 +258,59 @@ async def transactions(run: Run) -> None:
     await limits(run, Call(f"POST {path}/rollback", [other["id"]]))
 
 
+async def keys(run: Run) -> None:
+    path, value, count = "/v1/keys/{key}", json.loads(LARGEST_VALUE), bounds.COMMIT_OPERATIONS
+    put = Call(f"PUT {path}", [KEY], {"value": value, "ttl": DAY})
+    await limits(run, put, {"value": [*value, 0]})
+    await limits(run, put._replace(media=MSGPACK), {"value": [[]] * (bounds.VALUE_BYTES - 1)})
+    await limits(run, Call(f"GET {path}", [KEY]))
+    await listing(run, "GET /v1/keys", prefix=KEY)
+    await limits(run, Call("GET /v1/keys:watch", query={"since": 1}), {"prefix": LONG_KEY})
+    names = [text(number, bounds.KEY_BYTES) for number in range(count)]
+    puts = [{"op": "put", "key": name, "value": [0] * 1_200} for name in names]
+    conditions = [{"key": name, "version": 0} for name in names]
+    # In two bodies: together, they would leave no room for a flood.
+    checked = {"operations": [{"op": "add", "key": "n"}], "conditions": conditions}
+    await limits(run, Call(COMMIT, body=checked), {"conditions": [*conditions, conditions[0]]})
+    await limits(run, Call(COMMIT, body={"operations": puts}), {"operations": [*puts, puts[0]]})
+    async with run.case(f"{COMMIT}: values with the most items"):
+        zeros = [0] * (bounds.VALUE_BYTES // 2 - 1)
+        arrays: list[Any] = [[]] * FLOOD
+        for values in ([zeros] * 7, [value] * 3, [arrays]):
+            operations = [{**puts[0], "value": one} for one in values]
+            await run.send(Call(COMMIT, body={"operations": operations}, media=MSGPACK), EITHER)
+    await limits(run, Call(f"DELETE {path}", [KEY]))
+
+
+async def etcd_keys(run: Run) -> None:
+    """Measure the routes of etcd's protocol. Bytes in a body become base64."""
+
+    async def post(path: str, body: dict[str, Any], *too_large: dict[str, Any]) -> Any:
+        return await limits(run, Call(f"POST /v3/{path}", body=body), *too_large)
+
+    for path in ("/version", "/health"):
+        await limits(run, Call(f"GET {path}"))
+    for path in ("cluster/member/list", "maintenance/status", "lease/leases", "kv/lease/leases"):
+        await post(path, {"unknown": []})
+    everything = {"key": b"\0", "range_end": b"\0"}
+    put = {"key": KEY.encode(), "value": LARGEST_VALUE, "prev_kv": True}
+    await post("kv/put", put, {"key": LONG_KEY.encode()}, {"value": LARGEST_VALUE + b" "})
+    await post("kv/range", {**everything, "sort_target": "VALUE"}, {"limit": 1 << 63})
+    puts = [{"request_put": {**put, "key": b"%d" % number}} for number in range(2)]
+    reads = [{"request_range": {**everything, "keys_only": True, "limit": 1}}] * (
+        bounds.COMMIT_OPERATIONS - len(puts)
+    )
+    await post("kv/txn", {"success": [*reads, *puts]}, {"success": [*reads, *puts, reads[0]]})
+    await post("watch", {"create_request": {**everything, "start_revision": 1}})
+    await post("kv/deleterange", {**everything, "prev_kv": True}, {"key": ""})
+    await post("kv/compaction", {"revision": 2}, {"revision": 1 << 62})
+    for path in ("lease", "kv/lease"):
+        lease = {"ID": (await post("lease/grant", {"TTL": DAY}, {"TTL": DAY + 1}))["ID"]}
+        await post("lease/keepalive", lease, {"ID": 1 << 63})
+        await post(f"{path}/timetolive", {**lease, "keys": True}, {"ID": 1 << 63})
+        await post(f"{path}/revoke", lease, {"ID": 1 << 63})
+
+
 async def simple(run: Run) -> None:
     fields = {"key": text("simple"), "expire": DAY, "value": NAME}
     await limits(run, Call("GET /lock", query=fields), {"key": LONG_NAME})
@@ -309,6 +369,8 @@ async def access(run: Run) -> None:
         body = {**OWNER, "ttl": 1, "names": [text(f"{n}y") for n in range(bounds.LOCKS_AT_ONCE)]}
         await run.send(Call("POST /v1/locks:acquire", body=body))
     run.headers["Authorization"] = admin
+    login = Call("POST /v3/auth/authenticate", body={"name": "admin", "password": credential})
+    await limits(run, login, {"name": LONG_NAME})
     await listing(run, "GET /v1/roles")
     await listing(run, "GET /v1/identities")
     await limits(run, Call("DELETE /v1/credentials/{id}", [issued["credential"].partition(".")[0]]))
@@ -324,6 +386,6 @@ async def members(run: Run) -> None:
 
 
 SECTIONS = (
-    *(sessions, locks, elections, slots, rings, transactions, simple, dtm, stream, node),
-    *(access, members),
+    *(sessions, locks, elections, slots, rings, transactions, keys, etcd_keys),
+    *(simple, dtm, stream, node, access, members),
 )

@@ -19,6 +19,7 @@ from yarl import URL
 from bench.errors import BenchError
 from bench.systems.nodes import HOST, Node
 from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
+from cluster.harness.waiting import wait_for
 
 CONCURRENCY = 64
 ATTEMPTS = 120
@@ -28,7 +29,12 @@ _PARAMETER = re.compile(r"\{\w+\}")
 
 
 class TimedCluster(Raftcoord):
-    """Nodes of `timed_node`. Their election timeout is long, for the sake of busy machines."""
+    """Nodes of `timed_node`. Their election timeout is long, for the sake of busy machines.
+
+    They keep few entries after a snapshot, so that a follower soon needs that snapshot.
+    """
+
+    protocols = ("dtm", "etcd")
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
         secret = self.folder / "callbacks.secret"
@@ -36,7 +42,7 @@ class TimedCluster(Raftcoord):
         secret.chmod(0o600)
         self.callback_url = f"http://{HOST}:{ports[0]}/"
         self._more = (
-            f"{NO_OVERLOAD_CONTROL}[http]\ndtm_protocol = true\n[raft]\nelection_timeout = 2\n"
+            f"{NO_OVERLOAD_CONTROL}[raft]\nelection_timeout = 2\nkeep_entries = 10\n"
             f'[callbacks]\nallow = ["{self.callback_url}"]\nsecret_file = "{secret}"\n'
         )
         return super()._prepare(ports)
@@ -142,8 +148,10 @@ class Run:
         sent = {"Content-Type": call.media, "Accept": JSON, **self.headers, **(headers or {})}
         for _ in range(ATTEMPTS):
             async with self._http.request(call.method, url, data=call.data, headers=sent) as reply:
-                is_watch = reply.content_type == "text/event-stream"
-                body = await (reply.content.readany() if is_watch else reply.read())
+                if reply.ok and call.route.endswith("watch"):
+                    body = (await reply.content.readany()).partition(b"\n")[0]
+                else:
+                    body = await reply.read()
             if reply.status != 503:
                 break
             await asyncio.sleep(0.2)
@@ -158,6 +166,26 @@ class Run:
                 return await self.send(call, keyed=call.method != "GET")
 
         return await asyncio.gather(*map(one, calls))
+
+    @asynccontextmanager
+    async def watching(self, calls: Iterable[Call], until: bytes) -> AsyncIterator[None]:
+        """Keep watches open during the block, and then until each has received some bytes."""
+
+        async def read(reply: aiohttp.ClientResponse) -> None:
+            async with reply:
+                tail = b""
+                async for chunk in reply.content.iter_any():
+                    if until in (tail := tail[-len(until) :] + chunk):
+                        return
+            raise BenchError(f"the watch {reply.url.path} ended early: {tail[-300:]!r}")
+
+        readers = []
+        for call in calls:
+            url = URL(f"http://{HOST}:{self._port}{call.target}", encoded=True)
+            reply = await self._http.request(call.method, url, data=call.data)
+            readers.append(asyncio.create_task(read(reply)))
+        yield
+        await asyncio.gather(*readers)
 
     async def frame(self, requests: list[list[Any]]) -> list[int]:
         """Send one frame on a new stream, and return the statuses; fewer if the node closes it."""
@@ -187,3 +215,11 @@ class Run:
         follower = self._cluster.roles()[1][0].child
         follower.stop()
         return follower.name
+
+    def catch_up(self, name: str) -> None:
+        """Start a stopped node, and wait until it has installed the leader's snapshot."""
+        child = next(node.child for node in self._cluster.nodes if node.child.name == name)
+        before = child.log.stat().st_size
+        child.start()
+        wait_for(lambda: b"installed a snapshot" in child.log.read_bytes()[before:], "a snapshot")
+        self.find_leader()
