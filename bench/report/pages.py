@@ -19,7 +19,7 @@ from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _MARK = re.compile(r"<!-- bench: ([\w, ]+) -->")
 _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOTALL)
-_SEPARATE = ("soak", "stalls", "many_keys")
+_SEPARATE = ("soak", "stalls", "keys", "many_keys")
 """Sections for which a complete run has no figures."""
 
 

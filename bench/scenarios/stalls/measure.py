@@ -52,7 +52,7 @@ def stalls(
     """Measure all routes, and unless `is_short`, the large states on further clusters.
 
     Args:
-        only: run only the sections whose names end with one of these; empty for all.
+        only: endings of the names of the sections to run; empty for all.
 
     Raises:
         BenchError: a request failed, or no section was selected.

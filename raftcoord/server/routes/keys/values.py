@@ -41,7 +41,7 @@ class StepSize:
     _bytes = 0
 
     def is_full_before(self, size: int) -> bool:
-        """Count the next key, whose entry has this size. Return whether it begins a new step."""
+        """Count the bytes of the next entry, and return whether it begins a new step."""
         is_full = self._bytes + size > STEP_BYTES
         self._bytes = size + BYTES_PER_KEY + (0 if is_full else self._bytes)
         return is_full
