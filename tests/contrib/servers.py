@@ -29,12 +29,22 @@ def _found() -> Path | None:
     return None if program is None else Path(program).resolve().parent
 
 
+def programs() -> Path:
+    """Return the folder of PostgreSQL's programs. Skip the test if they cannot be installed."""
+    return debian.program(_found, "PostgreSQL", "postgresql")
+
+
+def as_server_user() -> dict[str, Any]:
+    """Return the options of `subprocess` that start a server as a user other than root."""
+    return {} if os.geteuid() else {"user": USER, "group": USER, "extra_groups": []}
+
+
 class Server:
     """A PostgreSQL server with the database `postgres`."""
 
     def __init__(self, *, max_prepared: int = 50) -> None:
-        self._programs = debian.program(_found, "PostgreSQL", "postgresql")
-        self._as = {"user": USER, "group": USER, "extra_groups": []} if not os.geteuid() else {}
+        self._programs = programs()
+        self._as = as_server_user()
         # Keep it short: a Unix socket path is limited to 107 bytes.
         self.folder = Path(tempfile.mkdtemp(prefix="pg-"))
         if self._as:
@@ -140,9 +150,8 @@ class Bouncer:
             f"listen_addr =\nunix_socket_dir = {self.folder}\n"
             f"auth_type = trust\nauth_file = {self.folder}/users\n"
         )
-        options: dict[str, Any] = {}
-        if not os.geteuid():
-            options = {"user": USER, "group": USER, "extra_groups": []}
+        options = as_server_user()
+        if options:
             shutil.chown(self.folder, USER, USER)
         self._process = subprocess.Popen(
             [program, "-q", str(self.folder / "settings")],

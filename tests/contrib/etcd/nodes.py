@@ -1,0 +1,79 @@
+"""Three real nodes that serve etcd's protocol, and the faults of their leader."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from chaos.nemesis.links import Rule
+from chaos.nemesis.network.proxy import ProxiedLinks, ProxyConfig
+from cluster.commands.up import certify
+from cluster.data.folder import DataFolder, held
+from cluster.data.layout import ClusterLayout, free_port
+from cluster.harness.nodes import Nodes
+from cluster.harness.waiting import wait_for
+
+SIZE = 3
+SETTINGS = "[http]\netcd_protocol = true\n[raft]\nelection_timeout = 1\n"
+LEVEL_OF_KEYS = 4
+
+
+class EtcdNodes(Nodes):
+    """Nodes whose peer traffic passes through the link proxy. Clients reach them directly."""
+
+    def __init__(self, folder: DataFolder) -> None:
+        super().__init__(folder)
+        ports, markers = {}, {}
+        for node, launch in self.launch.items():
+            inner = launch.place.port + SIZE
+            launch.flags += ["--peers-port", str(inner)]
+            ports[node], markers[node] = (launch.place.peer_port, inner), str(launch.place.config)
+        log = folder.places.folder / "links.log"
+        self.links = ProxiedLinks(ProxyConfig(ports, "etcd", markers), log)
+
+    def wait_for_leader(self) -> str:
+        return wait_for(self.leader, "a leader")
+
+    @contextmanager
+    def killed(self, node: str) -> Iterator[None]:
+        """Kill a node, and start it again after the block."""
+        self.kill(node)
+        yield
+        self.start(node)
+        self.wait_until_ready()
+
+    @contextmanager
+    def cut_off(self, node: str) -> Iterator[None]:
+        """Drop all traffic between a node and its peers during the block."""
+        self.links.apply_rules(node, [Rule(*pair, hold=True) for pair in self.links.pairs(node)])
+        yield
+        self.links.heal(node)
+        self.wait_until_ready()
+
+
+@contextmanager
+def etcd_nodes(folder: Path, *, secure: bool = False) -> Iterator[EtcdNodes]:
+    """Yield a ready cluster. If it is secure, its certificates are in the subfolder `tls`."""
+    with held(ClusterLayout(folder), make=True) as data:
+        data.places.settings.write_text(SETTINGS)
+        state = data.settle(SIZE, free_port(2 * SIZE))
+        if secure:
+            state.secure = True
+            certify(data.places, list(state.stages))
+        data.prepare(state)
+        nodes = EtcdNodes(data)
+        try:
+            nodes.links.start()
+            nodes.start(*nodes.ids)
+            nodes.wait_until_ready()
+            wait_for(
+                lambda: all(
+                    nodes.status(one).get("level", 0) >= LEVEL_OF_KEYS for one in nodes.ids
+                ),
+                "the feature level of keys",
+            )
+            yield nodes
+        finally:
+            nodes.kill(*nodes.ids)
+            nodes.links.stop()

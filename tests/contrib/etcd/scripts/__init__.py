@@ -1,0 +1,1 @@
+"""Checks that run in the clients' environments, which lack raftcoord's dependencies."""

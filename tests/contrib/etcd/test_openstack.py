@@ -1,0 +1,39 @@
+"""The tests that etcd3gw and tooz ship, and the manual's examples for them."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.contrib.etcd.nodes import EtcdNodes
+from tests.contrib.etcd.packages import Packages
+from tests.project.test_readme import examples
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+PYTEST = ("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs")
+
+
+def test_the_tests_of_etcd3gw_pass(openstack: Packages, nodes: EtcdNodes) -> None:
+    output = openstack.run(
+        *PYTEST,
+        "etcd3gw.tests.test_etcd3gw",
+        TOOZ_TEST_HTTP_URL=f"http://{nodes.addresses['n1']}",
+        TOOZ_TEST_ETCD_PORT=str(nodes.port),
+    )
+    print(output)
+    assert "23 passed" in output  # they skip if the node does not respond
+
+
+def test_the_tests_of_tooz_pass(openstack: Packages, nodes: EtcdNodes) -> None:
+    output = openstack.run(
+        *PYTEST,
+        *("tooz.tests.test_coordination", "tooz.tests.test_partitioner"),
+        *("-k", "not bad_host"),  # it would connect to a port that is not ours
+        TOOZ_TEST_URL=f"etcd3+http://{nodes.addresses['n1']}",
+    )
+    print(output)
+    assert "80 passed" in output  # they skip what the driver lacks
+
+
+def test_the_examples_of_the_manual_run(openstack: Packages, nodes: EtcdNodes) -> None:
+    code = "\n".join(examples("docs/etcd.md")).replace("8080", str(nodes.port))
+    assert openstack.run("-c", code).splitlines() == ["[b'blue']", "lock acquired"]
