@@ -173,12 +173,17 @@ def serialize(
     return _WHOLE % (line, kind, size, revision, lines, date, connection, body), rest
 
 
-def streaming_head(response: Response, kind: bytes, revision: int) -> bytes:
-    """Serialize the head of a response that ends when its connection closes."""
-    return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%bConnection: close\r\n\r\n" % (
+def streaming_head(response: Response, kind: bytes, revision: int, ending: bytes = CLOSE) -> bytes:
+    """Serialize the head of a response of unknown length.
+
+    Args:
+        ending: the header line that tells the client how the body ends.
+    """
+    return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%b%b\r\n" % (
         _STATUS_LINES[response.status],
         kind,
         revision,
         response.headers,
         _date.line(),
+        ending,
     )

@@ -14,6 +14,7 @@ from raftcoord.errors import RaftcoordError, SlowReader
 from raftcoord.server.handling.encoded import Encoded, to_json
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.response import (
+    CLOSE,
     JSON,
     Pieces,
     Response,
@@ -82,11 +83,17 @@ class ChunkStream(SerializedResponse):
     """Response that sends the value of each message as a line of JSON, in a chunk of its own.
 
     etcd's clients depend on that framing. HTTP/1.0 has no chunks (RFC 9112 §7.1).
+
+    A chunked response must not announce `Connection: close`. Python's http.client would then drop
+    its reference to the socket, which Patroni shuts down to restart its watch after an election.
+    Patroni would wait for that restart in vain, and demote its primary.
     """
 
     def __init__(self, response: Response, messages: Messages, *, chunked: bool) -> None:
-        response.headers += UNBUFFERED + b"Transfer-Encoding: chunked\r\n" * chunked
-        super().__init__(streaming_head(response, JSON, response.revision), keep_alive=False)
+        response.headers += UNBUFFERED
+        ending = b"Transfer-Encoding: chunked\r\n" if chunked else CLOSE
+        head = streaming_head(response, JSON, response.revision, ending)
+        super().__init__(head, keep_alive=False)
         self._messages = messages
         self._chunked = chunked
 

@@ -46,7 +46,9 @@ class Etcd:
         connection = await self.server.connect()
         connection.send("POST", "/v3/watch", encode({"create_request": create}), self.headers)
         reader = connection.reader
-        assert b"Transfer-Encoding: chunked\r\n" in await reader.readuntil(b"\r\n\r\n")
+        head = await reader.readuntil(b"\r\n\r\n")
+        assert b"Transfer-Encoding: chunked\r\n" in head
+        assert b"Connection: close" not in head  # Patroni could not interrupt the watch
 
         async def message():
             async with asyncio.timeout(TIMEOUT):
