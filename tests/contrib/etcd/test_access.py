@@ -55,8 +55,10 @@ def test_patroni_logs_in_and_finds_the_other_nodes(patroni: Packages, admin: Adm
         "username": "patroni",
         "password": admin.run("access", "credential", "patroni"),
     }
-    patroni.run_script("patroni_store", json.dumps(section), str(admin.nodes.children[leader].pid))
-    assert not admin.nodes.children[leader].alive
+    process = admin.nodes.children[leader]
+    follower = next(address for node, address in admin.nodes.addresses.items() if node != leader)
+    patroni.run_script("patroni_store", json.dumps(section), str(process.pid), follower)
+    assert not process.alive
 
 
 def test_etcd3gw_sends_a_credential(openstack: Packages, admin: Administrator) -> None:

@@ -1,7 +1,7 @@
-"""Use Patroni's store class as two members do, and kill the only node that they are told of.
+"""Use Patroni's store class as several members do, and kill raftcoord's leader.
 
-Arguments: the `etcd3` section as JSON, and the process id of that node. The identity must have
-access to the scope `demo` only.
+Arguments: the `etcd3` section as JSON, with the leader as its only host; the leader's process id;
+and the address of a follower. The identity must have access to the scope `demo` only.
 """
 
 import json
@@ -21,7 +21,7 @@ from patroni.postgresql.mpp import Null
 PATIENCE = 60
 
 
-def store(name: str, section: dict[str, Any], **changes: str) -> Etcd3:
+def store(name: str, section: dict[str, Any], **changes: Any) -> Etcd3:
     timing = {"ttl": 300, "loop_wait": 1, "retry_timeout": 30}
     return Etcd3({"name": name, "scope": "demo", **timing, **section, **changes}, Null())
 
@@ -48,7 +48,7 @@ def check_rejections(section: dict[str, Any]) -> None:
     assert isinstance(caught.value.__context__, PermissionDenied)
 
 
-def main(section: dict[str, Any], node: int) -> None:
+def main(section: dict[str, Any], leader: int, follower: str) -> None:
     check_rejections(section)
     east, west = store("east", section), store("west", section)
     assert east.initialize(sysid="1")
@@ -58,7 +58,13 @@ def main(section: dict[str, Any], node: int) -> None:
     assert not west.attempt_to_acquire_leader()
     watch_until(west, lambda cluster: cluster.leader_name == "east")
 
-    os.kill(node, signal.SIGKILL)
+    # A member that sees a newer term in a response than in its watch must restart the watch.
+    north = store("north", section, hosts=[follower], use_proxies=True)
+    assert north.get_cluster().leader_name == "east"
+    os.kill(leader, signal.SIGKILL)
+    assert not north.initialize(sysid="3")
+    assert north.get_cluster().leader_name == "east"
+
     assert east.update_leader(east.get_cluster(), None)
     assert east.delete_leader(east.get_cluster().leader)
     watch_until(west, lambda cluster: cluster.leader is None)
@@ -69,4 +75,4 @@ def main(section: dict[str, Any], node: int) -> None:
 
 
 if __name__ == "__main__":
-    main(json.loads(sys.argv[1]), int(sys.argv[2]))
+    main(json.loads(sys.argv[1]), int(sys.argv[2]), sys.argv[3])
