@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from chaos.checkers import counters, coverage, idempotency, recovery, revisions
 from chaos.checkers.linear import linearizable
 from chaos.checkers.recovery import Recovery, Window, windows
-from chaos.checkers.resources import leases, sessions, watches
+from chaos.checkers.resources import keys, leases, sessions, watches
 from chaos.checkers.resources.locks import elections, library, queues, sharing
 from chaos.checkers.resources.locks.model import locks
 from chaos.checkers.resources.rings import handoff, members
@@ -43,6 +43,7 @@ CHECKERS: dict[str, Checker] = {
     "elections": elections.check,
     "watches": watches.check,
     "keys": idempotency.check,
+    "key-value": keys.check,
     "sharing": sharing.check,
     "native": library.check,
     "members": members.check,

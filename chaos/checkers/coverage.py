@@ -48,10 +48,18 @@ def check_coverage(history: History) -> Iterator[Violation]:
         if outcomes["ok"]:
             continue
         attempts = list(history.of(kind))
+        if any(map(_may_stay_rejected, attempts)):
+            continue
         chances = outcomes["unknown"] + sum(map(_is_rejected_on_merit, attempts))
         if chances >= ENOUGH_CHANCES or len(attempts) >= ENOUGH_ATTEMPTS:
             text = f"{kind} was tried {len(attempts)} times and never acknowledged"
             yield Violation("nothing acknowledged", text, evidence(*attempts[:3]))
+
+
+def _may_stay_rejected(item: Operation) -> bool:
+    """Return whether a full budget or a low feature level rejected it; both can last a run."""
+    is_full = item.slug == "limit-reached" and item.answer.get("reason") in ("memory", "share")
+    return is_full or item.slug == "upgrade-unfinished"
 
 
 def _is_rejected_on_merit(item: Operation) -> bool:

@@ -29,7 +29,7 @@ class Profile(Struct, frozen=True):
         faults: fault → weight; if empty, the seed draws a mix from the default weights.
         http_every: one seed in this many uses HTTP or the stream, in turn; 0 means none.
         way: the clients' protocol; if None, the seed decides.
-        workloads: workload names; empty means all.
+        workloads: workload names; empty means `WORKLOADS`.
         sizes: fixed fields of `Sizes`; the seed draws the others.
         extra_faults: fault → weight, added to the drawn mix.
         old: feature levels of old builds. If any, all members start with the one that the seed
@@ -62,7 +62,7 @@ PROFILES = {
     "upgrade": Profile(
         "upgrade",
         spares=1,
-        workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades", SAGAS),
+        workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades", SAGAS, "keys"),
         extra_faults={"upgrade": 40, "downgrade": 6, "move": 6, "move_all": 2},
         old=(1, 3),
     ),
@@ -71,6 +71,9 @@ PROFILES = {
         "budget",
         workloads=("locks", "sessions", "sharing", "elections", "rings", "simple", "keyed", SAGAS),
         extra_faults={"low_budget": 40},
+    ),
+    "keys": Profile(
+        "keys", load=60.0, http_every=3, workloads=("keys",), extra_faults={"low_budget": 8}
     ),
     "access": Profile(
         "access",

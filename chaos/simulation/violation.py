@@ -27,6 +27,7 @@ JUDGES = (
     "leases",
     "decisions",
     "sagas",
+    "key store",
     "applied once",
     "answers",
     "access",

@@ -10,6 +10,7 @@ import importlib
 
 from chaos.workloads.elections import Elections
 from chaos.workloads.idempotency import IdempotencyKeys
+from chaos.workloads.keys import Keys
 from chaos.workloads.library import Library
 from chaos.workloads.locks import Disconnects, Locks, Native, Probe
 from chaos.workloads.members import Deployments
@@ -42,7 +43,11 @@ WORKLOADS: dict[str, type[Workload]] = {
         Native,
     )
 }
-DEFAULT_WORKLOADS = tuple(name for name in WORKLOADS if name not in (Callbacks.name, Watching.name))
+"""Workloads of a simulation whose profile names none. A change alters most recorded seeds."""
+DEFAULT_WORKLOADS = (
+    *(name for name in WORKLOADS if name not in (Callbacks.name, Watching.name)),
+    Keys.name,
+)
 """Workloads that run against real nodes. The others need the simulation's callback receivers or its
 short-lived watches.
 """
@@ -52,7 +57,7 @@ _REAL_ONLY: dict[str, type[Workload]] = {Deployments.name: Deployments}
 
 def workload(name: str) -> type[Workload]:
     """Look up a workload by name or as `package.module:Class`. Raises ValueError if invalid."""
-    named = WORKLOADS | _REAL_ONLY
+    named = WORKLOADS | {Keys.name: Keys} | _REAL_ONLY
     if name in named:
         return named[name]
     module, _, attribute = name.partition(":")

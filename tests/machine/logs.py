@@ -5,25 +5,32 @@ steps near deadlines, because those expose bugs.
 """
 
 from random import Random
-from typing import Literal
+from typing import Literal, get_args
 
 from msgspec.structs import replace
 
 from raftcoord.commands import (
+    KEY_STORE,
     LEVELS,
     AcknowledgeRing,
     AcknowledgeTransaction,
     AcquireLock,
     AcquireLocks,
+    AddToKey,
     AdvanceClock,
     AnyCommand,
     BeginTransaction,
     CallbackNote,
     CancelAcquire,
     CancelWait,
+    Choice,
     ClaimSlot,
     CloseSession,
+    CommitKeys,
     CommitTransaction,
+    CompactKeys,
+    Comparison,
+    DeleteKeys,
     DeleteRing,
     Envelope,
     ForceRelease,
@@ -31,13 +38,16 @@ from raftcoord.commands import (
     Guard,
     JoinRing,
     KeepAlive,
+    KeyOperation,
     LeaveRing,
     NoteCallbacks,
     OpenSession,
     Part,
     ProclaimValue,
+    PutKey,
     PutRing,
     RaiseLevel,
+    ReadKeys,
     RefreshLock,
     ReleaseLock,
     ReleaseLocks,
@@ -48,11 +58,13 @@ from raftcoord.commands import (
     SimplePrepare,
     SimpleRollback,
     SimpleUnlock,
+    Span,
     VoteTransaction,
     encode,
     encode_batch,
     encode_part,
 )
+from raftcoord.commands.keys import KeyField, Relation
 from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.machine import Machine
 
@@ -63,6 +75,8 @@ OWNERS = ("w1", "w2", "w3")
 VALUES = ("v1", "v2")
 GATEWAYS = ("n1", "n2")
 MEMBERS = ("m1", "m2", "m3")
+KEYS = (b"a", b"a/1", b"a/2", b"a/\xff", b"a0", b"b", b"\xff")
+KEY_VALUES = (b"", b"text", b"7", b"-2", b"%d" % (2**63 - 2))
 STEPS = {0: 60, 1: 10, 50: 12, 300: 8, 1_000: 5, 3_000: 2, 30_000: 1, 700_000: 1}
 
 Entry = tuple[int, int, int, bytes]
@@ -162,8 +176,9 @@ class LogMaker:
                 "transaction",
                 "simple",
                 "clock",
+                "keys",
             ),
-            (12, 30, 18, 6, 8, 12, 14, 12, 2),
+            (12, 30, 18, 6, 8, 12, 14, 12, 2, 24 if self._machine.level >= KEY_STORE else 0),
         )[0]
         command: AnyCommand = getattr(self, f"_{kind}")()
         return command
@@ -354,6 +369,50 @@ class LogMaker:
             SimpleCommit(key, value),
             SimpleRollback(key, random.choice((None, value))),
         )
+
+    def _keys(self) -> AnyCommand:
+        random = self._random
+        if random.randrange(20) == 0:
+            return CompactKeys(self._machine.key_store.version + random.randint(-2, 1))
+        guards = self._guards() if random.randrange(4) == 0 else ()
+        return CommitKeys(self._key_operations(random.randint(1, 4), depth=2), guards)
+
+    def _key_operations(self, count: int, depth: int) -> tuple[KeyOperation, ...]:
+        """Return operations whose choices are nested at most `depth` levels deep."""
+        return tuple(self._key_operation(depth) for _ in range(count))
+
+    def _key_operation(self, depth: int) -> KeyOperation:
+        random = self._random
+        key, value, draw = random.choice(KEYS), random.choice(KEY_VALUES), random.randrange(20)
+        ttl = random.choice((0, 0, 1, 300, 3_000))
+        if draw < 4 and depth:
+            conditions = tuple(self._comparison() for _ in range(random.randrange(3)))
+            branches = (self._key_operations(random.randrange(3), depth - 1) for _ in range(2))
+            return Choice(conditions, *branches)
+        if draw < 13:
+            session = random.choice((None, self._some_session())) or 0
+            return PutKey(key, value, value[-1:].isdigit(), session, ttl)
+        if draw < 16:
+            return DeleteKeys(self._span(), random.choice((0, 0, 1, 3)))
+        if draw < 18:
+            return AddToKey(key, random.choice((1, 5, -9)), ttl)
+        kept = PutKey(key, None, ttl=ttl), PutKey(key, value, keep_lifetime=True)
+        return random.choice((*kept, ReadKeys(self._span())))
+
+    def _span(self) -> Span:
+        one, other = self._random.choices(KEYS, k=2)
+        spans = Span.of_key(one), Span.of_prefix(one), Span(one, other), Span.of_prefix(b"")
+        return self._random.choice(spans)
+
+    def _comparison(self) -> Comparison:
+        random, version = self._random, self._machine.key_store.version
+        field = random.choice(get_args(KeyField))
+        relation = random.choice(get_args(Relation))
+        if field == "value":
+            return Comparison(self._span(), field, relation, value=random.choice(KEY_VALUES))
+        count = 1 if relation in "<>" else random.randrange(3)
+        numbers = tuple(random.sample((0, 1, 2, version - 1, version), count))
+        return Comparison(self._span(), field, relation, numbers)
 
     def _clock(self) -> AnyCommand:
         return AdvanceClock(self._random.choice((1, 1, 2)))

@@ -27,6 +27,9 @@ READS = frozenset(
         "transaction.read",
         "transactions.list",
         "watch.listen",
+        "key.read",
+        "keys.list",
+        "keys.watch",
         "rights.read",
     )
 )

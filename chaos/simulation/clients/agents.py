@@ -23,6 +23,7 @@ from chaos.workloads import WORKLOADS, workload
 from chaos.workloads.driver.caller import Caller, LibraryLock
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult
+from chaos.workloads.keys import Keys
 from chaos.workloads.locks import Locks, OwnLock
 from chaos.workloads.locks import Native as LibraryWorkload
 from chaos.workloads.workload import Workload
@@ -36,10 +37,12 @@ back-to-back requests, `BEAT` for all others.
 """
 LOCKSTEP_LOAD = 4
 """Load of the lockstep host, as a multiple of any other host's load."""
-LOCKSTEP_WORKLOADS = ("locks", "sessions", "keyed", "simple")
+LOCKSTEP_WORKLOADS = ("locks", "sessions", "keyed", "simple", "keys")
 """Workloads of the lockstep host. A run with none of them has no lockstep host."""
 UNCONTENDED = 4
 """Extra lockstep agents with one private lock each, which nodes respond to in groups."""
+KEY_WRITERS = 2
+"""Extra lockstep agents for keys, so that a batch has several commits."""
 IMPATIENT = 0.01
 """Share of requests for which the client disconnects early."""
 
@@ -255,6 +258,7 @@ class Clients:
         if host != self._lockstep:
             return self._kinds
         usual = [self._usual[place % len(self._usual)] for place in range(len(self._kinds))]
+        usual += [Keys] * (KEY_WRITERS if Keys in usual else 0)
         return usual + [OwnLock] * (UNCONTENDED if Locks in usual else 0)
 
     def agent(

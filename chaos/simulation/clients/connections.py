@@ -11,7 +11,7 @@ from typing import cast
 
 from chaos.simulation.clients.direct import frame, split_response
 from chaos.workloads.driver.requests import Request
-from chaos.workloads.driver.responses import ObservedResult, parse_response
+from chaos.workloads.driver.responses import ObservedResult, parse_events, parse_response
 
 _END = b"\r\n\r\n"
 
@@ -53,7 +53,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
         why = "the connection was closed" if exc is None else f"{type(exc).__name__}: {exc}"
-        self._complete(ObservedResult("unknown", why=why))
+        self._complete(self._cut_off(why))
 
     def close(self) -> None:
         self.open = False
@@ -62,7 +62,11 @@ class Connection(asyncio.Protocol):
 
     def _time_out(self, timeout: float) -> None:
         self.close()
-        self._complete(ObservedResult("unknown", why=f"no answer within {timeout:.3f} s"))
+        self._complete(self._cut_off(f"no answer within {timeout:.3f} s"))
+
+    def _cut_off(self, why: str) -> ObservedResult:
+        """Return the result of a request whose connection has ended."""
+        return ObservedResult("unknown", why=why)
 
     def _complete(self, response: ObservedResult) -> None:
         if self._waiting is not None and not self._waiting.done():
@@ -81,8 +85,10 @@ class DirectConnection(Connection):
     """A connection that uses the direct protocol of `chaos.simulation.clients.direct`."""
 
     def _encode(self, request: Request) -> bytes:
-        key = () if request.key is None else (request.key,)
-        return frame((request.method, request.path, request.body, *key))
+        optional: tuple[object, ...] = () if request.key is None else (request.key,)
+        if request.conditions or request.listen:
+            optional = (request.key, request.conditions, request.listen)
+        return frame((request.method, request.path, request.body, *optional))
 
     def _parse(self, buffer: bytes) -> ObservedResult | None:
         answer = split_response(buffer)
@@ -95,6 +101,20 @@ class DirectConnection(Connection):
 class HttpConnection(Connection):
     """A keep-alive HTTP/1.1 connection (RFC 9112)."""
 
+    _listens = False
+
+    async def send(self, request: Request, timeout: float) -> ObservedResult:
+        self._listens = request.listen > 0
+        return await super().send(request, request.listen or timeout)
+
+    def _has_events(self) -> bool:
+        return self._listens and self._buffer.startswith(b"HTTP/1.1 200")
+
+    def _cut_off(self, why: str) -> ObservedResult:
+        if self._has_events():
+            return parse_events(self._buffer.partition(_END)[2])
+        return super()._cut_off(why)
+
     def _encode(self, request: Request) -> bytes:
         content = "".join(f"{name}: {text}\r\n" for name, text in request.headers.items())
         head = (
@@ -105,7 +125,7 @@ class HttpConnection(Connection):
 
     def _parse(self, buffer: bytes) -> ObservedResult | None:
         end = buffer.find(_END)
-        if end < 0:
+        if end < 0 or self._has_events():
             return None
         first, *lines = buffer[:end].decode("latin-1").split("\r\n")
         fields = {

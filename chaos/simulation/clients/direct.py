@@ -1,13 +1,14 @@
 """Direct protocol: reaches the server's routes, handlers and gateway without HTTP.
 
 A connection carries one request at a time. A frame is a four-byte length followed by MessagePack:
-[method, target, body, idempotency key?] for a request, [status, revision, body] for a response. As
-with HTTP, closing the connection cancels the handler.
+a `_RequestFrame` for a request, [status, revision, body] for a response. As with HTTP, closing the
+connection cancels the handler.
 """
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing, suppress
 from typing import Any, cast
 
 import msgspec
@@ -32,6 +33,8 @@ class _RequestFrame(msgspec.Struct, array_like=True):
     target: str
     body: bytes
     key: str | None = None
+    conditions: dict[str, str] = {}
+    listen: float = 0.0
 
 
 _decode = msgspec.msgpack.Decoder(_RequestFrame).decode
@@ -84,7 +87,9 @@ class DirectServer(asyncio.Protocol):
         app.request_started()
         try:
             response = await _handle(app, incoming)
-            if response.messages is not None:
+            if response.messages is not None and incoming.listen:
+                response = await _collect(response, incoming.listen)
+            elif response.messages is not None:
                 response = await _listen(response)
         finally:
             app.request_finished()
@@ -118,9 +123,20 @@ async def _listen(response: Response) -> Response:
     return Response({"since": since, "seen": seen, "told": events}, MANY_REVISIONS)
 
 
+async def _collect(response: Response, seconds: float) -> Response:
+    """Collect the unchanged messages of a watch for some time into one response."""
+    messages = []
+    with closing(response.messages), suppress(TimeoutError, RaftcoordError):
+        async with asyncio.timeout(seconds):
+            while True:
+                for kind, place, value in await response.messages.next():
+                    messages.append({"event": kind, "id": place, "data": value})
+    return Response({"messages": messages}, MANY_REVISIONS)
+
+
 async def _handle(app: HttpApp, incoming: _RequestFrame) -> Response:
     """Route and handle a request as `HttpApp` does."""
-    headers = CIMultiDict[str]()
+    headers = CIMultiDict(incoming.conditions)
     if incoming.key is not None:
         headers["Idempotency-Key"] = incoming.key
     request = Request(incoming.method, incoming.target, headers, data=incoming.body)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
 import aiohttp
@@ -16,7 +17,7 @@ from aiohttp.client_proto import ResponseHandler
 from chaos.simulation.clients.direct import LISTEN, MANY_REVISIONS
 from chaos.simulation.runtime.network import ADDRESS
 from chaos.workloads.driver.requests import Request
-from chaos.workloads.driver.responses import ObservedResult, parse_response
+from chaos.workloads.driver.responses import ObservedResult, listened, parse_response
 from raftcoord.client.transport.stream import NoResponse, Response, Stream
 
 if TYPE_CHECKING:
@@ -91,6 +92,8 @@ class Streams:
         try:
             if request.path.startswith("/v1/watch"):
                 return await _listen(stream, request)
+            if request.listen:
+                return await _collect(stream, request)
             async with asyncio.timeout(timeout) as limit:
                 limited(limit)
                 answer = await stream.request(request.method, request.path, body, headers)
@@ -111,6 +114,19 @@ class Streams:
                 url = f"http://{ADDRESS}:{self._ports[node]}"
                 stream = self._open[node] = await Stream.open(self._http, url)
             return stream
+
+
+async def _collect(stream: Stream, request: Request) -> ObservedResult:
+    """Collect the unchanged messages of a watch for `request.listen` seconds."""
+    parts: list[Response] = []
+    with suppress(TimeoutError, NoResponse):
+        async with asyncio.timeout(request.listen):
+            answer = await stream.request(
+                request.method, request.path, None, request.conditions, on_partial=parts.append
+            )
+        if not parts:
+            return parse_response(answer.status, str(answer.revision), _to_json(answer.value))
+    return listened([part.value for part in parts])
 
 
 async def _listen(stream: Stream, request: Request) -> ObservedResult:

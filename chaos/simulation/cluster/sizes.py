@@ -36,6 +36,7 @@ class Sizes(Struct, frozen=True):
         retention: milliseconds for which a decided transaction is kept.
         tracked: bytes for all transactions; below level 4, for those with `ask` or callbacks.
         results: bytes for the results of one transaction.
+        key_history: changes of keys that are kept for watches and lists.
     """
 
     segment: int = 1 << 14
@@ -50,6 +51,7 @@ class Sizes(Struct, frozen=True):
     retention: int = bounds.RETENTION
     tracked: int = bounds.MEMORY_LIMITS["transactions"]
     results: int = bounds.STEP_RESULTS_BYTES
+    key_history: int = bounds.KEY_HISTORY
 
     @property
     def crowded(self) -> bool:
@@ -77,6 +79,7 @@ class Sizes(Struct, frozen=True):
             patch.object(
                 bounds, "MEMORY_LIMITS", bounds.MEMORY_LIMITS | {"transactions": self.tracked}
             ),
+            patch.object(bounds, "KEY_HISTORY", self.key_history),
             patch.object(bounds, "MEMORY_LIMIT_MIN", 1),
             patch.object(snapshot_format, "FRAME_BYTES", self.chunk),
         ):
@@ -87,6 +90,7 @@ _CHUNKS = (snapshot_transfer.CHUNK, 512, 2_048)
 _CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
 _SNAPSHOTS = ((16 << 10, 40), (16 << 10, 40), (3 << 10, 6))
 _RETENTIONS = (bounds.RETENTION, bounds.RETENTION, 2_000)
+_KEY_HISTORIES = (bounds.KEY_HISTORY, 100, 24)
 _CROWDED = 0.2
 """Share of seeds with very low request limits."""
 
@@ -110,4 +114,5 @@ def sizes_of(seed: int, given: dict[str, int]) -> Sizes:
     }
     if rng.random() < _CROWDED:
         drawn |= crowded
+    drawn["key_history"] = rng.choice(_KEY_HISTORIES)
     return msgspec.structs.replace(Sizes(), **{**drawn, **given})

@@ -22,6 +22,8 @@ UPGRADE_EVERY = 20
 """In the `mixed` profile, every Nth seed runs a rolling upgrade."""
 SAGAS_EVERY = 10
 """In the `mixed` profile, every Nth seed runs sagas, and as many run with a low budget."""
+KEYS_EVERY = 5
+"""In the `mixed` profile, every Nth seed runs keys."""
 CHOICES = ("mixed", *PROFILES, "both")
 
 
@@ -80,6 +82,8 @@ def profile_of(seed: int, choice: str) -> tuple[str, ...]:
         return ("sagas",)
     if choice == "mixed" and seed % SAGAS_EVERY == 3:
         return ("budget",)
+    if choice == "mixed" and seed % KEYS_EVERY == 2:
+        return ("keys",)
     if choice == "mixed":
         return ("five",) if seed % FIVE_EVERY == 0 else ("three",)
     return (choice,)

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import http.client
+import socket
+import time
 from collections.abc import Mapping
+from contextlib import closing, suppress
 
 from chaos.workloads.driver.requests import Request
-from chaos.workloads.driver.responses import ObservedResult, parse_response
+from chaos.workloads.driver.responses import ObservedResult, parse_events, parse_response
 from cluster.harness.connect import PLAINTEXT, ConnectOptions, is_closed
 
 HOST = "127.0.0.1"
@@ -37,7 +40,11 @@ class Connections:
         try:
             headers = {**request.headers, **self._connect.headers}
             connection.request(request.method, request.path, request.body or None, headers)
+            sock = connection.sock  # the connection forgets it if the response will close it
             response = connection.getresponse()
+            if request.listen and response.status == 200:
+                self._drop(node)
+                return parse_events(_read_for(request.listen, response, sock))
             body = response.read()
         except (OSError, http.client.HTTPException) as error:
             # Once sending has started, the request may have been executed.
@@ -65,3 +72,15 @@ class Connections:
 
     def _drop(self, node: str) -> None:
         self._open.pop(node).close()
+
+
+def _read_for(seconds: float, response: http.client.HTTPResponse, sock: socket.socket) -> bytes:
+    """Read a stream until the time is over or its connection ends."""
+    until, body = time.monotonic() + seconds, bytearray()
+    with closing(response), suppress(OSError):
+        while (left := until - time.monotonic()) > 0:
+            sock.settimeout(left)
+            if not (data := response.read1()):
+                break
+            body += data
+    return bytes(body)

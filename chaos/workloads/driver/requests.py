@@ -28,6 +28,10 @@ Arguments are named as in the API; durations are seconds.
 | transaction.commit, .rollback, .retry, .forget; .ack | id; id, participant |
 | transaction.read; transactions.list | id, wait?; limit, after?, state? |
 | watch.listen | prefix, since? |
+| key.put, key.delete | key, if_version? (0: absent); put: value, session?, ttl?, guards? |
+| key.read; keys.list | key; prefix, limit, after?, version? |
+| keys.commit | operations, conditions?, guards? |
+| keys.watch | prefix, last_event_id?, wait: the seconds for which to collect messages |
 | simple.lock, simple.prepare | key, expire, value |
 | simple.unlock, simple.commit | key, value |
 | simple.rollback | key, prepared? |
@@ -43,7 +47,7 @@ Every write also accepts `idempotency_key`, and every operation `credential`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -62,6 +66,8 @@ class Request:
         body: JSON, or empty.
         key: idempotency key.
         credential: bearer credential.
+        conditions: further headers, such as If-Match.
+        listen: seconds after which the client ends an event stream; 0 for other responses.
     """
 
     method: str
@@ -69,10 +75,13 @@ class Request:
     body: bytes = b""
     key: str | None = None
     credential: str | None = None
+    conditions: dict[str, str] = field(default_factory=dict)
+    listen: float = 0.0
 
     @property
     def headers(self) -> dict[str, str]:
         headers = {"Content-Type": "application/json"} if self.body else {}
+        headers |= self.conditions
         if self.credential is not None:
             headers["Authorization"] = f"Bearer {self.credential}"
         return headers if self.key is None else {**headers, "Idempotency-Key": self.key}
@@ -98,7 +107,7 @@ def _put(path: str, *in_path: str) -> Callable[[Arguments], Request]:
 
 def _with_body(method: str, path: str, in_path: tuple[str, ...]) -> Callable[[Arguments], Request]:
     def make(arguments: Arguments) -> Request:
-        names = [_name(arguments.pop(field)) for field in in_path]
+        names = [_name(arguments.pop(name)) for name in in_path]
         body = {key: value for key, value in arguments.items() if value is not None}
         return Request(method, path.format(*names), _encode(body))
 
@@ -107,7 +116,7 @@ def _with_body(method: str, path: str, in_path: tuple[str, ...]) -> Callable[[Ar
 
 def _without_body(method: str, path: str, *in_path: str) -> Callable[[Arguments], Request]:
     def make(arguments: Arguments) -> Request:
-        names = [_name(arguments.pop(field)) for field in in_path]
+        names = [_name(arguments.pop(name)) for name in in_path]
         query = urlencode({key: value for key, value in arguments.items() if value is not None})
         return Request(method, path.format(*names) + (f"?{query}" if query else ""))
 
@@ -117,6 +126,22 @@ def _without_body(method: str, path: str, *in_path: str) -> Callable[[Arguments]
 def _stale_read(path: str, in_path: str) -> Callable[[Arguments], Request]:
     read = _without_body("GET", path, in_path)
     return lambda arguments: read({**arguments, "consistency": "stale"})
+
+
+def _conditional(make: Callable[[Arguments], Request]) -> Callable[[Arguments], Request]:
+    def with_condition(arguments: Arguments) -> Request:
+        version = arguments.pop("if_version", None)
+        condition = {"If-Match": f'"{version}"'} if version else {"If-None-Match": "*"}
+        return replace(make(arguments), conditions={} if version is None else condition)
+
+    return with_condition
+
+
+def _watch_keys(arguments: Arguments) -> Request:
+    last_id, wait = arguments.pop("last_event_id", None), arguments.pop("wait")
+    conditions = {} if last_id is None else {"Last-Event-ID": last_id}
+    path = f"/v1/keys:watch?{urlencode(arguments)}"
+    return Request("GET", path, conditions=conditions, listen=wait)
 
 
 def _name(value: Any) -> str:
@@ -179,6 +204,12 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "transaction.read": _without_body("GET", "/v1/transactions/{}", "id"),
     "transactions.list": _without_body("GET", "/v1/transactions"),
     "watch.listen": _without_body("GET", "/v1/watch"),
+    "key.put": _conditional(_put("/v1/keys/{}", "key")),
+    "key.delete": _conditional(_without_body("DELETE", "/v1/keys/{}", "key")),
+    "key.read": _without_body("GET", "/v1/keys/{}", "key"),
+    "keys.list": _without_body("GET", "/v1/keys"),
+    "keys.commit": _post("/v1/keys:commit"),
+    "keys.watch": _watch_keys,
     "keyed.open": _post("/v1/sessions"),
     "keyed.begin": _post("/v1/transactions"),
     "keyed.acquire": _post("/v1/locks/{}/acquire", "name"),

@@ -41,3 +41,21 @@ def parse_response(status: int, revision: str | None, body: bytes) -> ObservedRe
     known = slug in ERRORS and slug not in NO_OUTCOME
     # Only a known error slug guarantees that the request was not executed.
     return ObservedResult("refused" if known else "unknown", status, slug, number, answer)
+
+
+def listened(messages: list[dict[str, Any]]) -> ObservedResult:
+    """Return the result of a watch, given the `event`, `id` and `data` of each message."""
+    if not messages:
+        return ObservedResult("unknown", why="the watch ended before its first message")
+    return ObservedResult("ok", 200, answer={"messages": messages})
+
+
+def parse_events(body: bytes) -> ObservedResult:
+    """Return the result of a watch from its server-sent events; the last may be incomplete."""
+    messages = []
+    for block in body.split(b"\n\n")[:-1]:
+        fields = dict(line.split(": ", 1) for line in block.decode().split("\n"))
+        if "id" in fields:  # the error that ends a stream has none
+            data = _decode(fields.get("data", "null"))
+            messages.append({"event": fields.get("event", ""), "id": fields["id"], "data": data})
+    return listened(messages)

@@ -12,13 +12,13 @@ from typing import Any
 from chaos.checkers.common.clocks import Clocks, clocks_of
 from chaos.checkers.resources.transactions.model import begin_of, requests_by_transaction
 from chaos.checkers.violation import Violation, evidence
-from chaos.history import FOREVER, History, Operation
+from chaos.history import History, Operation
 
 Key = tuple[str, int]
 """Lock name and token."""
 
 
-class _GuardTargets:
+class GuardTargets:
     """Index of the grants and sessions that guards can refer to.
 
     Attributes:
@@ -55,6 +55,14 @@ class _GuardTargets:
                 grant = self.granted[key]
                 first = grant if first is None or grant.end < first.end else first
 
+    def held_until(self, what: Any, clocks: Clocks) -> int:
+        """Return the earliest end of a grant with its own lease; 0 for anything else."""
+        grant = self.granted.get(what)
+        if grant is None or grant.arguments.get("session") is not None:
+            return 0
+        until = clocks.earliest_expiry(grant.begin, float(grant.arguments["ttl"]))
+        return min([until, *(item.begin for item in self.releases.get(what, ()))])
+
     def _is_over(self, what: Any, proof: Operation) -> None:
         known = self.over.get(what)
         if known is None or proof.end < known.end:
@@ -62,7 +70,7 @@ class _GuardTargets:
 
 
 def check(history: History) -> Iterator[Violation]:
-    targets, clocks = _GuardTargets(history), clocks_of(history)
+    targets, clocks = GuardTargets(history), clocks_of(history)
     for requests in requests_by_transaction(history).values():
         begin = begin_of(requests)
         decided = [item for item in requests if item.answer.get("decision")]
@@ -76,10 +84,10 @@ def check(history: History) -> Iterator[Violation]:
 
 
 def _check_commit(
-    begin: Operation, first: Operation, earliest: int, targets: _GuardTargets
+    begin: Operation, first: Operation, earliest: int, targets: GuardTargets
 ) -> Iterator[Violation]:
     for guard in begin.arguments["guards"]:
-        proof = targets.over.get(_guarded(guard))
+        proof = targets.over.get(guarded(guard))
         if proof is not None and proof.end < earliest:
             text = f"transaction {begin.answer['id']} committed, though its guard {guard} was gone"
             yield Violation("commit past a guard", text, evidence(begin, proof, first))
@@ -99,22 +107,18 @@ def _earliest_commit(begin: Operation, requests: list[Operation]) -> int:
 
 
 def _check_abort(
-    begin: Operation, first: Operation, targets: _GuardTargets, clocks: Clocks
+    begin: Operation, first: Operation, targets: GuardTargets, clocks: Clocks
 ) -> Iterator[Violation]:
     """Check an abort, if the failed guard is on a lock with its own lease."""
     guard = first.answer.get("guard") or {}
-    key = _guarded(guard)
-    grant = targets.granted.get(key)
-    if grant is None or grant.arguments.get("session") is not None:
-        return
-    until = clocks.earliest_expiry(grant.begin, float(grant.arguments["ttl"]))
-    releases = min((item.begin for item in targets.releases.get(key, ())), default=FOREVER)
-    if first.end < min(until, releases):
+    key = guarded(guard)
+    if first.end < targets.held_until(key, clocks):
         text = f"transaction {begin.answer['id']} was aborted by its guard {guard}, which held"
-        yield Violation("abort past a guard", text, evidence(begin, grant, first))
+        yield Violation("abort past a guard", text, evidence(begin, targets.granted[key], first))
 
 
-def _guarded(guard: dict[str, Any]) -> Any:
+def guarded(guard: dict[str, Any]) -> Any:
+    """Return the `Key` of the grant that a guard names, or its session."""
     if "lock" in guard:
         return str(guard["lock"]), int(guard["token"])
     return guard.get("session")

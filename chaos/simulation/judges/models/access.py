@@ -7,6 +7,7 @@ because the server checks again when it responds and a right may have been resto
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from chaos.history import Invoke, Result
@@ -16,18 +17,24 @@ from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcquireLock,
     AcquireLocks,
+    AddToKey,
     AdvanceClock,
     AnyCommand,
     CancelAcquire,
     CancelWait,
+    Choice,
+    CommitKeys,
+    DeleteKeys,
     FoundCluster,
     KeepAlive,
     NoteCallbacks,
+    PutKey,
     Queued,
     RaiseLevel,
     RefreshLock,
     ReleaseLock,
     ReleaseLocks,
+    Span,
 )
 from raftcoord.commands.access import (
     OPERATOR,
@@ -59,14 +66,14 @@ class _Tables(NamedTuple):
 
     def allows(self, identity: str, verb: str, name: str) -> bool:
         """Return whether the identity may do this to a lock; an empty name means everything."""
-        kind = "locks" if name else "*"
-        return any(
-            rule.kind in (kind, "*")
-            and _RANK[rule.verb] >= _RANK[verb]
-            and name[: len(rule.prefix)] == rule.prefix
-            for role in self.identities.get(identity, ())
-            for rule in self.roles.get(role, ())
-        )
+        return name.startswith(tuple(self.prefixes(identity, verb, "locks" if name else "*")))
+
+    def prefixes(self, identity: str, verb: str, kind: str) -> Iterator[str]:
+        """Yield the prefixes of the names of one kind to which the identity may do this."""
+        for role in self.identities.get(identity, ()):
+            for rule in self.roles.get(role, ()):
+                if rule.kind in (kind, "*") and _RANK[rule.verb] >= _RANK[verb]:
+                    yield rule.prefix
 
     def changed(self, revision: int, command: AnyCommand) -> _Tables | None:
         """Return the tables after this command, or None if it does not change them."""
@@ -166,9 +173,22 @@ def _check_command(tables: _Tables, identity: str, credential: str, command: Any
     text = f"{identity or 'anonymous'} runs {type(command).__name__}"
     if tables.credentials.get(credential) != identity:
         raise Violation(ACCESS, f"{text} with an invalid credential")
+    for verb, span in _spans(command) if isinstance(command, CommitKeys) else ():
+        allowed = (Span.of_prefix(one.encode()) for one in tables.prefixes(identity, verb, "keys"))
+        if not any(one.start <= span.start and span.end <= one.end for one in allowed):
+            raise Violation(ACCESS, f"{text} without permission to {verb} {span}")
     for name in _names(command):
         if not tables.allows(identity, "write", name):
             raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
+
+
+def _spans(command: CommitKeys) -> Iterator[tuple[str, Span]]:
+    """Yield the keys that any branch of a commit reads or writes, with that verb."""
+    for part in command.parts():
+        if isinstance(part, PutKey | AddToKey):
+            yield "write", Span.of_key(part.key)
+        elif not isinstance(part, Choice):
+            yield "write" if isinstance(part, DeleteKeys) else "read", part.span
 
 
 def _names(command: AnyCommand) -> tuple[str, ...]:
@@ -179,4 +199,4 @@ def _names(command: AnyCommand) -> tuple[str, ...]:
         return command.names
     if isinstance(command, ReleaseLocks):
         return tuple(command.tokens)
-    return ("",)
+    return () if isinstance(command, CommitKeys) else ("",)

@@ -16,13 +16,17 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     BUDGETED,
+    AddToKey,
     BudgetSet,
     ClaimSlot,
     ClusterFounded,
+    CommitKeys,
     DeleteRing,
     ForgetTransaction,
+    KeysCommitted,
     LeaveRing,
     NoteCallbacks,
+    PutKey,
     RetryCallbacks,
     SetBudget,
     bounds,
@@ -76,15 +80,15 @@ class BudgetModel(Model):
                 self._limits[name] = bounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
             self._shrinks = self._shrinks if command.shrink is None else command.shrink
         elif isinstance(reply, LimitReached) and reply.fields.get("reason") in ("memory", "share"):
-            if type(command) in ESSENTIAL:
+            if type(command) in ESSENTIAL or _only_deletes_keys(entry):
                 raise Violation(BUDGET, f"{command} is rejected for space")
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature = reply.fields["field"]
             if entry.last and not self._shrinks and self._room(entry, feature) > LARGEST_COMMAND:
                 raise Violation(BUDGET, f"new {feature} are rejected despite free space")
         elif command is not None and entry.last and entry.machine.level >= BUDGETED:
-            for event in entry.events:
-                feature = CREATIONS.get(event.kind)
+            grown = [CREATIONS.get(event.kind) for event in entry.events]
+            for feature in ["keys"] if _creates_key(entry) else grown:
                 if feature and (room := self._room(entry, feature)) < 0:
                     raise Violation(BUDGET, f"new {feature} exceed a limit by {-room:.0f} bytes")
 
@@ -102,7 +106,7 @@ class BudgetModel(Model):
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
         usable = budget if feature in RESERVED_FOR else budget * UNRESERVED_PERCENT / 100
         held = usage.used  # an upper bound for the owners that the model does not know
-        if feature in CREATIONS.values():
+        if feature in (*CREATIONS.values(), "keys"):
             owner = command.name if isinstance(command, ClaimSlot) else entry.envelope.identity
             held = usage.owners.get(owner, 0)
         return min(usable - entry.machine.budget.used, own - usage.used) - held / SHARE
@@ -119,3 +123,21 @@ class BudgetModel(Model):
         for counted, recounted in zip(machine.budget.usage(), copy.budget.usage(), strict=True):
             if counted != recounted:
                 raise Violation(BUDGET, f"the leader counts {counted}, but has {recounted}")
+
+
+def _written_keys(command: CommitKeys) -> list[bytes]:
+    return [part.key for part in command.parts() if isinstance(part, PutKey | AddToKey)]
+
+
+def _only_deletes_keys(entry: Entry) -> bool:
+    """Return whether the command is a commit that writes no key, not even an idempotency key."""
+    command = entry.command
+    return isinstance(command, CommitKeys) and not (_written_keys(command) or entry.envelope.key)
+
+
+def _creates_key(entry: Entry) -> bool:
+    command, reply = entry.command, entry.reply
+    if not (isinstance(command, CommitKeys) and isinstance(reply, KeysCommitted)):
+        return False
+    rows = map(entry.machine.key_store.get, _written_keys(command))
+    return any(reply.counts) and any(row and row.created == reply.version for row in rows)

@@ -14,6 +14,7 @@ from chaos.simulation.judges.models.budget import BudgetModel
 from chaos.simulation.judges.models.deadlines import PRIORITY_COMMANDS, PRIORITY_LAG, DeadlineModel
 from chaos.simulation.judges.models.dedup import DedupModel
 from chaos.simulation.judges.models.idempotency import IdempotencyModel
+from chaos.simulation.judges.models.keys import KeyModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.rings import RingModel
@@ -67,6 +68,7 @@ class Models:
         sagas = self.sagas = self._add(SagaModel(self.budget))
         self.transactions = self._add(TransactionModel(deadlines, sessions, locks, rings, sagas))
         self._add(SlotModel())
+        self._add(KeyModel(deadlines, sessions, self.transactions))
         self.all += (deadlines, self.budget)  # they check the result of all the others
 
     def _add(self, model: M) -> M:

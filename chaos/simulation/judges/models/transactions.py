@@ -198,7 +198,7 @@ class TransactionModel(Model):
         if not self._is_open(known):
             return "it timed out, or its session ended"
         for guard in known.begin.guards:
-            if self._holds(entry, guard) is False:
+            if self.holds(entry, guard) is False:
                 return f"the guard on {guard.words()} did not hold"
         command, is_auto = entry.command, known.begin.decide == "auto"
         is_requested = False
@@ -222,7 +222,7 @@ class TransactionModel(Model):
         if reason == "guard":
             if any(vote != "commit" for vote in known.votes.values()):
                 return "not all participants have voted commit"
-            all_hold = all(self._holds(entry, guard) for guard in begin.guards)
+            all_hold = all(self.holds(entry, guard) for guard in begin.guards)
             return "all guards held" if all_hold else None
         if reason == "vote":
             return None if "abort" in known.votes.values() else "no participant voted abort"
@@ -243,7 +243,7 @@ class TransactionModel(Model):
             return "no command requested it"
         return "there is no such cause"
 
-    def _holds(self, entry: Entry, guard: Guard) -> bool | None:
+    def holds(self, entry: Entry, guard: Guard) -> bool | None:
         """Return whether a guard holds after the entry's events, or None if that is unknown."""
         if guard.lock is not None and guard.token is not None:
             return self._locks.valid(guard.lock, guard.token) is not None

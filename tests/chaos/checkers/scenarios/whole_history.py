@@ -47,6 +47,7 @@ def failures(count: int, slug: str) -> list[Operation]:
 WRITE = acquire(0, 1, "a", 1, revision=5)
 
 VALID = {
+    "the feature level never allows a kind": [WRITE, *failures(500, "upgrade-unfinished")],
     "an availability error has an old revision": [
         WRITE,
         acquire(2, 3, "b", slug="no-leader", status=503, revision=1),
