@@ -9,7 +9,7 @@ Replies contain no values. A node that has to return some reads them from the hi
 Source: etcd's transactions (etcdserverpb.TxnRequest).
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import ClassVar, Final, Literal
 
 from msgspec import Struct
@@ -163,25 +163,23 @@ class CommitKeys(Command, frozen=True, tag="key.commit"):
         """Places in a batch. A span can have thousands of keys, so it takes a whole batch."""
         places = 0
         for part in self.parts():
-            is_wide = isinstance(part, DeleteKeys | Comparison) and not part.span.is_one_key
-            places += bounds.BATCH if is_wide else 1
+            is_wide = isinstance(part, (DeleteKeys, Comparison)) and not part.span.is_one_key
+            places += bounds.BATCH if is_wide else type(part) is not Choice
         return places
 
-    def parts(self) -> Iterator[KeyOperation | Comparison]:
-        """Yield the operations and conditions of all branches, in no particular order."""
-        left: list[KeyOperation | Comparison] = list(self.operations)
-        while left:
-            part = left.pop()
+    def parts(self) -> list[KeyOperation | Comparison]:
+        """Return the operations and conditions of all branches, the outer ones first."""
+        found: list[KeyOperation | Comparison] = list(self.operations)
+        for part in found:
             if type(part) is Choice:
-                left += (*part.conditions, *part.then, *part.otherwise)
-            else:
-                yield part
+                found += (*part.conditions, *part.then, *part.otherwise)
+        return found
 
     def needs(self) -> Iterable[Need]:
         needs: list[Need] = []
         for guard in self.guards:  # the lock may be that of an election
             needs += guard.needs() if guard.lock is None else [lock_need("read", guard.lock)]
-        for part in reversed(list(self.parts())):
+        for part in self.parts():
             if isinstance(part, PutKey | AddToKey):
                 needs.append(key_need("write", part.key))
             elif not isinstance(part, Choice):

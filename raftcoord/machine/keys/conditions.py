@@ -28,13 +28,15 @@ class Plan:
     Attributes:
         actions: the operations to run, in order.
         failed: see `KeysCommitted`.
+        version: the version that the changes get.
         keys_left: further keys that the commit may compare or change.
         bytes_left: the same for the size of their present entries.
     """
 
-    __slots__ = ("actions", "bytes_left", "failed", "keys_left")
+    __slots__ = ("actions", "bytes_left", "failed", "keys_left", "version")
 
-    def __init__(self, operations: Iterable[KeyOperation], rows: Rows) -> None:
+    def __init__(self, operations: Iterable[KeyOperation], rows: Rows, version: int = 0) -> None:
+        self.version = version
         self.actions: list[Action] = []
         self.failed: list[int] = []
         self.keys_left = bounds.COMMIT_KEYS

@@ -108,15 +108,14 @@ class History:
 
     def add(self, change: KeyChange) -> None:
         """Record a change. Its version is one above that of the store, until `seal`."""
-        store = self._store
+        store, counters = self._store, self._counters
         number = store.next(_LAST)
         store.put(self.table, number, change)
-        self._add_bytes(len(self._packed(number)))
+        store.set(counters, _BYTES, counters.get(_BYTES, 0) + len(self._packed[number]))
 
-    def seal(self) -> Steps[None]:
+    def seal(self, version: int) -> Steps[None]:
         """Raise the version after a commit, and drop the oldest changes beyond the limits."""
-        store, counters, version = self._store, self._counters, self.version + 1
-        store.set(counters, VERSION, version)
+        self._store.set(self._counters, VERSION, version)
         while self._is_too_long() and self._drop_some(version):
             yield
 
@@ -134,21 +133,17 @@ class History:
             if change.version == latest or freed >= BYTES_AT_ONCE:
                 break
             dropped, oldest = dropped + 1, change.version
-            freed += len(self._packed(dropped))
+            freed += len(self._packed[dropped])
             store.delete(self.table, dropped)
         if freed:
             store.set(counters, _DROPPED, dropped)
             store.set(counters, _OLDEST, oldest)
-            self._add_bytes(-freed)
+            store.set(counters, _BYTES, counters[_BYTES] - freed)
         return dropped > before
 
-    def _packed(self, number: int) -> bytes:
-        rows: dict[int, Any] = self.table.rows
-        packed: bytes = rows[number]
-        return packed
-
-    def _add_bytes(self, size: int) -> None:
-        self._store.set(self._counters, _BYTES, self._counters.get(_BYTES, 0) + size)
+    @property
+    def _packed(self) -> dict[int, Any]:
+        return self.table.rows
 
     def fork(self, leap: int) -> None:
         """Start an empty history for a restored cluster, and raise the version by `leap`."""

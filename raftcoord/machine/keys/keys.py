@@ -119,7 +119,8 @@ class KeyStore(Resource):
         if command.guards:
             yield from self._guards.prepare(command.guards)
             self._guards.require(command.guards)
-        plan, savepoint = Plan(command.operations, self.rows), self._store.savepoint()
+        version, savepoint = self.history.version, self._store.savepoint()
+        plan = Plan(command.operations, self.rows, version + 1)
         counts: list[int] = []
         sums: list[int] = []
         more = False
@@ -143,8 +144,9 @@ class KeyStore(Resource):
             self._store.rollback(savepoint)
             raise
         if any(counts):
-            yield from self.history.seal()
-        return KeysCommitted(self.version, tuple(counts), tuple(plan.failed), tuple(sums), more)
+            version += 1
+            yield from self.history.seal(version)
+        return KeysCommitted(version, tuple(counts), tuple(plan.failed), tuple(sums), more)
 
     def _put(self, put: PutKey, identity: str, plan: Plan) -> None:
         key, store = put.key, self._store
@@ -160,11 +162,12 @@ class KeyStore(Resource):
             if session != old.session:
                 self._sessions.check_capacity(session)
         value, is_json = (old.value, old.is_json) if put.value is None else (put.value, put.is_json)
-        version = self.version + 1
+        version = plan.version
         created, writes = old.created or version, old.writes + 1
         new = Entry(value, is_json, version, created, writes, session, expires, identity)
-        self._write(key, new, old)
-        if old is not ABSENT and _size_class(new) > _size_class(old):
+        self._write(key, new, old, version)
+        may_grow = len(value) > len(old.value) or session or expires
+        if may_grow and old is not ABSENT and _size_class(new) > _size_class(old):
             # The store ignores minor growth, by which many small keys could multiply their size.
             store.grown[self.table.cost.account] = identity
 
@@ -191,10 +194,10 @@ class KeyStore(Resource):
         for number, key in enumerate(keys):
             if number:
                 yield
-            self._write(key, None, self.table[key])
+            self._write(key, None, self.table[key], plan.version)
         return len(keys), len(keys) < len(found)
 
-    def _write(self, key: bytes, new: Entry | None, old: Entry) -> None:
+    def _write(self, key: bytes, new: Entry | None, old: Entry, version: int) -> None:
         """Replace or delete an entry, with its holding and its deadline, and record the change."""
         store, sessions = self._store, self._sessions
         rows: dict[bytes, Any] = self.table.rows
@@ -205,7 +208,7 @@ class KeyStore(Resource):
         else:
             store.put(self.table, key, new)
             after = Raw(rows[key])
-        self.history.add(KeyChange(self.version + 1, key, after, before))
+        self.history.add(KeyChange(version, key, after, before))
         if new.session != old.session:
             sessions.remove_holding(old.session, (HOLDING, key))
             if new.session:
@@ -236,10 +239,11 @@ class KeyStore(Resource):
 
     def session_ended(self, holdings: list[tuple[Any, ...]]) -> Steps[None]:
         """Delete the keys of a session, in one version."""
+        version = self.version + 1
         for (key,) in holdings:
-            self._write(key, None, self.table[key])
+            self._write(key, None, self.table[key], version)
             yield
-        yield from self.history.seal()
+        yield from self.history.seal(version)
 
     # Snapshots.
 

@@ -37,6 +37,15 @@ class Cost(Struct, frozen=True):
     payload: Callable[[Any], Any] | None = None
     extra: Callable[[Any], int] | None = None
 
+    def is_same(self, key: Any, one: Any, other: Any) -> bool:
+        """Return whether two records of equal length have the same charge and owner."""
+        payload, extra, owner = self.payload, self.extra, self.owner
+        return (
+            (payload is None or payload(one) is payload(other))
+            and (extra is None or extra(one) == extra(other))
+            and (owner is None or owner(key, one) == owner(key, other))
+        )
+
 
 class Account:
     """Bytes that the tables of one feature use.

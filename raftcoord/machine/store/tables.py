@@ -270,7 +270,10 @@ class Store:
         if is_new:
             owner = self._charge(table, key, record, size, 1)
         else:
-            former, freed = table.unpack(old), table.size(key, old)
+            former = table.unpack(old)
+            freed = size - len(row) + len(old) if table.packed else table.size(key, old)
+            if size == freed and cost.is_same(key, former, record):
+                return
             # Counting the objects of a payload can take 400 µs, and most changes keep it.
             differs = cost.payload is not None and cost.payload(former) is not cost.payload(record)
             self._charge(table, key, former, freed, -1, differs)

@@ -70,8 +70,8 @@ class Body(Generic[_T]):
             allowed = allowed or fields.Allowed(default)
             self.allowed[field.name] = allowed.text
             if allowed.check is not None:
-                # A default such as None or 0 needs neither a check nor a conversion.
-                unchecked = field.default if field.default in (None, 0) else msgspec.NODEFAULT
+                # An empty default needs neither a check nor a conversion.
+                unchecked = field.default if field.default in (None, 0, ()) else msgspec.NODEFAULT
                 self._checks.append((field.name, unchecked, allowed.check))
             if kind in _FREE_FORM:
                 self._free_form[field.name] = _FREE_FORM[kind], allowed.size

@@ -22,7 +22,7 @@ def media_type(header: str | None) -> str:
 
 def is_msgpack(header: str | None) -> bool:
     """Return whether a Content-Type is MessagePack."""
-    return media_type(header) in _MSGPACK
+    return header != JSON and media_type(header) in _MSGPACK
 
 
 def wants_msgpack(headers: Headers) -> bool:

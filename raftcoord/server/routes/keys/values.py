@@ -112,17 +112,19 @@ class ValueParser:
         if len(sent) > _MAX_ITEMS and is_far_too_large(sent, _MAX_ITEMS, msgpack=self._is_msgpack):
             _check_size("value", sent, VALUE_ALLOWED)
         try:
+            if len(sent) <= PACED_BODY:
+                return self._to_json(sent), True
             with paused():
                 return self._to_json(sent), True
         except (TypeError, ValueError, AttributeError, RecursionError):
             raise _bad_value(_NOT_JSON) from None
 
     def _to_json(self, sent: bytes) -> bytes:
-        stored = to_json(_from_msgpack(sent) if self._is_msgpack else _from_json(sent))
+        value = _from_msgpack(sent) if self._is_msgpack else _from_json(sent)
+        stored = to_json(value)
         _check_size("value", stored, VALUE_ALLOWED)
-        value = self._decode(stored)
         # MessagePack also has bytes, NaN and keys that are not text, which the encoder converts.
-        if self._is_msgpack and value != _from_msgpack(sent):
+        if type(value) is not str and self._decode(stored) != value:
             raise _bad_value(_NOT_JSON)
         return stored
 

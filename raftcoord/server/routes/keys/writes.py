@@ -24,7 +24,7 @@ from raftcoord.server.context import AppContext, to_response
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
-from raftcoord.server.handling.conditions import HEADERS, Condition
+from raftcoord.server.handling.conditions import Condition
 from raftcoord.server.handling.fields import Allowed, Milliseconds
 from raftcoord.server.handling.media import is_msgpack
 from raftcoord.server.handling.request import PACED_BODY, Request
@@ -174,7 +174,7 @@ def _comparison(given: _Condition) -> Comparison:
 
 def _preconditions(request: Request, key: bytes) -> tuple[Comparison, ...]:
     """Return the conditions in If-Match and If-None-Match. A missing key has the version 0."""
-    if not any(map(request.headers.__contains__, HEADERS)):
+    if "If-Match" not in request.headers and "If-None-Match" not in request.headers:
         return ()
     condition, on_version = Condition.of(request.headers), partial(Comparison, Span.of_key(key))
     found = []
