@@ -31,7 +31,7 @@ def test_the_tests_of_tooz_pass(openstack: Packages, nodes: EtcdNodes) -> None:
         TOOZ_TEST_URL=f"etcd3+http://{nodes.addresses['n1']}",
     )
     print(output)
-    assert "80 passed" in output  # they skip what the driver lacks
+    assert "80 passed" in output  # tests of features that the driver lacks are skipped
 
 
 def test_the_examples_of_the_manual_run(openstack: Packages, nodes: EtcdNodes) -> None:
