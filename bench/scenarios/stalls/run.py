@@ -25,6 +25,7 @@ CONCURRENCY = 64
 ATTEMPTS = 120
 JSON, MSGPACK = "application/json", "application/msgpack"
 SUCCESS, REJECTION, EITHER = range(200, 300), range(400, 500), range(200, 500)
+RESYNC = b"event: resync"
 _PARAMETER = re.compile(r"\{\w+\}")
 
 
@@ -169,13 +170,17 @@ class Run:
 
     @asynccontextmanager
     async def watching(self, calls: Iterable[Call], until: bytes) -> AsyncIterator[None]:
-        """Keep watches open during the block, and then until each has received some bytes."""
+        """Keep watches open during the block, and then until each has received some bytes.
+
+        A native watch may get `resync` instead, if a later write has replaced a very large version.
+        """
 
         async def read(reply: aiohttp.ClientResponse) -> None:
             async with reply:
                 tail = b""
                 async for chunk in reply.content.iter_any():
-                    if until in (tail := tail[-len(until) :] + chunk):
+                    tail = tail[-len(until) - len(RESYNC) :] + chunk
+                    if until in tail or RESYNC in tail:
                         return
             raise BenchError(f"the watch {reply.url.path} ended early: {tail[-300:]!r}")
 
