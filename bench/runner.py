@@ -188,19 +188,19 @@ class _Scheduler:
                 self._add(scenario, case, name, take)
 
     def _add(self, scenario: Scenario, case: Case, system: str, take: Callable[[], Sample]) -> None:
-        ours, (busy, ticks) = self._own_seconds(), processor_times()
+        ours, (busy, ticks) = self._own_seconds(scenario), processor_times()
         sample = take()
         now_busy, now_ticks = processor_times()
-        foreign = now_busy - busy - (self._own_seconds() - ours) * os.sysconf("SC_CLK_TCK")
+        foreign = now_busy - busy - (self._own_seconds(scenario) - ours) * os.sysconf("SC_CLK_TCK")
         others = max(0.0, foreign / (now_ticks - ticks)) if now_ticks > ticks else 0.0
         figure = Figure(
             scenario.name, case.label, system, scenario.unit, scenario.more_is_better, []
         )
         self._results.add(figure, structs.replace(sample, others=others))
 
-    def _own_seconds(self) -> float:
+    def _own_seconds(self, scenario: Scenario) -> float:
         """Return the processor seconds of the nodes, the generators and the runner."""
         mine = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
         return sum(usage.ru_utime + usage.ru_stime for usage in mine) + sum(
-            system.cpu_seconds() for system in self._systems.values()
+            system.cpu_seconds() for system in (*self._systems.values(), *scenario.own_systems())
         )

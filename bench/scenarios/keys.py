@@ -103,6 +103,9 @@ class ManyKeys(Scenario):
         sample = operation.measure(plan, cluster, number)
         return msgspec.structs.replace(sample, value=sample.cpu or 0.0, cpu=None)
 
+    def own_systems(self) -> list[System]:
+        return list(self._clusters.values())
+
     def close(self) -> None:
         while self._clusters:
             self._clusters.popitem()[1].stop()

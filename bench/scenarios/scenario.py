@@ -75,6 +75,10 @@ class Scenario(ABC):
     repeats = True
     fills = False
 
+    def own_systems(self) -> list[System]:
+        """Return the running clusters that the scenario has started for itself."""
+        return []
+
     @abstractmethod
     def cases(self, plan: Plan) -> Iterator[Case]:
         """Yield the cases in table order."""

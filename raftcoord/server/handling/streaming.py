@@ -122,11 +122,17 @@ class ChunkStream(SerializedResponse):
 
 def _pieces(messages: list[Message]) -> list[bytes | memoryview]:
     """Serialize messages. A large encoded value is not copied: a ring can have 25 MB."""
-    value = messages[0].value if len(messages) == 1 else None
-    if isinstance(value, Encoded) and len(value.json) > CHUNK:
-        fields = _serialize(messages[0]._replace(value=None)).removesuffix(b"\n")
-        return [fields + b"data: ", memoryview(value.json), b"\n\n"]
-    return [b"".join(map(_serialize, messages))]
+    pieces: list[bytes | memoryview] = []
+    small: list[bytes] = []
+    for message in messages:
+        value = message.value
+        if isinstance(value, Encoded) and len(value.json) > CHUNK:
+            fields = _serialize(message._replace(value=None)).removesuffix(b"\n")
+            pieces += b"".join((*small, fields, b"data: ")), memoryview(value.json)
+            small = [b"\n\n"]
+        else:
+            small.append(_serialize(message))
+    return [*pieces, b"".join(small)]
 
 
 async def _write(request: BaseRequest, pieces: list[bytes | memoryview]) -> None:

@@ -120,11 +120,11 @@ class ValueParser:
             raise _bad_value(_NOT_JSON) from None
 
     def _to_json(self, sent: bytes) -> bytes:
-        value = _from_msgpack(sent) if self._is_msgpack else _from_json(sent)
+        value = _from_msgpack(sent) if self._is_msgpack else self._decode(sent)
         stored = to_json(value)
         _check_size("value", stored, VALUE_ALLOWED)
         # MessagePack also has bytes, NaN and keys that are not text, which the encoder converts.
-        if type(value) is not str and self._decode(stored) != value:
+        if self._is_msgpack and type(value) is not str and self._decode(stored) != value:
             raise _bad_value(_NOT_JSON)
         return stored
 

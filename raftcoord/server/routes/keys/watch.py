@@ -81,13 +81,18 @@ class _Messages:
         """Return one message per version. A version can have 4,096 changes, or 16 MiB."""
         messages, step = [], StepSize()
         for version, group in groupby(found, attrgetter("version")):
-            changes = []
+            changes, is_large = [], False
             for change in group:
-                if step.is_full_before(len(change.new)):
+                if step.is_full_before(len(change.key) + len(change.new)):
+                    is_large = True
                     yield
                 if (shown := self._show(change)) is not None:
                     changes.append(Encoded(shown))
-            value = {"version": version, "changes": changes} if changes else None
+            value: Any = {"version": version, "changes": changes} if changes else None
+            if is_large and changes:
+                yield
+                value = Encoded(value)  # which is sent without further copies
+                yield
             messages.append(Message("", f"{self._origin}:{version}", value))
         return messages
 
