@@ -48,6 +48,7 @@ class Logs(Judge):
         self._applied_log = applied_log
         self._logs: dict[str, _Log] = {}
         self._leads: dict[str, int] = {}
+        self._applied_at_election: dict[int, int] = {}  # term → length of the applied log
         self._known: dict[EntryId, tuple[int, int]] = {}
 
     def opened(
@@ -135,12 +136,15 @@ class Logs(Judge):
         if self._leads.get(member) == term:
             return
         self._leads[member] = term
+        applied = self._applied_log.terms
+        self._applied_at_election.setdefault(term, len(applied))
         log = self._logs.get(member)
         if log is None:
             return
-        applied = self._applied_log.terms
-        # Check earlier terms only: delayed votes can elect a leader when a newer one exists.
-        for index in range(max(log.first, 0), bisect_left(applied, term)):
+        # Delayed votes can elect a leader when a newer one exists. It need not have the entries
+        # that the newer one has committed, even if they are of an earlier term (Raft §5.4.3).
+        end = min(count for later, count in self._applied_at_election.items() if later >= term)
+        for index in range(max(log.first, 0), min(end, bisect_left(applied, term))):
             if log.term_at(index) != applied[index]:
                 text = f"{member} leads term {term} without entry {index} of term {applied[index]},"
                 raise Violation(SAFETY, f"{text} which was applied (leader completeness)")
