@@ -1,7 +1,7 @@
 """Hypothesis strategies for values of a given type and for corrupted bytes."""
 
 import zlib
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from hypothesis import strategies as st
@@ -40,7 +40,9 @@ def like(shape: Any) -> st.SearchStrategy[Any]:
     return _like(types.type_info(shape))
 
 
-def _like(kind: types.Type) -> st.SearchStrategy[Any]:
+def _like(kind: types.Type, outer: tuple[type, ...] = ()) -> st.SearchStrategy[Any]:
+    """Return the strategy for a type within the structs `outer`. A struct nests in itself once."""
+    inner = partial(_like, outer=outer)
     match kind:
         case types.NoneType():
             return st.none()
@@ -57,17 +59,17 @@ def _like(kind: types.Type) -> st.SearchStrategy[Any]:
         case types.LiteralType():
             return st.sampled_from(kind.values)
         case types.ListType() | types.VarTupleType():
-            return st.lists(_like(kind.item_type), max_size=4)
+            return st.lists(inner(kind.item_type), max_size=4)
         case types.TupleType():
-            return st.tuples(*map(_like, kind.item_types)).map(list)
+            return st.tuples(*map(inner, kind.item_types)).map(list)
         case types.DictType():
-            return st.dictionaries(_like(kind.key_type), _like(kind.value_type), max_size=3)
+            return st.dictionaries(inner(kind.key_type), inner(kind.value_type), max_size=3)
         case types.UnionType():
-            return st.one_of([_like(one) for one in kind.types])
+            return st.one_of([inner(one) for one in kind.types])
         case types.StructType():
-            return _struct(kind)
+            return _struct(kind, outer) if outer.count(kind.cls) < 2 else st.nothing()
         case types.Metadata():
-            return _like(kind.type)
+            return inner(kind.type)
         case types.CustomType() if kind.cls is Raw:
             return ANYTHING
         case types.CustomType() if kind.cls is UnsetType:
@@ -77,8 +79,8 @@ def _like(kind: types.Type) -> st.SearchStrategy[Any]:
     raise AssertionError(f"no values are known for {kind}")
 
 
-def _struct(kind: types.StructType) -> st.SearchStrategy[Any]:
-    fields = {field.encode_name: _like(field.type) for field in kind.fields}
+def _struct(kind: types.StructType, outer: tuple[type, ...]) -> st.SearchStrategy[Any]:
+    fields = {field.encode_name: _like(field.type, (*outer, kind.cls)) for field in kind.fields}
     if kind.array_like:
         tag = [] if kind.tag is None else [kind.tag]
         return st.tuples(*fields.values()).map(lambda found: [*tag, *found])

@@ -10,8 +10,8 @@ import psycopg
 
 from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
+from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration
-from raftcoord.client.transactions import Guard
 from raftcoord.contrib.postgres import orms
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready

@@ -70,6 +70,11 @@ EVENTS = {
         SAFETY,
         "configuration 4 of",
     ),
+    "leader lacks an applied entry": (
+        [("opened", "n2", 1, [(0, 0, NO_OP)]), ("role", "n2", "leader", 2)],
+        SAFETY,
+        "leader completeness",
+    ),
     "term decreases": ([LEADS, ("role", "n1", "follower", 1)], "election safety", "goes back"),
     "restarted leader keeps its term": (
         [LEADS, ("stopped", "n1", 1, "kill"), ("started", "n1", 2), LEADS],
