@@ -122,7 +122,10 @@ def echo_json(value: Any) -> None:
 
 def warn(message: str) -> None:
     """Print one line on stderr, with control characters escaped."""
-    click.echo(f"raftcoord: {printable(message)}", err=True)
+    try:
+        click.echo(f"raftcoord: {printable(message)}", err=True)
+    except BrokenPipeError:  # the exit status must still report the failure
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
 
 
 def fail(error: RaftcoordError) -> NoReturn:

@@ -1,6 +1,7 @@
 """`raftcoord key`, and keys in the output of other commands."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -186,6 +187,15 @@ def test_closed_pipe_ends_a_watch_successfully(shell: Shell) -> None:
             assert (child.wait(60), child.stderr.read()) == (0, b"")
         finally:
             child.kill()
+
+
+def test_closed_pipe_does_not_hide_a_failure(shell: Shell) -> None:
+    words = ["key", "put", "k", "1", "--if-version", "99", "--nodes", shell.address]
+    reading, writing = os.pipe()
+    os.close(reading)
+    with os.fdopen(writing) as closed:
+        command = [sys.executable, "-m", "raftcoord", *words]
+        assert subprocess.run(command, cwd=ROOT, stderr=closed, check=False).returncode == 1
 
 
 def test_other_commands_know_keys(shell: Shell) -> None:

@@ -53,9 +53,13 @@ class AsyncMirror(BaseMirror):
         self._binding = binding
         self._on_change = on_change
         self._core = binding.core
+        self._opening = asyncio.Lock()
 
     async def _open(self) -> Self:
-        if self._opened is None:
+        async with self._opening:
+            if self._opened is not None:
+                self._check_open()
+                return self
             self._binding.enter()
             on_change, background = self._on_change, self._core.background
             replica = Replica(

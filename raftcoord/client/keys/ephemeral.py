@@ -53,7 +53,8 @@ class EphemeralKeys:
         self._connection = connection
         self._leases = leases
         self._lock = threading.Lock()
-        self._held: dict[str, _Holding] = {}
+        # A key has several holdings after a put in another session whose outcome is unknown.
+        self._held: dict[str, tuple[_Holding, ...]] = {}
         self._ending: set[Lease] = set()
         self._is_checking = False
 
@@ -89,14 +90,14 @@ class EphemeralKeys:
         """Record a put, unless a later one is known. It takes over the slot of `pending`."""
         lease = holding.lease
         with self._lock:
-            former = self._held.get(key)
-            if former and former.version >= holding.version and not former.lease.end_reason:
+            formers = self._held.get(key, ())
+            rivals = [one for one in formers if holding.version or one.lease is lease]
+            if any(one.version >= holding.version and not one.lease.end_reason for one in rivals):
                 return
-            self._held[key] = holding
+            self._held[key] = (*formers, holding)
             is_alive = lease.transfer(pending, holding.resource, lambda _: self._lose(lease))
             was_checking, self._is_checking = self._is_checking, True
-        if former is not None:
-            former.lease.detach(former.resource)
+        self._remove(key, lambda one: one in rivals)
         if not is_alive:
             self._lose(lease)
         if not was_checking:
@@ -104,12 +105,19 @@ class EphemeralKeys:
 
     def forget(self, key: str, version: int) -> None:
         """Free the slot of a key that had left its session at this version."""
+        self._remove(key, lambda holding: holding.version <= version)
+
+    def _remove(self, key: str, is_over: Callable[[_Holding], bool]) -> list[_Holding]:
+        """Remove some holdings of a key, free their slots, and return them."""
         with self._lock:
-            holding = self._held.get(key)
-            if holding is None or holding.version > version:
-                return
-            del self._held[key]
-        holding.lease.detach(holding.resource)
+            holdings = self._held.get(key, ())
+            removed = [one for one in holdings if is_over(one)]
+            self._held[key] = tuple([one for one in holdings if one not in removed])
+            if not self._held[key]:
+                del self._held[key]
+        for holding in removed:
+            holding.lease.detach(holding.resource)
+        return removed
 
     def forget_prefix(self, prefix: str, version: int) -> None:
         """Do the same as `forget` for all keys with a prefix."""
@@ -127,17 +135,19 @@ class EphemeralKeys:
         """Forget the keys that have left their session, or their slots would pile up."""
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
-            for key, holding in self._held.copy().items():
-                with suppress(RaftcoordError):
-                    await self._check(key, holding.lease)
+            for key, holdings in self._held.copy().items():
+                for holding in holdings:
+                    with suppress(RaftcoordError):
+                        await self._check(key, holding)
 
-    async def _check(self, key: str, lease: Lease) -> None:
+    async def _check(self, key: str, holding: _Holding) -> None:
+        lease = holding.lease
         target = f"/v1/keys?prefix={quote(key, safe='')}&limit=1&values=false"
         page = (await self._connection.request("GET", target)).value
         if not any(one["key"] == key and one.get("session") == lease.id for one in page["keys"]):
             # This raises if the key ended with its session, which `_report_loss` has to report.
             await self._connection.request("POST", f"/v1/sessions/{lease.id}/keepalive")
-            self.forget(key, page["version"])
+            self._remove(key, lambda one: one is holding)  # a newer put may have moved the key
 
     # Lost sessions.
 
@@ -162,10 +172,11 @@ class EphemeralKeys:
             await asyncio.sleep(RETRY_DELAY)
         with self._lock:
             self._ending.discard(lease)
-            lost = {key: self._held.pop(key) for key in self._keys_of(lease)}
-        for key, holding in lost.items():
-            if holding.notify is not None and not self._leases.is_closed:
-                holding.notify(key)
+            keys = self._keys_of(lease)
+        for key in keys:
+            for holding in self._remove(key, lambda one: one.lease is lease):
+                if holding.notify is not None and not self._leases.is_closed:
+                    holding.notify(key)
 
     async def _try_close(self, lease: Lease) -> bool:
         """Close a session, and return False if that is worth another attempt."""
@@ -176,4 +187,4 @@ class EphemeralKeys:
         return True
 
     def _keys_of(self, lease: Lease) -> list[str]:
-        return [key for key, holding in self._held.items() if holding.lease is lease]
+        return [key for key, held in self._held.items() if any(one.lease is lease for one in held)]

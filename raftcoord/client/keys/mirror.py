@@ -219,6 +219,13 @@ class BaseMirror(Handle, Mapping[str, Any]):
             raise Misused(text, reason="not-begun")
         return self._opened
 
+    def _check_open(self) -> None:
+        """Raise Misused if the mirror is closed: a block would see frozen contents."""
+        if self._replica.is_closed:
+            raise Misused(
+                "the mirror is closed; open a new one with keys.mirror()", reason="closed"
+            )
+
     def _label(self) -> str:
         return repr(self._prefix)
 

@@ -75,6 +75,7 @@ class Mirror(BaseMirror):
             self._core.background.run(self._replica.close())
 
     def __enter__(self) -> Self:
+        self._check_open()
         return self
 
     def __exit__(self, *error: object) -> None:

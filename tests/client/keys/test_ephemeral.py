@@ -133,11 +133,16 @@ def test_the_check_does_not_take_a_lost_session_for_a_deletion(
         assert lost.get(timeout=WAIT_TIMEOUT) == "a"
 
 
+@pytest.mark.parametrize("moves", [False, True])
 @pytest.mark.usefixtures("eager")
-def test_a_put_with_an_unknown_outcome_keeps_its_session(cluster: InspectedCluster) -> None:
+def test_a_put_with_an_unknown_outcome_keeps_its_session(
+    cluster: InspectedCluster, moves: bool
+) -> None:
     with cluster.client() as client, FaultyProxy(cluster.address) as proxy:
-        proxy.plan = lambda method, path: "error page" if path == "/v1/keys:commit" else None
         with Client(proxy.address, retry_timeout=1) as unsure:
+            if moves:
+                unsure.keys.put("a", 0, ephemeral=True, ttl=60)
+            proxy.plan = lambda method, path: "error page" if path == "/v1/keys:commit" else None
             with pytest.raises(OutcomeUnknown):
                 unsure.keys.put("a", 1, ephemeral=True, ttl=600)
             kept = sessions(cluster)

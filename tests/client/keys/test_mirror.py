@@ -207,3 +207,15 @@ def test_a_mirror_ends_with_its_client_and_stays_in_its_process(cluster: Inspect
     thread.join(WAIT_TIMEOUT)
     assert (thread.is_alive(), mirror.is_stale, mirror) == (False, True, {"a": 1})
     mirror.close()
+
+
+def test_a_closed_mirror_cannot_be_entered_again(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        mirror = driver.client.keys.mirror("c/")
+        async with driver.inside(mirror):
+            pass
+        with pytest.raises(Misused, match="closed"):
+            async with driver.inside(mirror):
+                pass
+
+    driver.run(scenario)
