@@ -8,6 +8,6 @@
 
 from raftcoord.errors import ERRORS, OutcomeUnknown, RaftcoordError
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = ["ERRORS", "OutcomeUnknown", "RaftcoordError", "__version__"]

@@ -134,7 +134,7 @@ LEVELS: Final = Levels(
         "transaction.dtm-register": Change(1),
         "transaction.dtm-abort": Change(1),
     },
-    {  # level 4: may still grow until a commit with it is named as released
+    {  # level 4: commit 8c0635a
         "backup.record": Change(1),
         "budget.set": Change(1),
         "cluster.found": Change(1),
@@ -153,4 +153,4 @@ LEVELS: Final = Levels(
         "transaction.dtm-begin": Change(2, ("retention", "vote_attempts")),
     },
 )
-"""The feature levels that this build knows."""
+"""The feature levels that this build knows. One with a commit is released, and never changes."""
