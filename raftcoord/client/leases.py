@@ -299,7 +299,7 @@ class LeaseManager:
         started = now()
         # Safe to retry: a session that the client never learns of expires.
         response = await self._connection.request(
-            "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}
+            "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}, repeatable=True
         )
         lease = Lease(response.value["id"], ttl, started)
         self._by_ttl[ttl] = [*self._by_ttl.get(ttl, ()), lease]
@@ -336,7 +336,7 @@ class LeaseManager:
                 target = f"/v1/sessions/{lease.id}/keepalive"
                 # Give up before the outer timeout, so that the error carries a reason.
                 response = await self._connection.request(
-                    "POST", target, retry_timeout=0.8 * retry_timeout
+                    "POST", target, repeatable=True, retry_timeout=0.8 * retry_timeout
                 )
         except (UnknownSession, SessionGone):
             lease.end("the cluster ended its session")
@@ -407,7 +407,7 @@ class LeaseManager:
         try:
             async with asyncio.timeout(1.0):
                 target = f"/v1/sessions/{number}"
-                await self._connection.request("DELETE", target, retry_timeout=0.5)
+                await self._connection.request("DELETE", target, key=False, retry_timeout=0.5)
         except (RaftcoordError, TimeoutError):
             return  # the session will expire
 

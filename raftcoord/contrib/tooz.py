@@ -138,7 +138,10 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     async def _end_session(self) -> None:
         with suppress(RaftcoordError):  # otherwise it expires
             await self._request(
-                "DELETE", f"/v1/sessions/{self._session}", retry_timeout=START_STOP_TIMEOUT
+                "DELETE",
+                f"/v1/sessions/{self._session}",
+                key=False,
+                retry_timeout=START_STOP_TIMEOUT,
             )
 
     def stop(self) -> None:
@@ -148,7 +151,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     async def _open(self) -> None:
         meta = {"member": _name(self._member_id)}
-        response = await self._request("POST", "/v1/sessions", {"ttl": self._timeout, "meta": meta})
+        body = {"ttl": self._timeout, "meta": meta}
+        response = await self._request("POST", "/v1/sessions", body, repeatable=True)
         self._session = response["id"]
         self._leading.clear()
 
@@ -159,7 +163,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     async def _beat(self) -> None:
         try:
-            await self._request("POST", f"/v1/sessions/{self._session}/keepalive")
+            await self._request("POST", f"/v1/sessions/{self._session}/keepalive", repeatable=True)
         except (SessionGone, UnknownSession):
             await self._open()
             self._to_rejoin = set(self._joined)

@@ -110,7 +110,7 @@ class RaftcoordLock(locking.Lock):
         with translate_errors():
             target = f"/v1/locks/{quote(self._path, safe='')}/check"
             body = {"token": grants[-1].token}
-            return bool(self._core.request("POST", target, body).value["holds"])
+            return bool(self._core.request("POST", target, body, repeatable=True).value["holds"])
 
 
 class _LockCall:

@@ -146,7 +146,9 @@ class EphemeralKeys:
         page = (await self._connection.request("GET", target)).value
         if not any(one["key"] == key and one.get("session") == lease.id for one in page["keys"]):
             # This raises if the key ended with its session, which `_report_loss` has to report.
-            await self._connection.request("POST", f"/v1/sessions/{lease.id}/keepalive")
+            await self._connection.request(
+                "POST", f"/v1/sessions/{lease.id}/keepalive", repeatable=True
+            )
             self._remove(key, lambda one: one is holding)  # a newer put may have moved the key
 
     # Lost sessions.
@@ -181,7 +183,7 @@ class EphemeralKeys:
     async def _try_close(self, lease: Lease) -> bool:
         """Close a session, and return False if that is worth another attempt."""
         try:
-            await self._connection.request("DELETE", f"/v1/sessions/{lease.id}")
+            await self._connection.request("DELETE", f"/v1/sessions/{lease.id}", key=False)
         except RaftcoordError as error:
             return is_permanent(error) and not isinstance(error, OutcomeUnknown)
         return True

@@ -226,7 +226,7 @@ class Locker:
         for name, token in held.tokens.items():
             if held.kind == "locks":
                 checked = await self.connection.request(
-                    "POST", path_of("locks", name, "check"), {"token": token}
+                    "POST", path_of("locks", name, "check"), {"token": token}, repeatable=True
                 )
                 holds = checked.value["holds"]
             else:
@@ -391,9 +391,10 @@ class _Acquire:
                 self.unsure = True
                 name, token = next(iter(tokens.items()))
                 target, sent = path_of(spec.kind, name, "check"), now()
-                checked = (
-                    await self._locker.connection.request("POST", target, {"token": token})
-                ).value
+                response = await self._locker.connection.request(
+                    "POST", target, {"token": token}, repeatable=True
+                )
+                checked = response.value
                 if not checked["holds"]:
                     return None
                 sent -= checked["holder"]["held_for"]

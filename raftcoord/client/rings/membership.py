@@ -212,7 +212,9 @@ class Membership:
     async def _check_session(self, lease: Lease) -> None:
         """Raise SessionGone if the member is missing from the ring because its session ended."""
         try:
-            await self._connection.request("POST", f"/v1/sessions/{lease.id}/keepalive")
+            await self._connection.request(
+                "POST", f"/v1/sessions/{lease.id}/keepalive", repeatable=True
+            )
         except UnknownSession as error:
             raise self._rejoining() from error
 
@@ -376,7 +378,7 @@ class Membership:
         """Remove the member. Unless `is_revoked`, its keys move only when the session expires."""
         if is_revoked or not self.served.view.handoff:
             with suppress(SessionGone, UnknownSession):
-                await self._connection.request("DELETE", f"/v1/sessions/{lease.id}")
+                await self._connection.request("DELETE", f"/v1/sessions/{lease.id}", key=False)
         else:
             await self._record.change("DELETE", lease.id)
 

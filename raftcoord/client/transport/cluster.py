@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from copy import copy
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime import jitter
@@ -73,12 +73,6 @@ LEADER_CHECK_INTERVAL: Final = 10.0
 AVOID_FOR: Final = 5.0
 """Seconds for which a failed node is not used, even if it is reported as the leader."""
 _log = logging.getLogger("raftcoord.client")
-_REPEATABLE: Final = ("/check", "/lookup", "/keepalive", "/v1/sessions")
-"""Path suffixes for which a POST is safe to repeat: reads, renewals, and new sessions, which expire
-if no client uses them.
-"""
-_SESSIONS: Final = "/v1/sessions/"
-"""Session ids are never reused, so deleting a session twice is safe."""
 _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
 _REJECTIONS: Final = (Unauthenticated, Forbidden, RateLimited, LimitReached, Overloaded)
@@ -151,7 +145,8 @@ class ClusterConnection:
         target: str,
         body: Any = None,
         *,
-        key: str | Literal[True] | None = None,
+        key: str | bool | None = None,
+        repeatable: bool = False,
         once: bool = False,
         retry_timeout: float | None = None,
         wait: float = 0.0,
@@ -165,8 +160,10 @@ class ClusterConnection:
             target: percent-encoded path and query.
             body: JSON value of the request.
             key: idempotency key, with which the cluster executes the request only once; True for a
-                new one. PUT and DELETE get one by default, because repeating them could undo
-                another client's change.
+                new one, False for none. PUT and DELETE get one by default, because repeating them
+                could undo another client's change.
+            repeatable: an attempt whose response is lost needs no clean-up, as with a read or a
+                renewal, so the request never raises OutcomeUnknown. A GET is always repeatable.
             once: never resend the request if it may have been executed, and add no default key.
             retry_timeout: overrides the connection's value.
             wait: seconds for which the node may hold the request.
@@ -179,20 +176,21 @@ class ClusterConnection:
             OutcomeUnknown: no response arrived, and retries were unsafe or failed.
             RaftcoordError: the node responded with this error.
         """
-        if key is True or (key is None and not once and _needs_key(method, target)):
+        if key is True or (key is None and not once and method in ("PUT", "DELETE")):
             with self.lanes.key() as new:
                 return await self.request(
                     method,
                     target,
                     body,
                     key=new,
+                    repeatable=repeatable,
                     retry_timeout=retry_timeout,
                     wait=wait,
                     version=version,
                     if_absent=if_absent,
                 )
-        repeatable = method == "GET" or target.endswith(_REPEATABLE)
-        headers = _headers(key, version, if_absent=if_absent)
+        repeatable = repeatable or method == "GET"
+        headers = _headers(key or None, version, if_absent=if_absent)
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
         until, backoff, unsure = 0.0, Backoff(), False
         failure: Exception | None = None
@@ -228,7 +226,7 @@ class ClusterConnection:
                 elif is_node_specific(failure) and len(self._urls) > 1:
                     self.fail_over(connection)  # another node may reach the leader
             until = until or now() + retry_timeout
-            if (unsure and once and key is None) or now() >= until:
+            if (unsure and once and not key) or now() >= until:
                 self._give_up(failure, unsure=unsure)
             await backoff.sleep(until, requested_delay(failure))
 
@@ -478,11 +476,6 @@ class ClusterConnection:
             await connection.close()
         await self._watch_nodes.close()
         await self._dialer.close()
-
-
-def _needs_key(method: str, target: str) -> bool:
-    """Return whether the request needs an idempotency key by default."""
-    return method in ("PUT", "DELETE") and not target.startswith(_SESSIONS)
 
 
 def _headers(key: str | None, version: int | None, *, if_absent: bool) -> dict[str, str]:
