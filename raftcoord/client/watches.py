@@ -181,17 +181,31 @@ class WatchStream(EventSource[Change]):
     Args:
         prefix: start of the paths to watch.
         since: revision after which to start; None starts from now.
+        exact: report only the path `prefix` itself, which must be of a resource with a name. Nodes
+            select by prefix only, so they also send `elections/a10` for `elections/a1`.
     """
 
-    def __init__(self, connection: ClusterConnection, prefix: str, since: int | None) -> None:
+    def __init__(
+        self, connection: ClusterConnection, prefix: str, since: int | None, *, exact: bool = False
+    ) -> None:
         self._prefix = arguments.name("prefix", prefix)
+        self._exact = exact
         target = f"/v1/watch?prefix={quote(self._prefix, safe='')}"
         super().__init__(connection, target, "" if since is None else f"&since={since}")
 
     def _parse(self, kind: str, data: Any) -> list[Change]:
         if kind == RESYNC:
-            return [Change(data["revision"], RESYNC, self._prefix, data)]
+            return [Change(data["revision"], RESYNC, self._prefix, self._own_state(data))]
         return [
             Change(data["revision"], event["kind"], event["path"], event["data"])
             for event in ([] if kind else data["events"])
+            if not self._exact or event["path"] == self._prefix
         ]
+
+    def _own_state(self, data: dict[str, Any]) -> dict[str, Any]:
+        """Return the data of a resync without the resources that the watch does not report."""
+        if not self._exact:
+            return data
+        kind, _, name = self._prefix.partition("/")
+        found = [entry for entry in data["state"][kind] if entry["name"] == name]
+        return {**data, "complete": data["complete"] or bool(found), "state": {kind: found}}

@@ -88,4 +88,5 @@ class AsyncElection(Handle):
 
     def watch(self) -> AsyncWatch:
         """Return a watch that reports each new leader, new value and vacancy, in order."""
-        return AsyncWatch(WatchStream(self._binding.connection, f"elections/{self._name}", None))
+        path = f"elections/{self._name}"
+        return AsyncWatch(WatchStream(self._binding.connection, path, None, exact=True))

@@ -83,4 +83,4 @@ class Election(Forkable, Handle):
 
     def watch(self) -> Watch:
         """Return a watch that reports each new leader, new value and vacancy, in order."""
-        return Watch(self._core, f"elections/{self._name}", None)
+        return Watch(self._core, f"elections/{self._name}", None, exact=True)

@@ -48,8 +48,8 @@ class Watch(BaseWatch[Change]):
             print(change.kind, change.path)
     """
 
-    def __init__(self, core: Core, prefix: str, since: int | None) -> None:
+    def __init__(self, core: Core, prefix: str, since: int | None, *, exact: bool = False) -> None:
         async def create() -> WatchStream:
-            return WatchStream(core.connection, prefix, since)
+            return WatchStream(core.connection, prefix, since, exact=exact)
 
         super().__init__(core, core.background.run(create()))
