@@ -152,6 +152,8 @@ def main() -> None:
     --client-name, --json. If one is repeated, the last applies. With access control, put your
     credential in RAFTCOORD_CREDENTIAL.
 
+    A DURATION is in seconds, or has units: 90, 500ms, 10m, 1h30m, 7d.
+
     Exit status: 0 success; 1 conflict with the current state; 64 usage error; 69 no node responds
     or has a majority; 74 output failed; 75 unknown outcome; 77 not authenticated or not permitted.
     If all nodes fail, a rejected credential is reported first, and an unreachable address last.

@@ -20,6 +20,7 @@ from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
 from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError, printable, printable_json
+from raftcoord.inputs import parse_duration
 
 NODES = click.option(
     "--nodes",
@@ -29,18 +30,24 @@ NODES = click.option(
     help="Cluster addresses as comma-separated host:port; also from $RAFTCOORD_NODES.",
 )
 _FILE = click.Path(dir_okay=False)
+_UNITS = "The units are ms, s, m, h and d, as in 10m or 1h30m."
 
 
 def duration(low: float = 0.0, high: float | None = None) -> Callable[[Any], float]:
     """Return a click type for a duration, with bounds as in `arguments.seconds`."""
 
-    def seconds(value: Any) -> float:  # `--help` shows this function's name
+    def duration(value: Any) -> float:  # `--help` shows this function's name
+        seconds = parse_duration(str(value))
         try:
-            return arguments.seconds("it", value, low=low, high=high)
+            return arguments.seconds(
+                "it", value if seconds is None else seconds, low=low, high=high
+            )
         except Malformed as error:
-            raise click.BadParameter(error.detail) from error
+            allowed = error.fields["allowed"]
+            text = f"it is {arguments.shown(value)}; allowed: {allowed}. {_UNITS}"
+            raise click.BadParameter(text) from error
 
-    return seconds
+    return duration
 
 
 def _export_as(variable: str) -> Any:

@@ -14,6 +14,7 @@ import pytest
 
 from raftcoord.local.data.folder import DataFolder, held
 from raftcoord.local.data.layout import ClusterLayout, NodeLayout, free_port, is_free
+from raftcoord.local.data.settings import add_settings
 from raftcoord.local.data.state import State
 from raftcoord.local.errors import ClusterError
 from tests.cluster.harness import LocalCluster
@@ -239,7 +240,50 @@ def test_a_users_settings_are_in_every_nodes_configuration(tmp_path: Path) -> No
                 "hosts": ["a"],
             }
             assert config["raft"] == {"heartbeat": 0.1}
-        for content in (b"[http]\nport = 7\n", b"[http", "[http]".encode("utf-16")):
-            places.settings.write_bytes(content)
-            with pytest.raises(ClusterError, match="cannot be added to the nodes"):
-                folder.prepare(folder.known)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"\xef\xbb\xbf[http]\r\netcd_protocol = true\r\n",
+        "[http]\r\netcd_protocol = true".encode("utf-16"),
+        b"http.etcd_protocol = true",
+        b"  [ http ]\r  etcd_protocol = true\r",
+        b'"http" = { etcd_protocol = true }',
+    ],
+)
+def test_settings_may_have_any_form_of_toml(tmp_path: Path, content: bytes) -> None:
+    places = ClusterLayout(tmp_path)
+    places.settings.write_bytes(content)
+    with held(places, make=True) as folder:
+        folder.prepare(State.fresh(1, 8080))
+        config = tomllib.loads(folder.nodes()[0].config.read_text())
+    assert config["http"] == {"host": "127.0.0.1", "port": 8080, "etcd_protocol": True}
+
+
+def test_settings_reach_the_nodes_unchanged() -> None:
+    text = r"""
+    top = [1, -inf, 1e22, 2026-01-02T03:04:05Z, 03:04:05, {"a b" = [false]}]
+    "a.b".c = "C:\\ö \"\U0001F600\" \u007f\n"
+    [empty]
+    """
+    settings = tomllib.loads(text)
+    assert tomllib.loads(add_settings("", settings, Path("settings.toml"))) == settings
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (b"http.port = 7", "remove http.port"),
+        (b"http = 7", "remove http,"),
+        (b"# mine\n[http\n", "line 2,"),
+        (b"\n\n# K\xf6ln", "line 3 is not UTF-8"),
+        ("log.level = \u201cinfo\u201d".encode(), "LEFT DOUBLE QUOTATION MARK"),
+        (b"callbacks.allow = []", "has its own"),
+    ],
+)
+def test_unusable_settings_name_the_cause(tmp_path: Path, content: bytes, cause: str) -> None:
+    places = ClusterLayout(tmp_path)
+    places.settings.write_bytes(content)
+    with held(places, make=True) as folder, pytest.raises(ClusterError, match=cause):
+        folder.prepare(State.fresh(1, 8080), callbacks=True)

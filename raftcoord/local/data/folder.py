@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import secrets
 import shutil
 import ssl
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,6 +19,7 @@ from raftcoord.local.data.layout import (
     NodeLayout,
 )
 from raftcoord.local.data.lock import acquire
+from raftcoord.local.data.settings import add_settings, read_settings
 from raftcoord.local.data.state import State, sync_folder, write_whole
 from raftcoord.local.errors import ClusterError
 from raftcoord.local.processes import Identity
@@ -64,40 +63,6 @@ GITIGNORE = """\
 # The data and the secrets of a local raftcoord cluster.
 *
 """
-
-
-def _read_settings(file: Path) -> str:
-    """Return the user's settings, or "" if there are none. Raises ClusterError."""
-    try:
-        return file.read_text(encoding="utf-8") if file.exists() else ""
-    except UnicodeDecodeError as error:
-        raise ClusterError(
-            f"{file} cannot be added to the nodes' configuration; save it as UTF-8"
-        ) from error
-
-
-def _merge_settings(config: str, more: str, file: Path) -> str:
-    """Merge the user's TOML sections into a node's configuration.
-
-    Raises:
-        ClusterError: the text is not valid TOML, or sets a key that is generated here.
-    """
-    try:
-        tomllib.loads(more)
-        first, *sections = re.split(r"^(?=\[)", more, flags=re.MULTILINE)
-        for section in sections:
-            first_line, _, keys = section.partition("\n")
-            header = first_line.partition("#")[0].strip() + "\n"
-            if header in config:
-                config = config.replace(header, f"{header}{keys.strip()}\n", 1)
-            else:
-                config += f"\n{section}"
-        tomllib.loads(first + config)
-    except tomllib.TOMLDecodeError as error:
-        raise ClusterError(
-            f"{file} cannot be added to the nodes' configuration: {error}"
-        ) from error
-    return first + config
 
 
 class DataFolder:
@@ -213,10 +178,10 @@ class DataFolder:
             self.places.backup.unlink(missing_ok=True)
         _create_secret(self.places.secret)
         added = self.places.settings
-        more = _read_settings(added)
+        settings = read_settings(added)
         callbacks = callbacks or self.places.callback_secret.exists()
         if callbacks:
-            if re.search(r"^\[callbacks]", more, re.MULTILINE):
+            if "callbacks" in settings:
                 raise ClusterError(
                     f"{added} has its own [callbacks]; remove that section, or start without"
                     f" --callbacks and without the file {self.places.callback_secret}"
@@ -227,7 +192,7 @@ class DataFolder:
             tls = TLS.format(node=node) if node.secure else ""
             config = CONFIG.format(node=node, cluster=state.cluster) + members + tls
             config += CALLBACKS if callbacks else ""
-            write_whole(node.config, _merge_settings(config, more, added))
+            write_whole(node.config, add_settings(config, settings, added))
         fresh = [node for node in self.nodes() if state.stages[node.id] == "new"]
         for node in fresh:
             node.data.mkdir(mode=0o700, exist_ok=True)

@@ -6,12 +6,14 @@ key except `cluster.members` can come from all three: `http.port` is also `RAFTC
 allowed values.
 """
 
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from raftcoord.errors import ConfigInvalid
+from raftcoord.inputs import decode
 from raftcoord.server.config.keys import (
     KEYS,
     is_loopback,
@@ -442,9 +444,10 @@ def _callbacks(get: Callable[[str], Any]) -> CallbacksConfig:
 
 def _read_secret(key: str, path: str) -> bytes:
     try:
-        secret = Path(path).read_bytes().strip()
+        content = Path(path).read_bytes()
     except OSError as error:
         raise invalid(key, path, f"cannot be read: {error.strerror}", "a readable file") from error
+    secret = content.strip()
     if len(secret) < MIN_SECRET:
         raise invalid(
             key,
@@ -452,4 +455,19 @@ def _read_secret(key: str, path: str) -> bytes:
             f"holds {len(secret)} bytes",
             f"at least {MIN_SECRET} bytes, the same for every member",
         )
+    if _is_encoded_text(content):
+        # Decoding it would change the secret, and split a cluster during a rolling upgrade.
+        sys.stderr.write(
+            f"raftcoord: {key} ({path}) has a byte order mark or is UTF-16; these bytes are part of"
+            " the secret, so every copy must be identical byte for byte\n"
+        )
     return secret
+
+
+def _is_encoded_text(content: bytes) -> bool:
+    """Return whether a file has ASCII text in another encoding, rather than random bytes."""
+    try:
+        text = decode(content)
+    except ValueError:
+        return False
+    return text.isascii() and text.encode() != content

@@ -4,10 +4,10 @@ import ipaddress
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal
 
 from raftcoord.commands import BRANCH_TIMEOUT, bounds
+from raftcoord.inputs import parse_duration, parse_size
 from raftcoord.server.addresses import normalize
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.logs import FORMATS, LEVELS
@@ -96,8 +96,9 @@ class Key:
         text = _unquoted(text.strip())
         if self.kind in ("port", "count"):
             return int(text) if re.fullmatch("[0-9]{1,30}", text) else text
-        if self.kind in _UNITS:
-            return _number(text, _UNITS[self.kind], whole=self.kind == "bytes")
+        if self.kind in ("seconds", "bytes"):
+            number = parse_duration(text) if self.kind == "seconds" else parse_size(text)
+            return text if number is None else number
         if self.kind == "switch":
             return _SWITCHES.get(text.lower(), text)
         if self.kind in LISTS:
@@ -155,31 +156,6 @@ _SWITCHES: Final = {
     **dict.fromkeys(("true", "1", "yes", "on"), True),
     **dict.fromkeys(("false", "0", "no", "off"), False),
 }
-_UNITS: Final[dict[Kind, dict[str, float]]] = {
-    "seconds": {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400},
-    "bytes": {
-        **dict.fromkeys(("", "b"), 1),
-        **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
-        **{unit: 1024**power for power, unit in enumerate(("kib", "mib", "gib", "tib"), 1)},
-    },
-}
-_NUMBER: Final = re.compile(r"([-+]?[0-9.]{1,30}(?:e[-+]?[0-9]{1,3})?) *([a-z]*)", re.IGNORECASE)
-"""The lengths are bounded because Python cannot print integers of more than 4,300 digits, which
-would break the error message.
-"""
-
-
-def _number(text: str, units: dict[str, float], *, whole: bool) -> Any:
-    found = _NUMBER.fullmatch(text)
-    if found is None or found[2].lower() not in units:
-        return text
-    try:
-        value = Decimal(found[1]) * Decimal(str(units[found[2].lower()]))
-    except InvalidOperation:
-        return text
-    if whole:
-        return int(value) if value == value.to_integral_value() else text
-    return float(value)
 
 
 def _unquoted(text: str) -> str:

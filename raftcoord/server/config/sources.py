@@ -1,15 +1,13 @@
 """Readers for the three sources of configuration: TOML file, environment and flags."""
 
-import codecs
 import re
-import tomllib
-import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from raftcoord.errors import ConfigInvalid
+from raftcoord.inputs import parse_toml
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.keys import (
     ACCEPTED_KEYS,
@@ -22,8 +20,6 @@ from raftcoord.server.config.keys import (
 )
 
 PREFIX = "RAFTCOORD_"
-_LOOKALIKES: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
-"""Unicode categories of spaces, invisible characters, dashes and curly quotes."""
 
 
 @dataclass(frozen=True)
@@ -39,37 +35,13 @@ def read_file(path: str | None) -> dict[str, Any]:
     if path is None:
         return {}
     try:
-        return tomllib.loads(_text(Path(path).read_bytes()))
+        return parse_toml(Path(path).read_bytes())
     except OSError as error:
         raise ConfigInvalid(
             f"the configuration file {path} cannot be read: {error.strerror}", field="config"
         ) from error
-    except UnicodeDecodeError as error:
-        raise ConfigInvalid(f"{path} is not UTF-8: {error}", field="config") from error
-    except tomllib.TOMLDecodeError as error:
-        text = f"{path} is not TOML: {error}{_lookalike_hint(path, str(error))}"
-        raise ConfigInvalid(text, field="config") from error
-
-
-def _lookalike_hint(path: str, error: str) -> str:
-    """Return a hint if the line of a syntax error has a character that only looks like ASCII.
-
-    Such characters are common in text copied from web pages.
-    """
-    found = re.search(r"at line (\d+)", error)
-    if found is None:
-        return ""
-    line = _text(Path(path).read_bytes()).split("\n")[int(found[1]) - 1]
-    odd = next(
-        (one for one in line if one > "~" and unicodedata.category(one) in _LOOKALIKES), None
-    )
-    return "" if odd is None else f"; the line contains a {unicodedata.name(odd, repr(odd))}"
-
-
-def _text(data: bytes) -> str:
-    """Decode UTF-8 with or without a BOM, or UTF-16 with a BOM as Windows PowerShell writes it."""
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_utf16 else "utf-8-sig").replace("\r\n", "\n")
+    except ValueError as error:
+        raise ConfigInvalid(f"{path} is not TOML: {error}", field="config") from error
 
 
 def pop_members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]] | None:

@@ -71,6 +71,16 @@ def test_a_file_alone_is_a_complete_configuration(folder: Path) -> None:
     assert config.raft.election_timeout == 0.5
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_encoding_of_a_secret_stays_part_of_it_with_a_warning(
+    folder: Path, encoding: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    content = "0123456789abcdef".encode(encoding)
+    (folder / "secret").write_bytes(content)
+    assert loaded(folder).peers.secret == content
+    assert ("byte order mark" in capsys.readouterr().err) == (encoding != "utf-8")
+
+
 def test_flags_win_over_the_environment_and_that_over_the_file(folder: Path) -> None:
     environment = {
         "RAFTCOORD_HTTP_PORT": "8181",
@@ -134,6 +144,7 @@ def test_variables_of_kubernetes_services_are_ignored(folder: Path) -> None:
         ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "700ms", "raft.election_timeout", 0.7),
         ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "1.5 s", "raft.election_timeout", 1.5),
         ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "1m", "raft.election_timeout", 60),
+        ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "1s500ms", "raft.election_timeout", 1.5),
         ("RAFTCOORD_RAFT_SEGMENT_BYTES", "4MiB", "raft.segment_bytes", 4 << 20),
         ("RAFTCOORD_RAFT_SEGMENT_BYTES", "4 MB", "raft.segment_bytes", 4_000_000),
         ("RAFTCOORD_LOG_LEVEL", "WARNING", "log.level", "warning"),

@@ -1,0 +1,101 @@
+"""Text as people save and type it: the encodings of files, TOML, and numbers with units.
+
+This module imports only the standard library, because the local cluster uses it.
+"""
+
+import json
+import re
+import tomllib
+import unicodedata
+from collections.abc import Mapping
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final
+
+_LOOKALIKES: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
+"""Unicode categories of spaces, invisible characters, dashes and curly quotes."""
+_SECONDS: Final = {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
+_BYTES: Final = {
+    **dict.fromkeys(("", "b"), 1),
+    **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
+    **{unit: 1024**power for power, unit in enumerate(("kib", "mib", "gib", "tib"), 1)},
+}
+_NUMBER: Final = re.compile(r"([-+]?[0-9.]{1,30}(?:e[-+]?[0-9]{1,3})?) *([a-z]*)", re.IGNORECASE)
+"""The lengths are bounded because Python cannot print integers of more than 4,300 digits, which
+would break the error message.
+"""
+_TERM: Final = re.compile(r"([0-9.]{1,30}[a-df-z]+) *", re.IGNORECASE)
+"""One term of a duration such as 1h30m. An `e` would begin an exponent."""
+
+
+def encoding_of(data: bytes) -> str:
+    """Return the codec of a text file, from its byte order mark or its first zero bytes.
+
+    Windows PowerShell's `>` writes UTF-16, and many editors begin UTF-8 with a byte order mark.
+    """
+    return json.detect_encoding(data)
+
+
+def decode(data: bytes) -> str:
+    """Return the text of a file, without a byte order mark.
+
+    Raises:
+        ValueError: the bytes are not Unicode; the message names the line.
+    """
+    try:
+        return data.decode(encoding_of(data))
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].count(b"\n") + 1
+        problem = f"line {line} is not {error.encoding.upper()}"
+        raise ValueError(f"{problem}; save the file as UTF-8") from error
+
+
+def parse_toml(data: bytes) -> dict[str, Any]:
+    """Parse the content of a TOML file. Raises ValueError, which names the line."""
+    text = re.sub(r"\r\n?", "\n", decode(data))
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f"{error}{_lookalike_hint(text, str(error))}") from error
+
+
+def _lookalike_hint(text: str, error: str) -> str:
+    """Return a hint if the line of a syntax error has a character that only looks like ASCII.
+
+    Such characters are common in text copied from web pages.
+    """
+    found = re.search(r"at line (\d+)", error)
+    if found is None:
+        return ""
+    line = text.split("\n")[int(found[1]) - 1]
+    odd = next(
+        (one for one in line if one > "~" and unicodedata.category(one) in _LOOKALIKES), None
+    )
+    return "" if odd is None else f"; the line contains a {unicodedata.name(odd, repr(odd))}"
+
+
+def parse_duration(text: str) -> float | None:
+    """Return the seconds of a duration such as 90, 500ms or 1h30m; None if it is not one."""
+    text = text.strip()
+    terms = [text] if _TERM.sub("", text) or not text else _TERM.findall(text)
+    total = Decimal(0)
+    for term in terms:
+        if (seconds := _number(term, _SECONDS)) is None:
+            return None
+        total += seconds
+    return float(total)
+
+
+def parse_size(text: str) -> int | None:
+    """Return the bytes of a size such as 4096, 300MB or 16MiB; None if it is not one."""
+    size = _number(text.strip(), _BYTES)
+    return int(size) if size is not None and size == size.to_integral_value() else None
+
+
+def _number(text: str, units: Mapping[str, float]) -> Decimal | None:
+    found = _NUMBER.fullmatch(text)
+    if found is None or found[2].lower() not in units:
+        return None
+    try:
+        return Decimal(found[1]) * Decimal(str(units[found[2].lower()]))
+    except InvalidOperation:
+        return None
