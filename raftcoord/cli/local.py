@@ -1,12 +1,12 @@
 """`raftcoord local`: click commands for the declarations in `raftcoord.local.interface`."""
 
-import os
 import sys
 from collections.abc import Callable
 from typing import Any, NoReturn
 
 import click
 
+from raftcoord.cli.posix import require_posix
 from raftcoord.local.data.layout import INSTALLED
 from raftcoord.local.errors import ClusterError
 from raftcoord.local.interface import COMMANDS, Command, Parameter
@@ -14,8 +14,7 @@ from raftcoord.local.interface import COMMANDS, Command, Parameter
 
 def _command(name: str, command: Command) -> click.Command:
     def run(**values: Any) -> None:
-        if os.name != "posix":
-            _fail("nodes do not run on Windows; run this command in WSL")
+        require_posix("fcntl", "flock")
         try:
             status = command.run(INSTALLED, **values)
         except ClusterError as problem:

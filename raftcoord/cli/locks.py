@@ -27,6 +27,7 @@ from raftcoord.cli.common import (
     warn,
     with_client,
 )
+from raftcoord.cli.posix import require_posix
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import RaftcoordError
 
@@ -178,7 +179,8 @@ def run(
     """
     if not command:
         raise click.UsageError("there is no command; put it after --, as in: lock run NAME -- ls")
-    from raftcoord.cli.child_process import run_with  # needs signals that Windows does not have
+    require_posix("signal", "SIGKILL")
+    from raftcoord.cli.child_process import run_with  # uses that signal when it is imported
 
     how: dict[str, Any] = {} if at_least is None else {"hold_at_least": at_least}
     try:

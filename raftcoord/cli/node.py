@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
+from raftcoord.cli.posix import require_posix
 from raftcoord.consensus.settings import Start
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.server.config.config import Config, development, load
@@ -68,6 +69,7 @@ def _with_keys(command: _Command) -> _Command:
 @_with_keys
 def serve(config: str | None, init: bool, join: bool, auto: bool, dev: bool, **keys: Any) -> None:
     """Run a node until SIGTERM or Ctrl-C. A second signal ends the wait of --node-stop-wait."""
+    require_posix("fcntl", "flock")
     given = {name.replace("__", "."): value for name, value in keys.items() if value is not None}
     try:
         if init and join:

@@ -19,6 +19,7 @@ from raftcoord.cli.common import (
     refuse_as_root,
     require_new_name,
 )
+from raftcoord.cli.posix import require_posix
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
@@ -66,6 +67,7 @@ def recover(
     cluster.name. Its data becomes the initial state of the new cluster; the other nodes join with
     `serve --join`.
     """
+    require_posix("fcntl", "flock")
     try:
         settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
         refuse_as_root(f"{settings.data}/journal")

@@ -28,6 +28,7 @@ from raftcoord.cli.common import (
     tls_options,
     warn,
 )
+from raftcoord.cli.posix import require_posix
 from raftcoord.cli.reports import most_informative
 from raftcoord.client import Client
 from raftcoord.client.errors import Unavailable
@@ -77,6 +78,7 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
     The backup contains all previously acknowledged writes; any node can provide it. FILE is
     replaced atomically after the backup has been verified. The cluster then records the time.
     """
+    require_posix("os", "O_DIRECTORY")
     temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
         found, revision, url = _from_any(parse_addresses(nodes), ca, temporary)
@@ -108,6 +110,7 @@ def _record(url: str, ca: str | None) -> None:
 @AS_JSON
 def show_(file: Path, as_json: bool) -> None:
     """Verify the backup in FILE and summarize its contents."""
+    require_posix("os", "O_CLOEXEC")
     machine = Machine()
     try:
         found = _read(file, machine.restore)
@@ -139,6 +142,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
     the members as usual. The new cluster has no lock holders or sessions. Its tokens, versions, ids
     and revisions are far above any that the old cluster issued.
     """
+    require_posix("fcntl", "flock")
     try:
         settings = _settings(config, dev)
         refuse_as_root(settings.data)
