@@ -23,7 +23,7 @@ from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from tooz import ToozError, coordination, utils
 
-from raftcoord import arguments
+from raftcoord import arguments, inputs
 from raftcoord.client import Client
 from raftcoord.client.core import Core
 from raftcoord.client.options import MAX_TTL, MIN_TTL
@@ -117,8 +117,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         if self._credential_file is None:
             return {}
         try:
-            return {"credential": Path(self._credential_file).read_text().strip()}
-        except (OSError, UnicodeDecodeError) as error:
+            return {"credential": inputs.decode(Path(self._credential_file).read_bytes()).strip()}
+        except (OSError, ValueError) as error:
             text = f"credential_file {self._credential_file} cannot be read: {error}"
             raise Malformed(text, field="credential_file", allowed="a text file") from error
 

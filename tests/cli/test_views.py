@@ -14,6 +14,7 @@ from click.testing import CliRunner
 
 from raftcoord.cli import common, main
 from raftcoord.client import Client
+from raftcoord.client.transport.addresses import check_credential
 from raftcoord.local.data.layout import free_port
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import wait_for
@@ -62,9 +63,13 @@ def test_a_malformed_credential_is_one_sentence(monkeypatch: pytest.MonkeyPatch)
     )
 
 
+def test_credential_may_begin_with_a_byte_order_mark() -> None:
+    assert check_credential("\ufeffabc.def\r\n") == "abc.def"
+
+
 def test_invalid_durations_and_names_are_usage_errors(cli: Cli) -> None:
     for option in ("--ttl", "--wait", "--at-least"):
-        for value in ("10s", "nan", "-1"):
+        for value in ("10x", "1h30", "1,5s", "", "nan", "-1", "-1m"):
             stdout = cli.run("lock", "run", "a", f"{option}={value}", "true", code=64)
             assert f"Invalid value for '{option}': it is '{value}'; allowed: 0 or more" in stdout
     name = "t\udce4glich"  # from an argument in Latin-1

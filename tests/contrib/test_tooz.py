@@ -37,7 +37,7 @@ def use(url, **options):
 use(f"raftcoord+https://{url}?{file}")
 use(f"raftcoord://{url}?{file}&timeout=20&patience=5")
 use(f"raftcoord://{url}?{file}&retry_timeout=5")
-use(f"raftcoord://{url}", ca=ca, credential=open(credential).read())
+use(f"raftcoord://{url}", ca=ca, credential=open(credential, encoding="utf-16").read())
 for wrong, named in {
     f"raftcoord+https://{url}?ca={ca}": "credential",
     f"raftcoord+https://{url}?{file}.gone": "credential_file",
@@ -151,7 +151,7 @@ def test_a_secured_node_is_reached_by_the_options_of_the_url(
         credential = tmp_path / "credential"
         with Client(f"https://{address}", ca=ca) as client:
             begun = client._core.request("POST", "/v1/access:begin", {"identity": "root"}).value
-        credential.write_text(f"{begun['credential']}\n")
+        credential.write_text(f"{begun['credential']}\n", "utf-16")  # as PowerShell saves it
         output = environment.run("-W", "ignore", "-c", PROGRAM, address, str(ca), str(credential))
         assert output == "used\n"
     finally:

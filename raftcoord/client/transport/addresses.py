@@ -126,7 +126,8 @@ def check_credential(credential: str | None) -> str | None:
     """Return the stripped credential, or None. Raises Malformed if a header cannot carry it."""
     if not credential:
         return None
-    stripped = arguments.text("credential", credential).strip()
+    # A credential that was read from a file may begin with the file's byte order mark.
+    stripped = arguments.text("credential", credential).removeprefix("\ufeff").strip()
     if not (stripped.isascii() and stripped.isprintable() and " " not in stripped):
         text = "the credential contains invalid characters"  # never echo the secret
         raise Malformed(text, field="credential", allowed="the credential as issued")
