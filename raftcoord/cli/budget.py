@@ -67,12 +67,19 @@ def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
 def set_budget(client: Client, as_json: bool, **settings: str | bool | None) -> None:
     """Change limits while the cluster runs. Nothing is deleted.
 
-    SIZE is a size such as 2GiB, 2G (the same) or 300MB, `none` for no limit, or `default`.
+    SIZE is a size such as 2GiB, 2G (the same) or 300MB, `none` or 0 for no limit, or `default`.
     """
     body = {name: value for name, value in settings.items() if value is not None}
     if not body:
         raise click.UsageError("Give at least one setting, such as --memory 2GiB.")
     changed = client._core.request("POST", _PATH, body).value
+    for name, limit in changed["limits"].items():
+        size = str(body.get(name, "none")).strip()
+        if limit is None and size.lower() not in ("none", "default"):
+            warn(
+                f"--{name} {size} removes the limit, like `none`; to restrict the use, give a size"
+                " of at least 1MiB"
+            )
     for one in changed["exceeded"]:
         warn(
             f"--{one['name']} is now {_size(one['limit'])}, below the {_size(one['used'])} in use:"

@@ -42,6 +42,14 @@ def test_set_changes_the_limits_that_show_prints(cli: Cli) -> None:
     assert (changed["shrink"], changed["limits"]["transactions"]) == (False, None)
 
 
+def test_zero_removes_a_limit_with_a_warning(cli: Cli) -> None:
+    output = cli.run("budget", "set", "--memory", "0", "--keys", "0 MiB", "--slots", "None")
+    warned = [line.split()[1] for line in lines(output) if "removes the limit" in line]
+    assert warned == ["--memory", "--keys"]
+    assert cli.json("budget")["memory"] is None
+    assert "removes" not in cli.run("budget", "set", "--memory", "0.5G", "--keys", "default")
+
+
 def test_common_options_may_precede_the_command(cli: Cli) -> None:
     done = CliRunner().invoke(main, ["--nodes", cli.here.address, "budget"])
     assert (done.exit_code, done.output) == (0, cli.run("budget"))

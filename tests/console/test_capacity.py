@@ -28,6 +28,16 @@ def test_operator_changes_a_limit(window: Open, raftcoord_cluster: MemoryCluster
     assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
 
 
+def test_zero_removes_a_limit_with_a_warning(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    page = visit(window(), raftcoord_cluster, "capacity")
+    page.get_by_role("button", name="Change limit: Slots").click()
+    page.get_by_role("textbox").fill("0")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("status")).to_contain_text("Slots: 0 removes the limit")
+
+
 def test_a_change_names_every_exceeded_limit(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:

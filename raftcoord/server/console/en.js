@@ -53,6 +53,7 @@ export default {
   "change-limit-title": "Change limit: {name}",
   "change-limit-text": "Enter a size such as 2GiB or 300MB, none for no limit, or default. It applies to all nodes at once, so each needs enough memory. Nothing is deleted.",
   "setting-changed": "The setting was changed.",
+  "zero-removes-limit": "{name}: 0 removes the limit, like none. To restrict the use, enter at least 1MiB.",
   "limit-below-use": "{name}: the limit is now below the {used} in use. New records are rejected until enough have ended.",
   "shrinking": "Shrinking of finished transactions",
   "shrinking-on": "The oldest finished transactions shrink when space is short.",

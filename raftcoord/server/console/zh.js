@@ -53,6 +53,7 @@ export default {
   "change-limit-title": "修改上限：{name}",
   "change-limit-text": "请输入大小（如 2GiB 或 300MB）；none 表示不限，default 表示默认值。设置立即对所有节点生效，因此每个节点都需要有足够的内存。不会删除任何数据。",
   "setting-changed": "设置已修改。",
+  "zero-removes-limit": "{name}：0 与 none 相同，表示取消上限。如需限制用量，请输入至少 1MiB。",
   "limit-below-use": "{name}：上限现已低于当前已用的 {used}。在足够多的记录结束之前，新记录将被拒绝。",
   "shrinking": "精简已结束的事务",
   "shrinking-on": "空间不足时，最早结束的事务会被精简。",

@@ -86,10 +86,13 @@ export class Capacity {
       field: t("memory-limit"),
       verb: t("change-limit"),
       run: async (value) => {
-        const { exceeded } = await ask("POST", "/v1/budget", { [name]: value });
+        const { exceeded, limits } = await ask("POST", "/v1/budget", { [name]: value });
         // A cluster's first budget also turns on the default limits of the features.
         const warn = (one) => t("limit-below-use", { name: title(one.name), used: size(one.used) });
-        return exceeded.map(warn).join(" ") || t("setting-changed");
+        const warnings = exceeded.map(warn);
+        if (limits[name] === null && parseFloat(value) === 0)
+          warnings.push(t("zero-removes-limit", { name: title(name) }));
+        return warnings.join(" ") || t("setting-changed");
       },
     }));
   }
