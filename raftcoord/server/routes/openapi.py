@@ -68,6 +68,7 @@ _QUERY_TYPES: Final[dict[str, dict[str, Any]]] = {
     "n": {"type": "integer", "minimum": 1},
     "reached": {"type": "boolean"},
     "state": {"enum": ["open", "committed", "aborted", "finished", "undoing", "lost"]},
+    "text": {"type": "boolean"},
     "until": {"enum": ["decided", "finished"]},
     "values": {"type": "boolean"},
     "wait": {"type": "number", "minimum": 0},

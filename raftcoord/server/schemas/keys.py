@@ -11,6 +11,7 @@ class KeyEntry(TypedDict):
     Attributes:
         value: its value, if that is JSON.
         data: its value, if that is binary; base64 in JSON.
+        text: its JSON as it is stored, with `text=true`. An etcd client's `1.10` is 1.1 as a value.
         size: bytes in its value, in a list with `values=false`.
         version: the version of the keys at its last change.
         created: the version of the keys at its creation.
@@ -20,6 +21,7 @@ class KeyEntry(TypedDict):
     key: str
     value: NotRequired[Any]
     data: NotRequired[bytes]
+    text: NotRequired[str]
     size: NotRequired[int]
     version: int
     created: int

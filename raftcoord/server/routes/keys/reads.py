@@ -28,14 +28,20 @@ from raftcoord.server.schemas import keys as schemas
 from raftcoord.steps import Steps
 
 ONE_KEY = "/v1/keys/{key}"
+_GET_PARAMS = (*READ_PARAMS, "text")
 _LIST_PARAMS = (*LIST_PARAMS, "version", "values")
 
 
 async def get_key(context: AppContext, request: Request) -> Response:
-    """Get a key."""
+    """Get a key.
+
+    Query:
+        text: `true` adds `text` to a key whose value is JSON. Default: false.
+    """
     name = request.names[0]
     key = parse_key("key", name)
-    params = request.query(*READ_PARAMS)
+    params = request.query(*_GET_PARAMS)
+    with_text = _switch(params, "text", default=False)
     result = await read(context, params, lambda: context.machine.key_store.get(key))
     entry = result.value
     if entry is None:
@@ -51,7 +57,18 @@ async def get_key(context: AppContext, request: Request) -> Response:
         return Response(None, result.revision, 304, headers)
     if len(entry.value) > PACED_BODY:
         await request.next_turn()
-    return Response(view(context, name, entry), result.revision, 200, headers)
+    shown = view(context, name, entry)
+    if with_text and entry.is_json:
+        shown["text"] = entry.value.decode()
+    return Response(shown, result.revision, 200, headers)
+
+
+def _switch(params: dict[str, str], name: str, *, default: bool) -> bool:
+    """Return a parameter that is true or false. Raises Malformed."""
+    word = params.get(name, str(default)).lower()
+    if word not in ("true", "false"):
+        raise Malformed(f"{name} must be true or false", field=name, allowed="true, false")
+    return word == "true"
 
 
 async def list_keys(context: AppContext, request: Request) -> Response:
@@ -68,9 +85,7 @@ async def list_keys(context: AppContext, request: Request) -> Response:
     if "after" in params:
         span = Span(max(span.start, params["after"].encode() + b"\0"), span.end)
     wanted = parse_int(params, "version", None, 1, MAX_REVISION)
-    values = params.get("values", "true").lower()
-    if values not in ("true", "false"):
-        raise Malformed("values must be true or false", field="values", allowed="true, false")
+    values = _switch(params, "values", default=True)
 
     def locate() -> tuple[int, int]:
         keys = context.machine.key_store
@@ -80,10 +95,10 @@ async def list_keys(context: AppContext, request: Request) -> Response:
         return version, keys.history.position_after(version)
 
     def show(row: tuple[str, Packed]) -> schemas.KeyEntry:
-        return view(context, row[0], unpack(row[1]), values=values == "true")
+        return view(context, row[0], unpack(row[1]), values=values)
 
     def unshown_bytes(row: tuple[str, Packed]) -> int:
-        return 0 if values == "true" else len(row[1]) // 16
+        return 0 if values else len(row[1]) // 16
 
     result = await read_paced(context, request, params, locate)
     version, position = result.value
@@ -121,7 +136,7 @@ ROUTES = (
         ONE_KEY,
         get_key,
         schemas.KeyEntry,
-        query=READ_PARAMS,
+        query=_GET_PARAMS,
         conditional=True,
         id_prefix="keys",
     ),
