@@ -5,9 +5,12 @@ import re
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from typing import Any, BinaryIO, Final, NoReturn
+from urllib.parse import quote
 
 import click
+from msgspec.json import encode
 
 from raftcoord.cli.common import (
     AS_JSON,
@@ -15,6 +18,7 @@ from raftcoord.cli.common import (
     each_page,
     echo,
     echo_json,
+    get,
     getter,
     show,
     warn,
@@ -22,7 +26,8 @@ from raftcoord.cli.common import (
 )
 from raftcoord.cli.key_values import FORMATS, as_line, from_argument, from_file, print_value
 from raftcoord.client import Client
-from raftcoord.client.keys.values import MAX_TTL, MIN_TTL
+from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, KeyEntry, entry_of, parse_key
+from raftcoord.errors import Malformed, NotFound, UnknownKey
 
 PREVIEW: Final = 60
 """Characters of a value in a table."""
@@ -95,15 +100,32 @@ def get_key(client: Client, name: str, as_json: bool) -> None:
 
     Text has no quotes, other JSON is one line, and bytes are printed as they are, without a final
     newline. Control characters are escaped only for a terminal, so $(raftcoord key get KEY) has the
-    stored text. With --json, bytes appear as `data` in base64.
+    stored text. An etcd client's 1.10 stays 1.10. With --json, bytes appear as `data` in base64.
     """
-    entry = client.keys.entry(name)
+    entry = client.keys.entry(name) if as_json else _entry_as_written(client, name)
     if entry is None:
         _exit_missing(name)
     if as_json:
         echo_json(_for_json(entry._asdict()))
     else:
         print_value(entry.value)
+
+
+def _entry_as_written(client: Client, name: str) -> KeyEntry | None:
+    """Return a key's entry, with text in place of a number that JSON would spell differently.
+
+    An etcd client's text counts as JSON if it parses, which turns the version 1.10 into 1.1.
+    """
+    try:
+        fields = get(client, f"/v1/keys/{quote(parse_key(name), safe='')}?text=true")
+    except UnknownKey:
+        return None
+    except (Malformed, NotFound):  # a node of 0.2.0 or earlier, or an error that recurs here
+        return client.keys.entry(name)
+    entry = entry_of(fields)
+    if type(entry.value) in (int, float) and fields["text"].encode() != encode(entry.value):
+        return entry._replace(value=fields["text"].removesuffix("\n"))
+    return entry
 
 
 class _PutCommand(click.Command):
@@ -145,8 +167,9 @@ def put(
 
     A JSON object or array is stored as JSON. So are true, false, null and a number, if `get` would
     print the same characters: 42 is a number, but 1.10 and 007 are text. Anything else is text, or
-    bytes if it is not UTF-8 or has a zero byte. Invalid JSON in braces or brackets is stored as
-    text, with a warning.
+    bytes if it is not UTF-8 or has a zero byte. Input that only resembles JSON, because it is cut
+    off, has comments or is UTF-16, is stored that way with a warning. --as json rejects invalid
+    JSON instead, and converts UTF-16.
 
     Text from stdin or a file loses a byte order mark and one final newline; --as bytes keeps them.
     Empty input is rejected unless you pass - or --file, so a command that fails erases nothing.
@@ -255,17 +278,23 @@ _COLUMNS: Final = {
 @key.command()
 @click.argument("prefix", default="")
 @click.option("--since", type=int, help="Start after this version instead of now.")
+@click.option("--exact", is_flag=True, help="Watch only the key PREFIX, not longer names.")
 @click.option("--json", "as_json", is_flag=True, help="Print each change as one line of JSON.")
 @with_client
-def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:
+def watch(client: Client, prefix: str, since: int | None, exact: bool, as_json: bool) -> None:
     """Stream the changes of the keys with a prefix, one per line.
 
     A line is `VERSION put KEY VALUE` or `VERSION delete KEY`. Exit status 1 if changes were missed.
     """
-    for change in client.keys.watch(prefix, since=since):
-        if as_json:
-            echo_json(_for_json(change._asdict()))
-        elif change.deleted:
-            echo(f"{change.version} delete {change.key}")
-        else:
-            echo(f"{change.version} put {change.key} {as_line(change.value)}")
+    if exact:
+        parse_key(prefix)
+    with closing(client.keys.watch(prefix, since=since)) as changes:
+        for change in changes:
+            if exact and change.key != prefix:
+                continue
+            if as_json:
+                echo_json(_for_json(change._asdict()))
+            elif change.deleted:
+                echo(f"{change.version} delete {change.key}")
+            else:
+                echo(f"{change.version} put {change.key} {as_line(change.value)}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
+from contextlib import closing, suppress
 from urllib.parse import quote
 
 import click
@@ -216,19 +216,26 @@ def end(client: Client, number: int) -> None:
 @click.command()
 @click.argument("prefix", default="")
 @click.option("--since", type=int, help="Start after this revision instead of now.")
+@click.option("--exact", is_flag=True, help="Watch only the path PREFIX, not longer names.")
 @AS_JSON
 @with_client
-def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:
+def watch(client: Client, prefix: str, since: int | None, exact: bool, as_json: bool) -> None:
     """Stream the changes under a path: raftcoord watch locks/orders
 
     PREFIX is the start of sessions/ID, locks/NAME, elections/NAME, once/NAME, rings/NAME or
-    transactions/ID. Each line has the revision, the kind of change, its path and its data. For
-    keys, use `key watch`.
+    transactions/ID, so locks/shard-1 includes locks/shard-10 unless you add --exact. Each line has
+    the revision, the kind of change, its path and its data. For keys, use `key watch`.
     """
-    if prefix.partition("/")[0] == "keys":
+    kind, _, name = prefix.partition("/")
+    if kind == "keys":
         raise click.UsageError("Keys have a watch of their own: raftcoord key watch PREFIX")
-    for change in client.watch(prefix, since=since):
-        if as_json:
-            echo_json(change._asdict())
-        else:
-            echo(f"{change.revision} {change.kind} {change.path} {json.dumps(change.data)}")
+    if exact and not name:
+        raise click.UsageError("--exact needs a whole path, such as locks/orders.")
+    with closing(client.watch(prefix, since=since)) as changes:
+        for change in changes:
+            if exact and change.path != prefix:
+                continue
+            if as_json:
+                echo_json(change._asdict())
+            else:
+                echo(f"{change.revision} {change.kind} {change.path} {json.dumps(change.data)}")

@@ -4,10 +4,11 @@ import json
 import os
 import subprocess
 import sys
+from base64 import b64encode
 from collections.abc import Iterator
-from itertools import islice
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from click.testing import CliRunner, Result
@@ -15,7 +16,10 @@ from click.testing import CliRunner, Result
 from raftcoord.cli import main
 from raftcoord.cli.key_values import MAX_INPUT, print_value
 from raftcoord.client import Client
-from raftcoord.client.sync.keys import Keys
+from raftcoord.client.sync.keys import KeyWatch
+from raftcoord.client.sync.watches import Watch
+from raftcoord.server.context import READ_PARAMS
+from raftcoord.server.routes.keys import reads
 from raftcoord.testing import MemoryCluster
 from tests.project.runner import ROOT
 
@@ -91,6 +95,74 @@ def test_values_come_from_stdin_and_files(shell: Shell, tmp_path: Path) -> None:
         assert shell("key", "get", "k").stdout_bytes == content
 
 
+LIMITS = '{"burst": 20, "city": "Köln"}'
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (LIMITS[:12].encode(), "not valid JSON"),
+        (b'[\n  "a",\n', "not valid JSON"),
+        (f"// limits\n/* of\n2026 */\n# {{\n{LIMITS}".encode(), "not valid JSON"),
+        (f"{LIMITS} // limits".encode(), "not valid JSON"),
+        (LIMITS.encode("utf-16"), "is UTF-16"),
+        (LIMITS.encode("utf-16")[:-3], "is UTF-16"),
+        (LIMITS.encode("utf-16-le"), "is UTF-16"),
+        ("blue\r\n".encode("utf-16"), "is UTF-16"),
+        (LIMITS.encode("latin-1"), "is not UTF-8"),
+        (LIMITS.encode() + bytes(8), "has zero bytes"),
+    ],
+)
+def test_doubtful_input_is_stored_with_a_warning(
+    shell: Shell, content: bytes, problem: str
+) -> None:
+    assert problem in shell("key", "put", "k", stdin=content).output
+    stored = shell.client.keys.get("k")
+    form = "bytes" if isinstance(stored, bytes) else "text"
+    assert stored == (content if form == "bytes" else content.decode().removesuffix("\n"))
+    assert shell("key", "put", "k", "--as", form, stdin=content).output == ""
+
+
+def test_json_file_that_is_stored_as_text_gets_a_warning(shell: Shell, tmp_path: Path) -> None:
+    file = tmp_path / "limits.JSON"
+    for content in ("", "burst: 20", '"blue"'):
+        file.write_text(content)
+        assert "counts as text" in shell("key", "put", "k", "--file", str(file)).output
+        assert shell.client.keys.get("k") == content
+
+
+def test_other_formats_get_no_warning(shell: Shell) -> None:
+    for content in (b"[http]\nport = 1\n", b"# a\nb: {}", b"\x89PNG\0", b"a\0", b"\xff\xfe\1\0"):
+        assert shell("key", "put", "k", stdin=content).output == ""
+
+
+def test_chosen_format_converts_utf_16(shell: Shell) -> None:
+    for form, value in (("json", json.loads(LIMITS)), ("text", LIMITS)):
+        shell("key", "put", "k", "--as", form, stdin=f"{LIMITS}\r\n".encode("utf-16"))
+        assert shell.client.keys.get("k") == value
+
+
+def test_get_prints_numbers_as_an_etcd_client_wrote_them(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for text in ("1e3", "-0", "0.10000000000000000001", "42", "1.10"):
+        put = {"key": b64encode(b"k").decode(), "value": b64encode(text.encode()).decode()}
+        urlopen(f"http://{shell.address}/v3/kv/put", json.dumps(put).encode()).close()
+        assert shell("key", "get", "k").stdout == f"{text}\n"
+    assert shell.client.keys.get("k") == shell.json("key", "get", "k")["value"] == 1.1
+    shell.client.keys.put("large", 1e22)
+    assert shell("key", "get", "large").stdout == "1e+22\n"
+    monkeypatch.setattr(reads, "_GET_PARAMS", READ_PARAMS)  # like a node of 0.2.0
+    assert shell("key", "get", "k").stdout == "1.1\n"
+
+
+def test_ttl_may_have_units(shell: Shell) -> None:
+    for ttl, seconds in (("10m", 600), ("1h30m", 5_400), ("2 d", 172_800), ("9e2", 900)):
+        shell("key", "put", "k", "1", "--ttl", ttl)
+        assert seconds - 60 < shell.json("key", "get", "k")["expires_in"] <= seconds
+    assert "'31d'; allowed: " in shell("key", "put", "k", "1", "--ttl", "31d", code=64).output
+
+
 def test_mistakes_change_nothing(shell: Shell) -> None:
     shell.client.keys.put("k", "kept")
     for words in (
@@ -161,17 +233,49 @@ def test_terminal_gets_escapes(
     assert capsys.readouterr().out == "a\tb\n\\x1b[31m\\u202e\\r\n\\xff\\x1b\n"
 
 
+def end_watches_after(count: int, kind: type, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """Make watches end after `count` changes. Return a list that receives the closed ones."""
+    closed, close = [], kind.close
+    monkeypatch.setattr(kind, "__iter__", lambda watch: (next(watch) for _ in range(count)))
+    monkeypatch.setattr(kind, "close", lambda watch: (closed.append(watch), close(watch)))
+    return closed
+
+
 def test_watch_prints_one_line_per_change(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    keys, watch = shell.client.keys, Keys.watch
+    keys = shell.client.keys
     since = keys.put("other", 0)
     keys.put("a/1", "x\ny")
     keys.put("other", 1)
     keys.delete("a/1")
-    monkeypatch.setattr(Keys, "watch", lambda *args, **how: islice(watch(*args, **how), 2))
+    closed = end_watches_after(2, KeyWatch, monkeypatch)
     words = ("key", "watch", "a/", "--since", str(since))
     assert shell(*words).stdout == f"{since + 1} put a/1 x\\ny\n{since + 3} delete a/1\n"
+    assert closed
     put, deletion = map(json.loads, shell(*words, "--json").stdout.splitlines())
     assert (put["value"], deletion["deleted"]) == ("x\ny", True)
+
+
+def test_exact_watch_of_a_key_omits_longer_names(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    since = shell.client.keys.put("shard-10", "a") - 1
+    shell.client.keys.put("shard-1", "b")
+    end_watches_after(2, KeyWatch, monkeypatch)
+    output = shell("key", "watch", "shard-1", "--exact", "--since", str(since)).stdout
+    assert output == f"{since + 2} put shard-1 b\n"
+    shell("key", "watch", "--exact", code=64)
+
+
+def test_exact_watch_of_a_path_omits_longer_names(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("shard-10", "shard-1"):
+        shell.client.lock(name).acquire().release()
+    closed = end_watches_after(4, Watch, monkeypatch)
+    output = shell("watch", "locks/shard-1", "--exact", "--since", "0").stdout
+    assert [line.split()[2] for line in output.splitlines()] == ["locks/shard-1"] * 2
+    assert closed
+    shell("watch", "locks/", "--exact", code=64)
 
 
 def test_closed_pipe_ends_a_watch_successfully(shell: Shell) -> None:
