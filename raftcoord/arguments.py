@@ -11,6 +11,9 @@ from raftcoord.errors import Malformed
 
 SHOWN: Final = 60
 """Characters of a wrong value that an error message repeats."""
+_CONVERTIBLE: Final = ("int", "UUID", "PosixPath", "WindowsPath")
+"""Types for which `str()` is safe advice. For other objects, it may contain a memory address, so
+that each process would lock another name, or it may mask a secret."""
 
 
 class WrongType(Malformed, TypeError):
@@ -79,7 +82,7 @@ def text(option: str, value: Any) -> str:
         message = f"{option} must be a str, not {kind}"
         if isinstance(value, bytes | bytearray):
             message += ": decode it first"
-        elif value is not None and not hasattr(value, "__iter__"):
+        elif kind in _CONVERTIBLE:
             message += ": convert it with str()"
         raise WrongType(message, field=option, allowed="a str")
     return value

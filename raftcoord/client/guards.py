@@ -44,6 +44,6 @@ def _guards(guard: Guard, *, terms: bool) -> list[dict[str, Any]]:
     if guard._held.kind != "locks":
         if terms:
             return [{"election": guard.name, "token": guard.token}]
-        text = f"the term of {guard.name} cannot be a guard of a transaction: use a lock or session"
+        text = f"the term of {guard.name} cannot be a guard of a transaction: use a lock's grant"
         raise Malformed(text, field="guards", allowed="grants of locks, or the API's guards")
     return [{"lock": name, "token": token} for name, token in guard.tokens.items()]

@@ -289,8 +289,15 @@ def parse_lock_options(names: tuple[Any, ...], options: Mapping[str, Any]) -> Ac
     if not names:
         raise Malformed("no name was given for the lock", field="name", allowed="one, or up to 64")
     if isinstance(names[0], list | tuple | set | frozenset):
-        text = "the names of several locks are separate arguments: lock(*names)"
+        text = "for several locks, call lock(*names); for one, join the parts into one str"
         raise arguments.WrongType(text, field="name", allowed="a str each")
+    for name in names[1:]:
+        if not isinstance(name, str):
+            text = (
+                f"name must be a str, not {type(name).__name__}, and each positional argument names"
+                " another lock: pass a duration as ttl= or wait=, and join the parts of one name"
+            )
+            raise arguments.WrongType(text, field="name", allowed="a str each")
     parsed = _parse("locks", names, options, LockOptions, WAIT)
     if parsed.spec.reentrant and len(names) > 1:
         text = "reentrant=True is not supported for several locks at once"
@@ -417,7 +424,10 @@ def check_options(options: Mapping[str, Any], known: type) -> None:
     if "timeout" in options:
         raise TypeError("timeout= is ambiguous: use ttl= for the lease, wait= for the time to wait")
     if "blocking" in options:
-        raise TypeError("blocking= is not supported: call try_lock(), or pass wait=0")
+        raise TypeError(
+            "blocking= is not supported: pass wait=None to wait forever, or wait=0 to get"
+            " LockTimeout at once"
+        )
     check_known(options, known)
 
 

@@ -299,7 +299,8 @@ async def begin_tracked(
                 if difference is None:
                     return dict(view)
                 text = f"key {body['key']!r} names transaction {view['id']}, which has {difference}"
-                raise TransactionExists(f"{text}; use another key", **error.fields) from None
+                advice = "repeat the first call unchanged; another key runs a second transaction"
+                raise TransactionExists(f"{text}; {advice}", **error.fields) from None
 
 
 def _participants(urls: object) -> dict[str, Any]:

@@ -182,7 +182,7 @@ def test_values_that_json_cannot_hold_are_named(driver: Driver) -> None:
 def test_ordinary_mistakes_are_explained(driver: Driver) -> None:
     calls: dict[str, Callable[[Any], Any]] = {
         r"lock\(\*names\)": lambda client: client.lock(["a", "b"]),
-        r"try_lock\(\)": lambda client: client.lock("a").acquire(blocking=False),
+        r"wait=0": lambda client: client.lock("a").acquire(blocking=False),
         "reentrant is 'false'": lambda client: client.lock("a", reentrant="false"),
         "a guard must be a grant": lambda client: client.transaction(
             ["a"], guards=client.lock("a")

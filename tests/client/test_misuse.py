@@ -66,7 +66,7 @@ def test_a_foreign_server_is_detected() -> None:
 
 def test_tls_on_one_side_only(cluster: InspectedCluster) -> None:
     with Client(f"https://{cluster.address}", retry_timeout=2) as client:
-        with pytest.raises(Misused, match="does not use TLS: use http://") as refused:
+        with pytest.raises(Misused, match=r"does not use TLS: .*http://") as refused:
             client.lock("a").acquire()
         assert refused.value.fields["reason"] == "tls"
     with socket.create_server(("127.0.0.1", 0)) as listener:

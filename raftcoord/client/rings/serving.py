@@ -128,7 +128,7 @@ class ServedRanges:
         if not self.view.handoff:
             text = (
                 f"ring {self.ring} has no handoff, so two members may serve a key at once:"
-                " call ring.configure(handoff=True) before the first member joins"
+                " add handoff=True to the options of ring.configure before the first member joins"
             )
             return Misused(text, reason="no-handoff")
         text = f"member {self.member} of ring {self.ring} may not serve {key!r} now"

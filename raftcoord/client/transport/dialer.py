@@ -203,7 +203,7 @@ def _tls_error(url: str, error: aiohttp.ClientSSLError) -> Misused:
     reason = getattr(error, "certificate_error", None) or error.os_error
     text = f"the TLS handshake with {url} failed: {reason}"
     if getattr(reason, "reason", None) == "WRONG_VERSION_NUMBER":
-        text = f"{url} does not use TLS: use http://"
+        text = f"{url} does not use TLS: enable it there, or use http:// in a trusted network"
     elif isinstance(reason, ssl.SSLCertVerificationError):
         text = f"the certificate of {url} is not trusted here: {reason.verify_message}"
         if reason.verify_code in _UNKNOWN_SIGNER:
