@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
+from raftcoord.client.options import MemberFields
 from raftcoord.client.rings.cache import Listener, RingCache, check_hash
 from raftcoord.client.rings.ranges import Range, Ranges, subtract
 from raftcoord.client.rings.subscription import Subscription, Update
@@ -40,11 +41,21 @@ class Entry(NamedTuple):
         version: 0 if the ring does not exist.
         exists: whether the ring has a member of this name.
         session: the member's session; None if it has none or does not exist.
+        fields: the member's weight, state, zone, address and meta, as far as it has them.
     """
 
     version: int
     exists: bool
     session: int | None
+    fields: Mapping[str, Any]
+
+    @classmethod
+    def of(cls, version: int, member: Mapping[str, Any] | None) -> Entry:
+        """Return the entry for a member as the API lists it; None if the ring lacks it."""
+        if member is None:
+            return cls(version, False, None, {})
+        fields = {name: member[name] for name in MemberFields.__annotations__ if name in member}
+        return cls(version, True, member.get("session"), fields)
 
 
 class AssignmentReader:
@@ -95,20 +106,25 @@ class AssignmentReader:
         await self._cache.catch_up(assignment.version)
         return assignment
 
-    async def entry(self) -> Entry:
-        """Fetch the current state of the member's name; never a cached one."""
+    async def entry(self, version: int | None = None) -> Entry:
+        """Fetch the state of the member's name; never a cached one.
+
+        Args:
+            version: an earlier version of the ring; None for the current one.
+        """
+        query = {} if version is None else {"version": version}
         try:
             try:
-                ring = await self._get(f"?member={self._quoted}")
+                ring = await self._get(_query({**query, "member": self._member}))
             except Malformed:  # nodes of version 0.1 lack the parameter
-                ring = await self._get("")
+                ring = await self._get(_query(query))
         except UnknownRing:
-            return Entry(0, False, None)
+            return Entry.of(0, None)
         return self._entry_in(ring)
 
     def _entry_in(self, ring: dict[str, Any]) -> Entry:
         found = [each for each in ring["members"] if each["id"] == self._member]
-        return Entry(ring["version"], bool(found), found[0].get("session") if found else None)
+        return Entry.of(ring["version"], found[0] if found else None)
 
     async def _get(self, suffix: str) -> dict[str, Any]:
         value: dict[str, Any] = (await self._connection.request("GET", self._target + suffix)).value
@@ -153,6 +169,10 @@ class AssignmentReader:
         while pages[-1]["next"] is not None:
             pages.append(await self._get(f"{query}&after={pages[-1]['next']}"))
         return pages
+
+
+def _query(parameters: Mapping[str, object]) -> str:
+    return f"?{urlencode(parameters, quote_via=quote)}" if parameters else ""
 
 
 def _parsed(ranges: Iterable[dict[str, Any]]) -> list[Range]:

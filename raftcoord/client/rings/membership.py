@@ -67,11 +67,10 @@ class Membership:
         self._group = group
         self._connection = group.connection
         self._cache = cache
-        self._fields = dict(fields)
         self._ttl = ttl
         self._callbacks = callbacks
         self._handover = Handover(self.served, callbacks)
-        self._record = MemberRecord(self._connection, cache, self._member)
+        self._record = MemberRecord(self._connection, cache, self._member, fields)
         self._writing = asyncio.Lock()  # each PUT sends all fields, so they must not overlap
         self._lease: Lease | None = None
         self._own_sessions: set[int] = set()  # those under which the ring may list the member
@@ -102,7 +101,7 @@ class Membership:
         while True:
             lease = await self._open_session()
             try:
-                version = await self._record.replace({**self._fields, "session": lease.id})
+                version = await self._record.replace(lease.id)
                 break
             except SessionGone:
                 lease.end("the cluster ended its session")
@@ -153,7 +152,9 @@ class Membership:
             except RaftcoordError as error:
                 _log.warning("member %s cannot fetch its ranges, retrying: %s", self._member, error)
                 is_done = False
-            if is_done and not self._handover.held:
+            if is_done and not self._record.is_draining:
+                self._finish_drains(drains, is_drained=False)
+            elif is_done and not self._handover.held:
                 self._finish_drains(drains)
             await (self._wait_for_change() if is_done else asyncio.sleep(RETRY_DELAY))
             if not self._callbacks.can_run():
@@ -190,6 +191,7 @@ class Membership:
             await self._check_session(lease)
             self._lose("it was removed from the ring or replaced")
             return False
+        self._record.adopt_cached()
         if not await self._handover.revoke(kept=assignment.ranges):
             return False
         if assignment.awaited and assignment.version > self._acknowledged:
@@ -200,8 +202,7 @@ class Membership:
     async def _rejoin(self, lease: Lease) -> AssignmentReader | None:
         """Join under a new session. Return None if another member has taken the name."""
         async with self._writing:
-            body = {**self._fields, "session": lease.id}
-            version = await self._record.reclaim(body, self._own_sessions)
+            version = await self._record.reclaim(lease.id, self._own_sessions)
             for former in sorted(self._own_sessions - {lease.id}):
                 await self.leases.close_session(former)  # acknowledges its ranges
             if version is None:
@@ -227,19 +228,16 @@ class Membership:
     async def update(self, fields: Mapping[str, Any]) -> None:
         """Change fields; None removes one. Raises as `Member.update`."""
         async with self._writing:
-            changed = {**self._fields, **fields}
-            changed = {field: value for field, value in changed.items() if value is not None}
-            check_fields(changed)
+            check_fields(fields)
             if self._end_reason is not None:
                 raise self._not_a_member(self._end_reason)
             try:
-                version = await self._write(changed)
+                version = await self._write(fields)
             except SessionGone as error:
                 if self._end_reason is None:
                     raise
                 raise self._not_a_member(self._end_reason) from error  # it closed the session
-            self._fields = changed
-            if not self._is_draining():
+            if not self._record.is_draining:
                 self._finish_drains(list(self._drains), is_drained=False)
         await self._cache.catch_up(version)
 
@@ -247,7 +245,7 @@ class Membership:
         lease = self._lease
         if lease is None or self._reader is None:
             raise self._rejoining()
-        version = await self._record.change("PUT", lease.id, {**fields, "session": lease.id})
+        version = await self._record.update(lease.id, fields)
         if version is None:
             await self._check_session(lease)
             raise self._not_a_member("it was removed from the ring or replaced")
@@ -301,15 +299,12 @@ class Membership:
                 await self._reader.refresh()
         if self._ending is not None and self._ending.done():
             return
-        if is_member and not self._is_draining():
+        if is_member and not self._record.is_draining:
             raise self._reactivated()
         self._drains.append(drained := asyncio.get_running_loop().create_future())
         self._changed.set()
         if not await drained:
             raise self._reactivated()
-
-    def _is_draining(self) -> bool:
-        return self._fields.get("state") == "draining"
 
     def _reactivated(self) -> Misused:
         text = (
@@ -380,7 +375,7 @@ class Membership:
             with suppress(SessionGone, UnknownSession):
                 await self._connection.request("DELETE", f"/v1/sessions/{lease.id}", key=False)
         else:
-            await self._record.change("DELETE", lease.id)
+            await self._record.remove(lease.id)
 
 
 class Memberships:

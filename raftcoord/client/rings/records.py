@@ -3,12 +3,16 @@
 The session tells the two apart. In a cluster that lacks the needed condition, the client reads the
 record and makes its write conditional on the ring's version. That is as safe, but conflicts with
 every other change of the ring.
+
+A write replaces all fields, and an operator may have changed some, for example to drain the member.
+So each write starts from the fields that the cluster last listed for the member.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -16,7 +20,14 @@ from raftcoord.client.rings.assignments import AssignmentReader, Entry
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff
-from raftcoord.errors import PreconditionFailed, UnknownMember, UnknownRing, VersionConflict
+from raftcoord.errors import (
+    PreconditionFailed,
+    UnknownMember,
+    UnknownRing,
+    UnknownVersion,
+    VersionConflict,
+    VersionForgotten,
+)
 
 IF_ABSENT_LEVEL: Final = 2
 """Feature level of `If-None-Match: *`. A node of level 1 would ignore the header."""
@@ -29,61 +40,131 @@ class MemberRecord:
     """The cluster's record of one member.
 
     Its methods raise as `ClusterConnection.request`. Writes return the ring's version.
+
+    Args:
+        fields: weight, state, zone, address and meta with which the member joins first.
     """
 
-    def __init__(self, connection: ClusterConnection, cache: RingCache, member: str) -> None:
+    def __init__(
+        self, connection: ClusterConnection, cache: RingCache, member: str, fields: Body
+    ) -> None:
         self.read = AssignmentReader(connection, cache, member).entry
         self._connection = connection
+        self._cache = cache
+        self._member = member
         self._path = f"/v1/rings/{quote(cache.name, safe='')}/members/{quote(member, safe='')}"
+        self._latest = Entry(0, False, None, dict(fields))
 
-    async def replace(self, body: Body) -> int:
+    @property
+    def is_draining(self) -> bool:
+        """Whether the latest known state is `draining`."""
+        return self._latest.fields.get("state") == "draining"
+
+    def adopt_cached(self) -> None:
+        """Adopt the changes of the member's fields that the local copy of the ring shows."""
+        if (snapshot := self._cache.snapshot) is not None:
+            self._adopt(Entry.of(snapshot.version, snapshot.members.get(self._member)))
+
+    def _adopt(self, entry: Entry) -> None:
+        if entry.session == self._latest.session and entry.version > self._latest.version:
+            self._latest = entry
+
+    async def replace(self, session: int) -> int:
         """Join the ring, replacing any member of this name."""
-        return await self._send("PUT", body)
+        return await self._put(session, {})
 
-    async def reclaim(self, body: Body, own_sessions: Collection[int]) -> int | None:
+    async def reclaim(self, session: int, own_sessions: Collection[int]) -> int | None:
         """Join the ring. Return None instead if the name is in use with another session."""
-        return await self._send_if(
-            lambda entry: not entry.exists or entry.session in own_sessions,
-            "PUT",
-            body,
-            knows_if_absent=await self._level() >= IF_ABSENT_LEVEL,
+        knows_if_absent = await self._level() >= IF_ABSENT_LEVEL
+        self.adopt_cached()
+
+        async def write(entry: Entry) -> int:
+            if entry.exists:
+                self._latest = entry
+            else:
+                await self._adopt_from_history(entry.version)
+                if knows_if_absent:
+                    return await self._put(session, {}, if_absent=True)
+            return await self._put(session, {}, version=entry.version or None)
+
+        return await self._write_if(
+            lambda entry: not entry.exists or entry.session in own_sessions, write
         )
 
-    async def change(self, method: str, session: int, body: Body | None = None) -> int | None:
-        """Send a PUT or a DELETE that takes effect only if the member has this session.
+    async def _adopt_from_history(self, absent: int) -> None:
+        """Find the member's last record by bisection, as far as the ring keeps its versions.
 
-        Returns:
-            The ring's version. None means that the member does not have the session.
+        A member that was stalled or cut off has missed the changes before its session expired.
+
+        Args:
+            absent: a version of the ring without the member.
         """
-        if await self._level() < IF_SESSION_LEVEL:
-            return await self._send_if(lambda entry: entry.session == session, method, body)
+        present = self._latest.version
+        while absent - present > 1:
+            middle = (present + absent) // 2
+            try:
+                entry = await self.read(middle)
+            except VersionForgotten as error:
+                present = error.fields["oldest"] - 1
+                continue
+            except UnknownVersion:  # the cluster has just been replaced
+                return
+            self._adopt(entry)
+            if entry.session == self._latest.session:
+                present = middle
+            else:
+                absent = middle
+
+    async def update(self, session: int, changes: Body) -> int | None:
+        """Change fields; None removes one. Return None unless the member has this session."""
+        has_if_session = await self._level() >= IF_SESSION_LEVEL
+
+        async def write(entry: Entry) -> int:
+            self._adopt(entry)
+            if has_if_session:
+                return await self._put(session, changes, f"?if_session={session}")
+            return await self._put(session, changes, version=entry.version)
+
         try:
-            return await self._send(method, body, f"?if_session={session}")
-        except (UnknownMember, UnknownRing):
+            return await self._write_if(lambda entry: entry.session == session, write)
+        except UnknownMember:
             return None
+
+    async def remove(self, session: int) -> None:
+        """Remove the member if it has this session."""
+        if await self._level() >= IF_SESSION_LEVEL:
+            with suppress(UnknownMember, UnknownRing):
+                await self._send("DELETE", None, f"?if_session={session}")
+        else:
+            await self._write_if(
+                lambda entry: entry.session == session,
+                lambda entry: self._send("DELETE", None, version=entry.version),
+            )
 
     async def acknowledge(self, session: int, version: int) -> None:
         """Confirm that the member has stopped serving the keys that it lost up to a version."""
         await self._send("POST", {"version": version, "session": session}, "/ack")
 
-    async def _send_if(
-        self,
-        allows: Callable[[Entry], bool],
-        method: str,
-        body: Body | None,
-        *,
-        knows_if_absent: bool = False,
+    async def _write_if(
+        self, allows: Callable[[Entry], bool], write: Callable[[Entry], Awaitable[int]]
     ) -> int | None:
         """Write if the current record `allows` it; otherwise return None."""
         backoff = Backoff()
         while allows(entry := await self.read()):
             try:
-                if knows_if_absent and not entry.exists:
-                    return await self._send(method, body, if_absent=True)
-                return await self._send(method, body, version=entry.version or None)
+                return await write(entry)
             except (VersionConflict, PreconditionFailed, UnknownRing):
                 await backoff.sleep(math.inf)
         return None
+
+    async def _put(self, session: int, changes: Body, suffix: str = "", **options: Any) -> int:
+        merged = {**self._latest.fields, **changes}
+        fields = {name: value for name, value in merged.items() if value is not None}
+        version = await self._send("PUT", {**fields, "session": session}, suffix, **options)
+        # The local copy of the ring may already have shown a later change under this session.
+        if session != self._latest.session or version > self._latest.version:
+            self._latest = Entry(version, True, session, fields)
+        return version
 
     async def _send(self, method: str, body: Body | None, suffix: str = "", **options: Any) -> int:
         response = await self._connection.request(method, self._path + suffix, body, **options)
