@@ -6,6 +6,7 @@ clock. For pytest, use the fixtures `raftcoord_cluster` and `raftcoord_client`.
 - `cluster`: `MemoryCluster`.
 - `plugin`: the pytest fixtures.
 - `server`, `node`: the in-memory server and its stand-in for Raft.
+- `waits`: the end of waits for locks in real time.
 """
 
 from typing import TYPE_CHECKING

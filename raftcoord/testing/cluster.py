@@ -18,6 +18,7 @@ from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
 from raftcoord.machine.levels import raise_level
 from raftcoord.testing.server import InMemoryServer
+from raftcoord.testing.waits import RealTimeGateway
 
 T = TypeVar("T")
 TIMEOUT = 60.0
@@ -28,6 +29,7 @@ class MemoryCluster:
     """The real state machine and HTTP server in this process, without disks or peers.
 
     Cluster time only moves when the test calls `advance`, so leases expire deterministically.
+    The `wait` of a call passes in real time, and moves no cluster time.
 
     Example:
         with MemoryCluster() as cluster, cluster.client() as client:
@@ -42,7 +44,7 @@ class MemoryCluster:
     _level = LEVELS.highest
 
     def __init__(self) -> None:
-        self._server = InMemoryServer()
+        self._server = InMemoryServer(RealTimeGateway)
         # Without a log entry, so that revisions and tokens count only the test's own requests.
         store = self._server.machine._store
         raise_level(store, self._level)
@@ -125,7 +127,7 @@ class MemoryCluster:
     # Time and faults.
 
     def advance(self, seconds: float | timedelta) -> None:
-        """Move cluster time forward, expiring leases, waits and transactions.
+        """Move cluster time forward, expiring leases, keys and transactions.
 
         No client can renew during the jump. On return, the clients created by this cluster have
         noticed their losses.

@@ -19,7 +19,8 @@ class InMemoryServer:
     """A complete server except for its disk and its peers.
 
     Args:
-        **gateway: options for `Gateway`.
+        gateway_class: `Gateway` or a subclass.
+        **gateway: options for it.
 
     Attributes:
         port: listening port, set by the code that binds the socket.
@@ -27,10 +28,10 @@ class InMemoryServer:
         notifier: the sender of callbacks, after `enable_callbacks`.
     """
 
-    def __init__(self, **gateway: int) -> None:
+    def __init__(self, gateway_class: type[Gateway] = Gateway, /, **gateway: int) -> None:
         self.machine = Machine()
         self.node = LocalNode(self.machine)
-        self.gateway = Gateway(self.machine, **gateway)
+        self.gateway = gateway_class(self.machine, **gateway)
         self.node.on_applied = self._applied
         self.context = AppContext(self.gateway, self.node.status, AllowList(()))
         self.notifier: DecisionNotifier | None = None
