@@ -1,4 +1,4 @@
-"""Settings of all tests: failed checks in pytest's summary, time limits, hypothesis profiles.
+"""Settings of all tests: plugins, failed checks in pytest's summary, hypothesis profiles.
 
 Property tests use the same examples in each run, so that a failed build fails again;
 `--hypothesis-profile search` looks for others.
@@ -16,20 +16,12 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.project.runner import FAILED_CHECKS
-from tests.project.time_limits import (
-    pytest_configure,
-    pytest_itemcollected,
-    pytest_runtest_protocol,
-    pytest_runtest_teardown,
-    pytest_unconfigure,
-)
 
-__all__ = [
-    "pytest_configure",
-    "pytest_itemcollected",
-    "pytest_runtest_protocol",
-    "pytest_runtest_teardown",
-    "pytest_unconfigure",
+pytest_plugins = [
+    "tests.project.constraints",
+    "tests.project.skips",
+    "tests.project.tiers",
+    "tests.project.time_limits",
 ]
 
 # The processes that tests start would inherit an ignored signal, but not a handler: `nohup` ignores

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.project.constraints import warn_of_unpinned
 from tests.project.runner import ROOT
 
 
@@ -32,6 +33,7 @@ class Environment:
 
     def pip(self, *args: str) -> None:
         self.run("-m", "pip", "-q", "--disable-pip-version-check", *args)
+        warn_of_unpinned(self.folder)
 
     def run(self, *args: str, code: int = 0, **variables: str) -> str:
         """Return the output of a Python command that cannot import this checkout."""

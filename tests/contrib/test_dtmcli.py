@@ -43,10 +43,10 @@ def mysql() -> Iterator[str]:
             if not shutil.which("micromamba"):
                 pytest.skip("there is neither mysqld nor micromamba to install it")
             create = ["micromamba", "create", "-y", "-q", "-p", f"{folder}/mysql"]
-            run([*create, "-c", "conda-forge", "mysql-server"])
+            run([*create, "-c", "conda-forge", "mysql-server=9.6.0"])
             program = f"{folder}/mysql/bin/mysqld"
         install = [sys.executable, "-m", "pip", "install", "-q", "--no-deps"]
-        run([*install, "--target", f"{folder}/python", "dtmcli==1.7.7.0", "pymysql==1.2.4"])
+        run([*install, "--target", f"{folder}/python", "dtmcli", "pymysql"])
         patch.syspath_prepend(f"{folder}/python")
         schema, socket = Path(folder, "schema.sql"), Path(folder, "socket")
         schema.write_text(SCHEMA)

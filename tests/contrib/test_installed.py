@@ -13,7 +13,7 @@ from tests.contrib.environment import Environment
 from tests.project.runner import ROOT
 
 pytestmark = pytest.mark.slow
-TOOZ = ("tooz[etcd3gw,redis,memcached,ipc]==9.1.0", "testtools", "fixtures", "pytest")
+TOOZ = ("tooz[etcd3gw,redis,memcached,ipc]", "testtools", "fixtures", "pytest")
 """The tests of tooz import its other drivers, so they need those extras."""
 PASSED = 97
 

@@ -1,4 +1,4 @@
-"""`python3 -m tests.project.lowest_versions`: run the quick tests with the oldest dependencies.
+"""`python3 -m tests.project.lowest_versions`: run tests with the oldest dependencies.
 
 It installs the lowest version that `pyproject.toml` allows for each dependency of the product into
 a temporary environment. Arguments replace the default selection of tests.
@@ -15,7 +15,8 @@ import tomllib
 import venv
 from pathlib import Path
 
-from cluster.environment import ROOT, Environment
+from cluster.environment import ROOT, Environment, Pin
+from tests.project.constraints import write_constraints
 
 TOOL_EXTRAS = ("bench", "chaos", "docs")
 """Extras that the product does not import."""
@@ -23,14 +24,19 @@ TEST_TOOLS = (
     *("pytest", "pytest-timeout", "pytest-xdist", "hypothesis"),
     *("SQLAlchemy", "greenlet", "asyncpg", "psycopg2-binary"),
 )
-QUICK_TESTS = (
-    *(f"tests/{name}" for name in ("machine", "consensus", "server", "client", "simple", "cli")),
-    "tests/testing",
-    "tests/fuzz",
-    "tests/contrib/sagas",
-    "tests/contrib/test_postgres.py",
-    "tests/contrib/test_tooz.py",
+TESTS = (
+    # Of the state machine and consensus, only the parts that encode, hash or use sockets.
+    *("tests/machine/compatibility", "tests/machine/resources/test_hashring.py"),
+    *("tests/machine/store/test_snapshot.py", "tests/machine/test_stories.py"),
+    *("tests/consensus/bootstrap", "tests/consensus/node", "tests/consensus/transport"),
+    *(f"tests/{name}" for name in ("server", "client", "simple", "cli", "testing", "fuzz")),
+    *("tests/contrib/sagas", "tests/contrib/test_postgres.py"),
 )
+RUNS = (
+    ("-m", "not slow", "-n", "4", "--dist", "worksteal", *TESTS),
+    ("tests/contrib/test_tooz.py",),
+)
+"""Arguments for pytest. The tests of the tooz driver are all marked `slow`."""
 
 
 def lowest_versions() -> dict[str, str]:
@@ -50,20 +56,26 @@ def lowest_versions() -> dict[str, str]:
 def main(arguments: list[str]) -> int:
     versions = lowest_versions()
     versions["psycopg-binary"] = versions["psycopg"]
-    tools = [str(pin) for pin in Environment.of_project().pins["tests"] if pin.name in TEST_TOOLS]
+    pins = Environment.of_project().pins
+    tools = [str(pin) for pin in pins["tests"] if pin.name in TEST_TOOLS]
+    lowest = [Pin(name, version) for name, version in versions.items()]
+    print(*lowest, flush=True)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         venv.create(folder, with_pip=True)
-        constraints, python = folder / "constraints.txt", folder / "bin" / "python"
-        constraints.write_text("".join(f"{name}=={low}\n" for name, low in versions.items()))
-        print(constraints.read_text(), flush=True)
+        python = folder / "bin" / "python"
         # Tests that build their own environments inherit the constraints.
-        variables = {**os.environ, "PIP_CONSTRAINT": str(constraints), "PYTHONPATH": str(ROOT)}
+        external = [pin for pin in pins["external"] if pin.name not in versions]
+        constraints = write_constraints(folder, lowest + external)
+        variables = {**os.environ, "PIP_CONSTRAINT": constraints, "PYTHONPATH": str(ROOT)}
+        variables.pop("PYTHONDONTWRITEBYTECODE", None)
         install = [python, "-m", "pip", "install", "-q", *versions, *tools]
         subprocess.run(install, env=variables, check=True)
-        selection = arguments or ["-n", "2", "--dist", "worksteal", *QUICK_TESTS]
-        pytest = [python, "-m", "pytest", "-q", "-m", "not slow", *selection]
-        return subprocess.run(pytest, cwd=ROOT, env=variables).returncode
+        statuses = [
+            subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
+            for run in ([arguments] if arguments else RUNS)
+        ]
+        return int(any(statuses))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,10 @@
-"""`python3 -m tests`: run the static checks, then pytest.
+"""`python3 -m tests`: run the static checks, then the quick tests.
 
-`--fast` skips the checks and `--slow` includes the slow tests. Other arguments go to pytest;
-without any, the suite runs in two processes. The checks finish first, because their CPU load would
-trigger election timeouts in tests with real nodes.
+--all   run all tests; as root, they install the programs that they need (alias: --slow)
+--fast  skip the static checks
+
+Other arguments go to pytest; without any, the tests run in several processes. A path selects all
+of its tests that are not marked `slow`, even those that need other programs.
 """
 
 from __future__ import annotations
@@ -54,25 +56,37 @@ CHECKS = (
 
 def main(argv: list[str]) -> int:
     """Run the checks, then replace this process with pytest."""
-    fast = "--fast" in argv
-    slow = "--slow" in argv
-    wanted = [argument for argument in argv if argument not in ("--fast", "--slow")]
     # .ci/run passes the names of its failed steps.
     failed = [name for name in (os.environ.get(FAILED_CHECKS),) if name]
-    if not fast:
+    # The checks finish first: their CPU load would trigger election timeouts in real nodes.
+    if "--fast" not in argv:
         failed += run_checks()
-    if not wanted:
-        # Use xdist even on one CPU: it continues after a hanging test's process is killed.
-        wanted = ["-n", str(min(2, os.cpu_count() or 1)), "--dist", "worksteal"]
-    if not slow and not any(argument.startswith("-m") for argument in wanted):
-        wanted = ["-m", "not slow", *wanted]
     # With exec, pytest's summary is the last output and its exit status is ours. tests/conftest.py
     # prints the failed checks above that summary and fails the run.
     environment = {**os.environ, FAILED_CHECKS: ", ".join(failed)}
     # Without cached bytecode, each process that a test starts would compile its modules again.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     os.chdir(ROOT)
-    os.execve(sys.executable, [sys.executable, "-m", "pytest", *wanted], environment)
+    os.execve(
+        sys.executable, [sys.executable, "-m", "pytest", *pytest_arguments(argv)], environment
+    )
+
+
+def pytest_arguments(argv: list[str]) -> list[str]:
+    """Return the caller's arguments for pytest, preceded by the defaults that they may override."""
+    given = [argument for argument in argv if argument not in ("--fast", "--all", "--slow")]
+    cores = min(2, os.cpu_count() or 1)
+    if {"--all", "--slow"} & set(argv):
+        selection, processes = [], cores
+    else:
+        selection = ["-m", "not slow" if any(map(_is_test_path, given)) else "quick"]
+        processes = 2 * cores  # quick tests wait for timers about half of their time
+    # Use xdist even on one CPU: it continues after a hanging test's process is killed.
+    return [*selection, *(given or ["-n", str(processes), "--dist", "worksteal"])]
+
+
+def _is_test_path(argument: str) -> bool:
+    return (ROOT / argument).is_relative_to(ROOT / "tests")
 
 
 def run_checks() -> list[str]:

@@ -15,6 +15,7 @@ from packaging.version import Version
 
 from cluster import environment
 from cluster.environment import Pin, canonical, read_pins
+from tests.project.constraints import all_pins
 from tests.project.lowest_versions import lowest_versions
 from tests.project.runner import ROOT
 
@@ -32,6 +33,7 @@ TOOLS = {
 }
 UNUSED_BY_TABLES = {"markdown_it_py", "mdurl", "pygments"}
 BROWSER = {"playwright"}
+BENCH_CLIENTS = {"kazoo", "redis"}
 INTEGRATIONS = {
     "asyncpg",
     "psycopg",
@@ -101,7 +103,19 @@ def test_pins_match_the_transitive_dependencies() -> None:
     assert closure(declared) - UNUSED_BY_TABLES == runtime
     report = closure({requirement.name for requirement in project()["report"]})
     assert report == names(PINS["report"])
-    assert closure(TOOLS | INTEGRATIONS | BROWSER) - runtime - report == names(PINS["tests"])
+    tests = closure(TOOLS | INTEGRATIONS | BROWSER | BENCH_CLIENTS)
+    assert tests - runtime - report == names(PINS["tests"])
+
+
+def test_each_package_has_one_pin() -> None:
+    assert len(names(all_pins())) == len(all_pins())
+
+
+@pytest.mark.slow
+def test_pip_in_a_test_rejects_other_versions() -> None:
+    install = [sys.executable, "-m", "pip", "install", "--dry-run", "--no-index", "ruff==0.1"]
+    done = subprocess.run(install, capture_output=True, text=True)
+    assert "(constraint) ruff==" in done.stdout, done.stdout + done.stderr
 
 
 def test_optional_pins_match_their_dependencies() -> None:

@@ -1,12 +1,16 @@
-"""The exit status of `python3 -m tests` includes the static checks."""
+"""`python3 -m tests`: its exit status, its selection of tests, and the rules of its tiers."""
 
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from tests.project.runner import FAILED_CHECKS, ROOT
+from tests import debian
+from tests.project.runner import FAILED_CHECKS, ROOT, pytest_arguments
+from tests.project.skips import FORBID_SKIPS
+from tests.project.tiers import FULL_ONLY, QUICK_EXCEPTIONS
 
 PROGRAM = """
 import sys
@@ -29,3 +33,69 @@ def test_a_static_check_decides_a_run_whose_tests_pass(status: int) -> None:
     assert done.returncode == status, done.stdout + done.stderr
     summary = done.stdout.splitlines()[-2:]
     assert any("planted" in line for line in summary) == bool(status)
+
+
+@pytest.mark.parametrize(
+    ("line", "selection"),
+    [
+        ("", "quick"),
+        ("--fast -k cluster", "quick"),
+        ("tests/contrib -x", "not slow"),
+        ("./tests/contrib/test_postgres.py::test_a", "not slow"),
+        ("--all", None),
+        ("--fast --slow tests/contrib", None),
+    ],
+)
+def test_arguments_select_a_tier(line: str, selection: str | None) -> None:
+    arguments = pytest_arguments(line.split())
+    assert (arguments[1] if "-m" in arguments else None) == selection
+    assert not {"--fast", "--all", "--slow"} & set(arguments)
+
+
+@pytest.mark.parametrize("name", [*FULL_ONLY, *QUICK_EXCEPTIONS])
+def test_tiers_name_existing_tests(name: str) -> None:
+    path, _, function = name.partition("::")
+    assert (ROOT / path).exists()
+    assert not function or f"def {function}(" in (ROOT / path).read_text()
+
+
+def test_a_quick_test_cannot_use_or_install_other_programs() -> None:
+    with pytest.raises(pytest.fail.Exception, match="must not need a shell"):
+        debian.program(lambda: "/bin/sh", "a shell", "dash")
+    assert os.environ["PIP_NO_INDEX"] == "1"
+
+
+SKIPPING = """
+import pytest
+def test_in_the_body(): pytest.skip("there is no etcd")
+@pytest.mark.skipif(True, reason="curl is not installed")
+def test_by_a_mark(): pass
+def test_for_the_kernel(): pytest.skip("there is no IPv6 here")
+@pytest.mark.xfail
+def test_expected_failure(): assert False
+"""
+
+
+@pytest.mark.parametrize(
+    ("forbid", "summary"),
+    [("", "4 skipped, 1 xfailed in"), ("1", "1 failed, 1 skipped, 1 xfailed, 2 errors in")],
+    ids=["allowed", "forbidden"],
+)
+def test_skips_for_missing_programs(forbid: str, summary: str, tmp_path: Path) -> None:
+    (tmp_path / "test_functions.py").write_text(SKIPPING)
+    (tmp_path / "test_module.py").write_text("import pytest; pytest.importorskip('absent')")
+    options = ["-q", "-p", "tests.project.skips", "--continue-on-collection-errors"]
+    variables = {
+        FORBID_SKIPS: forbid,
+        "PYTHONPATH": str(ROOT),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *options],
+        cwd=tmp_path,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+    )
+    assert done.stdout.splitlines()[-1].startswith(summary), done.stdout + done.stderr
+    assert done.returncode == bool(forbid)

@@ -14,12 +14,12 @@ from collections.abc import Generator
 
 import pytest
 
+from tests.project.tiers import NEED_PROGRAMS
+
 TIME_LIMIT = 240.0
 """Seconds for one test with its fixtures; `--timeout` and the mark `timeout` override it."""
 LONG_TIME_LIMIT = 900.0
 """Seconds for a test that is marked `slow` or may have to install system packages."""
-INSTALLING = {"console", "contrib"}
-"""Folders with tests that may install system packages."""
 UNCAPTURED_STDERR = pytest.StashKey[int]()
 
 
@@ -42,7 +42,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    is_long = item.get_closest_marker("slow") or item.path.parent.name in INSTALLING
+    is_long = item.get_closest_marker("slow") or item.nodeid.startswith(NEED_PROGRAMS)
     if is_long and item.config.option.timeout and not item.get_closest_marker("timeout"):
         item.add_marker(pytest.mark.timeout(LONG_TIME_LIMIT))
 

@@ -17,8 +17,8 @@ from tests.contrib.etcd.nodes import EtcdNodes, etcd_nodes
 from tests.contrib.etcd.packages import Packages
 from tests.contrib.servers import USER, as_server_user, programs
 
-PATRONI = ("patroni[etcd3]==4.1.5", "psycopg[binary]>=3.2,<4", "pytest")
-OPENSTACK = ("etcd3gw==2.8.0", "tooz[etcd3gw,redis,memcached,ipc]==9.2.0", "oslotest", "pytest")
+PATRONI = ("patroni[etcd3]", "psycopg[binary]", "pytest")
+OPENSTACK = ("etcd3gw", "tooz[etcd3gw,redis,memcached,ipc]", "oslotest", "pytest")
 """The tests of tooz import its other drivers, so they need those extras."""
 
 

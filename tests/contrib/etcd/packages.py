@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.project.constraints import warn_of_unpinned
 from tests.project.runner import ROOT
 
 TIMEOUT = 300
@@ -34,6 +35,7 @@ class Packages:
             )
             if done.returncode:
                 pytest.skip(f"{', '.join(requirements)} cannot be installed: {done.stderr[-500:]}")
+        warn_of_unpinned(folder)
 
     def attempt(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Run Python with only these variables; others could name a proxy, a CA or a real etcd."""

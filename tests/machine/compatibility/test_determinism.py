@@ -113,6 +113,7 @@ def test_hash_seeds_do_not_matter(hash_seed: str) -> None:
     assert states_under(sys.executable, hash_seed) == expected()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("minor", [11, 12, 13, 14, 15])
 def test_other_pythons_agree(minor: int) -> None:
     problems = []

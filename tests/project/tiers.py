@@ -1,0 +1,51 @@
+"""Pytest hooks that give the mark `quick` to the tests that `python3 -m tests` runs.
+
+A test is quick unless it is marked `slow` or lies in one of `FULL_ONLY`. A quick test cannot
+install anything, so a test in the wrong tier fails even where its program is present.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import NoReturn
+
+import pytest
+
+from tests import debian
+
+NEED_PROGRAMS = ("tests/console/", "tests/contrib/")
+"""Their tests install a browser, databases and proxies."""
+FULL_ONLY = (
+    *NEED_PROGRAMS,
+    # They start real nodes for most of their time.
+    "tests/bench/",
+    "tests/chaos/",
+    "tests/cluster/",
+    "tests/project/test_operator_pages.py",
+)
+QUICK_EXCEPTIONS = (
+    "tests/console/test_serving.py",
+    "tests/console/test_texts.py",
+    # Three real nodes, whose leader is killed.
+    "tests/cluster/test_real_faults.py::test_the_leader_is_killed_under_load",
+    "tests/cluster/test_real_nodes.py::test_a_lock_outlives_its_leader_and_a_whole_restart",
+)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    is_eligible = item.nodeid.startswith(QUICK_EXCEPTIONS) or not item.nodeid.startswith(FULL_ONLY)
+    if is_eligible and not item.get_closest_marker("slow"):
+        item.add_marker(pytest.mark.quick)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    with pytest.MonkeyPatch.context() as patch:
+        if item.get_closest_marker("quick"):
+            patch.setattr(debian, "program", _reject_program)
+            patch.setenv("PIP_NO_INDEX", "1")
+        return (yield)
+
+
+def _reject_program(_find: object, what: str, _package: str) -> NoReturn:
+    pytest.fail(f"a quick test must not need {what}; mark it `slow` or move it to tests/contrib")
