@@ -4,6 +4,7 @@ Any Python version may import this file, so it keeps to Python 3.6 syntax. Newer
 `cluster.environment`, which is imported after the version check.
 """
 
+import importlib.util
 import os
 import shutil
 import sys
@@ -26,6 +27,8 @@ def enter(group: str) -> None:
     there. If that fails, exit with a one-line message.
     """
     prepare()
+    if importlib.util.find_spec("fcntl") is None:
+        sys.exit("raftcoord: this command needs Linux or macOS; on Windows, run it in WSL")
     from cluster.environment import Environment, SetupError
 
     try:

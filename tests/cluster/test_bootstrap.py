@@ -302,6 +302,12 @@ def test_an_old_python_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
         bootstrap.enter("runtime")
 
 
+def test_a_system_without_fcntl_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "fcntl", None)
+    with pytest.raises(SystemExit, match="WSL"):
+        bootstrap.enter("runtime")
+
+
 def test_a_missing_venv_package_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "ensurepip", None)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
