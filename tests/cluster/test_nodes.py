@@ -64,6 +64,13 @@ def test_a_node_that_refuses_stays_down_and_says_why(cluster: LocalCluster, code
     cluster.run("start", "2")
 
 
+def test_invalid_setting_is_traced_to_the_users_file(cluster: LocalCluster) -> None:
+    cluster.folder.mkdir()
+    (cluster.folder / "settings.toml").write_text("http.prot = 1")
+    (cluster.folder / "n2.exit").write_text("78 http.prot (n2.toml): is unknown")
+    assert f"correct {cluster.folder / 'settings.toml'}" in cluster.up().text
+
+
 def test_when_most_refuse_it_ends_with_their_reasons(cluster: LocalCluster) -> None:
     cluster.folder.mkdir()
     for node in ("n1", "n3"):

@@ -168,6 +168,9 @@ class Supervisor:
         member.died = time.monotonic()
         reason = last_line if code > 0 else ""
         if code in FATAL_EXITS:
+            generated, settings = member.place.config, self.folder.places.settings
+            if generated.name in reason and settings.exists():
+                reason += f" ({generated.name} is generated; correct {settings})"
             self._refuse(member, f"{describe_end(code)}: {reason or 'it gave no reason'}")
             return
         if lived > STABLE_AFTER:
