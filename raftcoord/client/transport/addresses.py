@@ -91,7 +91,9 @@ def create_tls_context(
             context.load_cert_chain(cert, key or None, password="")
         except OSError as error:
             is_invalid = isinstance(error, ssl.SSLError)
-            reason = "expected a PEM certificate and its key" if is_invalid else error.strerror
+            reason = (
+                "expected a PEM certificate and its key in UTF-8" if is_invalid else error.strerror
+            )
             text = f"the certificate {os.fspath(cert)} cannot be used: {reason}"
             raise Malformed(text, field="cert", allowed="PEM files, without a password") from error
     return context
@@ -103,7 +105,9 @@ def _load_ca(file: File) -> ssl.SSLContext:
     except OSError as error:
         assert file is not None
         reason = (
-            "it contains no PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
+            "it contains no PEM certificate in UTF-8"
+            if isinstance(error, ssl.SSLError)
+            else error.strerror
         )
         text = f"the CA file {os.fspath(file)} cannot be used: {reason}"
         raise Malformed(text, field="ca", allowed="a PEM file") from error

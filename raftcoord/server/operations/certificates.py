@@ -239,7 +239,9 @@ def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
         if error.reason == "KEY_VALUES_MISMATCH":
             text = f"the key does not belong to the certificate in {files.cert}"
             raise _invalid("key", files.key, text) from error
-        text = f"this file and {files.key} are not a PEM certificate and its unencrypted key"
+        text = (
+            f"this file and {files.key} are not a PEM certificate and its unencrypted key in UTF-8"
+        )
         raise _invalid("cert", files.cert, text) from error
     return context
 
@@ -249,7 +251,7 @@ def _trust(context: ssl.SSLContext, key: str, path: str) -> None:
     try:
         context.load_verify_locations(path)
     except ssl.SSLError as error:
-        raise _invalid(key, path, "contains no PEM certificate") from error
+        raise _invalid(key, path, "contains no PEM certificate in UTF-8") from error
 
 
 def _handshake(contexts: TlsContexts) -> Any:

@@ -63,7 +63,7 @@ def not_there(files: TlsConfig, _: CertificateFolder) -> TlsConfig:
     [
         (other_key, "tls.key_file", "the key does not belong to the certificate in"),
         (half, "tls.cert_file", "are not a PEM certificate"),
-        (no_authority, "tls.ca_file", "contains no PEM certificate"),
+        (no_authority, "tls.ca_file", "contains no PEM certificate in UTF-8"),
         (not_there, "tls.key_file", "cannot be read: No such file"),
     ],
 )
