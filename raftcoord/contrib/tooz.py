@@ -146,6 +146,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def stop(self) -> None:
         """Stop the coordinator. Closing its session removes the member from all groups at once."""
+        # tooz would call `leave_group` for each, which could remove a successor with the same id.
         self._joined_groups: set[bytes] = set()
         super().stop()
 
@@ -263,10 +264,14 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             raise coordination.MemberNotJoined(group_id, self._member_id)
 
     def leave_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
-        """Leave a group. Raises GroupNotCreated, MemberNotJoined."""
+        """Remove this member id from a group, even if another coordinator joined with it.
+
+        Raises GroupNotCreated, MemberNotJoined.
+        """
 
         async def delete(ring: dict[str, Any]) -> None:
-            self._check_joined(group_id, ring)
+            if _name(self._member_id) not in _members(ring):
+                raise coordination.MemberNotJoined(group_id, self._member_id)
             await self._request("DELETE", self._member(group_id), version=ring["version"])
 
         async def leave() -> None:

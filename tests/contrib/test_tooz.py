@@ -104,17 +104,18 @@ url = f"raftcoord://{sys.argv[1]}"
 old, new = (coordination.get_coordinator(url, b"worker-1") for _ in range(2))
 old.start()
 new.start()
-new.create_group(b"g").get()
-new.join_group(b"g", {"of": "new"}).get()
-for change in (old.update_capabilities(b"g", {"of": "old"}), old.leave_group(b"g")):
-    try:
-        change.get()
-    except coordination.MemberNotJoined:
-        continue
-    raise AssertionError("it changed another coordinator's membership")
-assert new.get_member_capabilities(b"g", b"worker-1").get() == {"of": "new"}
+old.create_group(b"g").get()
+old.join_group(b"g").get()
 new.leave_group(b"g").get()
 assert not new.get_members(b"g").get()
+new.join_group(b"g", {"of": "new"}).get()
+try:
+    old.update_capabilities(b"g", {"of": "old"}).get()
+except coordination.MemberNotJoined:
+    old.stop()
+else:
+    raise AssertionError("it took over another coordinator's membership")
+assert new.get_member_capabilities(b"g", b"worker-1").get() == {"of": "new"}
 """
 
 
@@ -135,7 +136,7 @@ def test_the_end_of_a_process_ends_its_membership_and_locks(
         assert not client.lock("tooz/volume-7").locked()
 
 
-def test_a_coordinator_changes_only_its_own_membership(
+def test_only_leave_group_removes_another_coordinator_with_the_same_id(
     environment: Environment, raftcoord_cluster: MemoryCluster
 ) -> None:
     environment.run("-W", "ignore", "-c", SHARES_ITS_ID, raftcoord_cluster.address)
