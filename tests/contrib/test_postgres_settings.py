@@ -246,30 +246,38 @@ def absent_standby(server: Server) -> Iterator[None]:
             expect("")
 
 
+@pytest.mark.parametrize("messages", ["notice", "error"])
 def test_an_unreplicated_prepare_aborts(
-    server: Server, raftcoord_client: Client, app: Connection
+    server: Server, raftcoord_client: Client, app: Connection, messages: str
 ) -> None:
     with absent_standby(server), pytest.raises(NotReplicated, match="canceling wait"):
         with transaction(raftcoord_client, {"notes": app}):
+            app.execute(f"set local client_min_messages = {messages}")
             app.execute("insert into notes values ('none')")
     assert (notes(server), server.prepared()) == ([], [])
 
 
+@pytest.mark.parametrize("messages", ["notice", "error"])
 def test_a_commit_that_no_standby_has_is_not_acknowledged(
-    server: Server, raftcoord_client: Client, app: Connection
+    server: Server, raftcoord_client: Client, app: Connection, messages: str
 ) -> None:
     def is_acknowledged() -> bool:
         number = int(part.gid.split(":")[2])
         return raftcoord_client.transaction_state(number)["state"] == "finished"
 
+    app.execute(f"set client_min_messages = {messages}")
+    app.commit()
     part = left_prepared(raftcoord_client, app)
     with absent_standby(server):
         for _ in range(2):  # the second time, the part is committed and its marker visible
             with pytest.raises(NotReplicated):
                 recover(raftcoord_client, app)
             assert (notes(server), is_acknowledged()) == (["recovered"], False)
+        with pytest.raises(NotReplicated):  # the client finds that recovery was faster
+            part.finish("commit")
     assert recover(raftcoord_client, app) == []
     assert is_acknowledged()
+    assert app.execute("show client_min_messages").fetchall() == [(messages,)]
 
 
 def test_behind_pgbouncer_in_transaction_mode(server: Server, raftcoord_client: Client) -> None:

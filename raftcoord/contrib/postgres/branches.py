@@ -16,6 +16,7 @@ from psycopg import errors, sql
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres.databases import read_only, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated, run
+from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
 from raftcoord.errors import Malformed, TransactionDecided
 
 MAX_GID_BYTES: Final = 199
@@ -82,14 +83,14 @@ class Branch:
             self.connection,
             "insert into raftcoord.branches (gid, at) select %s, now() + make_interval(secs => %s)"
             " where current_setting('raftcoord.gid', true) = %s"
-            " returning session_user::text, current_user::text",
+            f" returning session_user::text, current_user::text, {SHOW_WARNINGS}",
             *(self.gid, self._expires_in, self.gid),
         )
-        users = cursor.fetchone()
-        if users is None:
+        row = cursor.fetchone()
+        if row is None:
             text = f"the transaction {self.gid} was ended inside its block, by a commit or rollback"
             raise Misused(text, reason="ended")
-        if users != self._users:
+        if row[:2] != self._users:
             self._restore_users()
         self._may_be_prepared = True
         try:
@@ -168,6 +169,32 @@ def commit(connection: Connection, gid: str) -> None:
                 " the database without synchronous replication"
             )
             raise Damaged(text) from None
+        await_standbys(connection)  # the wait of the session that committed may have been cancelled
+    else:
+        # COMMIT PREPARED runs outside a transaction, so SET LOCAL cannot enable its warning. Behind
+        # PgBouncer, SET would reach another server connection.
+        if _hides_warnings(connection):
+            await_standbys(connection)
+
+
+def _hides_warnings(connection: Connection) -> bool:
+    autocommit, connection.autocommit = connection.autocommit, True  # saves BEGIN and COMMIT
+    try:
+        return run(connection, "show client_min_messages").fetchall() == [("error",)]
+    finally:
+        if not connection.closed:
+            connection.autocommit = autocommit
+
+
+def await_standbys(connection: Connection) -> None:
+    """Wait until the synchronous standbys have all commits that are visible now.
+
+    A commit is visible earlier if its wait was cancelled. Raises NotReplicated if this wait is
+    cancelled too.
+    """
+    query = f"select pg_logical_emit_message(true, 'raftcoord', ''), {SHOW_WARNINGS}"
+    with replicated(connection):
+        run_alone(connection, query)
 
 
 def roll_back(connection: Connection, gid: str) -> None:

@@ -18,13 +18,14 @@ from raftcoord.contrib.postgres import queue, relay, schema
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
     Damaged,
+    await_standbys,
     commit,
     marked,
     prepared,
     roll_back,
 )
 from raftcoord.contrib.postgres.databases import driver_of, has_table, make_ready, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
 from raftcoord.contrib.postgres.identity import PREFIX, is_of_cluster, prefix_of
 from raftcoord.contrib.postgres.transactions import acknowledge, acknowledge_abort
 from raftcoord.errors import Forgotten, OutcomeLost, UnknownTransaction
@@ -229,7 +230,7 @@ def _reconcile(
     present = set(prepared(connection, prefix))
     done = marked(connection, waiting)
     if done:
-        _await_standbys(connection)
+        await_standbys(connection)
     found = []
     for gid, (number, participant, is_local) in waiting.items():
         if gid in done:
@@ -244,16 +245,6 @@ def _reconcile(
     )
     run_alone(connection, query, MARKER_RETENTION, prefix, list(waiting))
     return found
-
-
-def _await_standbys(connection: Connection) -> None:
-    """Wait until the synchronous standbys have all commits that are visible now.
-
-    A commit is visible earlier if its wait was cancelled. Raises NotReplicated if this wait is
-    cancelled too.
-    """
-    with replicated(connection):
-        run_alone(connection, "select pg_logical_emit_message(true, 'raftcoord', '')")
 
 
 def _is_acked(client: Client, number: int, participant: str) -> bool:

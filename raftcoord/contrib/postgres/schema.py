@@ -9,11 +9,20 @@ The statements contain no percent sign, which some drivers would take for a plac
 
 from typing import Final, LiteralString
 
+SHOW_WARNINGS: Final = (
+    "set_config('client_min_messages',"
+    " replace(current_setting('client_min_messages'), 'error', 'warning'), true)"
+)
+"""SQL expression that overrides `client_min_messages = error` for the current transaction.
+
+A warning is the server's only report that it has cancelled a wait for a standby.
+"""
+
 DURABLE: Final = (
     "set_config('synchronous_commit',"
-    " replace(current_setting('synchronous_commit'), 'off', 'on'), true)"
+    f" replace(current_setting('synchronous_commit'), 'off', 'on'), true) || {SHOW_WARNINGS}"
 )
-"""SQL expression that overrides `synchronous_commit = off` for the current transaction."""
+"""SQL expression like `SHOW_WARNINGS` that also overrides `synchronous_commit = off`."""
 
 USE: Final = "select, insert, update, delete"
 _LOCK_KEY: Final = "hashtext('raftcoord')"

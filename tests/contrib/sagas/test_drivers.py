@@ -195,7 +195,7 @@ def test_a_duplicate_waits_for_the_original(server: Server, using: Callable[...,
 @pytest.mark.parametrize("mode", DRIVERS)
 def test_no_response_without_the_standby(server: Server, using: Callable[..., Any]) -> None:
     with absent_standby(server), pytest.raises(Exception, match="canceling wait"):
-        using(apply, synchronous_commit="off")
+        using(apply, synchronous_commit="off", client_min_messages="error")
     assert (using(apply)[0], effects(server)) == (200, {STOCK: "do"})
 
 

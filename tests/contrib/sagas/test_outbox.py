@@ -71,12 +71,13 @@ def test_a_row_that_is_sent_again_takes_effect_once(
     assert (numbers, effects(server)) == ([1, 1, 2], {(0, "mail"): "do"})
 
 
+@pytest.mark.parametrize("add", [postgres.send, postgres.saga])
 def test_a_message_waits_for_the_standby(
-    server: Server, db: Connection, raftcoord_client: Client, urls: Urls
+    server: Server, db: Connection, raftcoord_client: Client, urls: Urls, add
 ) -> None:
     with absent_standby(server):
-        db.execute("set synchronous_commit = off")
-        postgres.send(db, urls)
+        db.execute("set synchronous_commit = off; set client_min_messages = error")
+        add(db, urls)
         db.commit()
         with pytest.raises(NotReplicated):
             postgres.recover(raftcoord_client, db)

@@ -137,7 +137,7 @@ def test_work_committed_by_sql_is_not_repeated(server: Server, db: Connection) -
 
 
 def test_no_response_before_the_commit_is_durable(server: Server, db: Connection) -> None:
-    db.execute("set synchronous_commit = off")
+    db.execute("set synchronous_commit = off; set client_min_messages = error")
     with pytest.raises(Misused, match="has a transaction already"):
         apply(db, DO)
     db.commit()

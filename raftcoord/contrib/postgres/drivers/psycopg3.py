@@ -55,7 +55,8 @@ def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
     """Raise NotReplicated if the server cancels a wait for synchronous replication in the block.
 
     PostgreSQL reports that as a warning of a successful statement, after pg_cancel_backend() or,
-    for COMMIT PREPARED, after `statement_timeout`.
+    for COMMIT PREPARED, after `statement_timeout`. The transaction must therefore evaluate
+    `schema.SHOW_WARNINGS`.
     """
     warnings = []
 
