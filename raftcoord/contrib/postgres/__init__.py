@@ -16,6 +16,7 @@ commits or rolls back. If a client dies in between, `recover` finishes the prepa
 - `responses`: a step's HTTP response.
 - `drivers`: psycopg, psycopg2 and asyncpg behind one interface, for steps and the outbox.
 - `wrappers`, `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
+- `begin_hooks`: SQLAlchemy's hooks at the start of a transaction.
 - `databases`, `schema`: connection checks and the tables.
 - `identity`: the cluster id in the names of prepared parts.
 """

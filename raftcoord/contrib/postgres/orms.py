@@ -6,7 +6,6 @@ its next commit would apply that work. Neither ORM is imported unless the progra
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import (
     AbstractContextManager,
@@ -19,18 +18,23 @@ from importlib import import_module
 from typing import Any, Self
 
 from raftcoord.client import Misused
+from raftcoord.contrib.postgres import begin_hooks
 from raftcoord.contrib.postgres.drivers.base import Driver
-from raftcoord.contrib.postgres.wrappers import is_django, unwrap
+from raftcoord.contrib.postgres.wrappers import acquired_by, all_sessions, is_django, unwrap
 
 
 class Sessions:
     """The SQLAlchemy sessions that use some connections, during one transaction.
 
     Enter it around the transaction, and `block` around the user's code inside the transaction.
+
+    Args:
+        connections: pairs of a driver's connection, and SQLAlchemy's `Connection` on it or None.
     """
 
-    def __init__(self, *drivers: object) -> None:
-        self._drivers = drivers
+    def __init__(self, *connections: tuple[object, Any]) -> None:
+        self._drivers = [driver for driver, _ in connections]
+        self._wrappers = [wrapper for _, wrapper in connections if wrapper is not None]
         self._savepoints: list[Any] = []
         self._added_before: dict[Any, list[Any]] = {}
         self._hooks_before: dict[Any, list[Any]] = {}
@@ -39,8 +43,19 @@ class Sessions:
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        for wrapper in self._wrappers:
+            begin_hooks.mark_due(wrapper)
         if error is not None:
             self._discard()
+
+    def run_begin_hooks(self) -> None:
+        """Run SQLAlchemy's begin hooks in the transaction that the library has just begun."""
+        for wrapper in self._wrappers:
+            begin_hooks.run_if_due(wrapper)
+
+    async def async_run_begin_hooks(self) -> None:
+        """Do the same as `run_begin_hooks` for asynchronous connections."""
+        await self._in_greenlet(self.run_begin_hooks)
 
     @contextmanager
     def block(self) -> Iterator[None]:
@@ -65,15 +80,11 @@ class Sessions:
             raise
 
     async def _in_greenlet(self, method: Callable[[], None]) -> None:
-        if self._savepoints or self._find():
+        if self._wrappers or self._savepoints or self._find():
             await import_module("sqlalchemy.util").greenlet_spawn(method)
 
     def _find(self) -> list[Any]:
-        """Return the sessions. A connection has no reference to them, so search all sessions."""
-        module = sys.modules.get("sqlalchemy.orm.session")
-        references = getattr(module, "_sessions", None)
-        sessions = [reference() for reference in references.valuerefs()] if references else []
-        return [each for each in sessions if each is not None and _uses(each, self._drivers)]
+        return [each for each in all_sessions() if _uses(each, self._drivers)]
 
     def _begin(self) -> None:
         for session in self._find():
@@ -127,8 +138,7 @@ class Sessions:
 
 def _uses(session: Any, drivers: Collection[object]) -> bool:
     """Return whether a session, possibly of another thread, uses one of these connections."""
-    acquired = tuple(getattr(session.get_transaction(), "_connections", ()))
-    return any(_is_on(bind, drivers) for bind in (session.bind, *acquired))
+    return any(_is_on(bind, drivers) for bind in (session.bind, *acquired_by(session)))
 
 
 def _is_on(bind: Any, drivers: Collection[object]) -> bool:
@@ -163,16 +173,19 @@ def two_phase(connections: Iterable[Any]) -> Iterator[AbstractContextManager[Non
     """Enclose a two-phase transaction, and yield the context manager for the user's block in it."""
     connections = list(connections)
     of_django = [each for each in connections if is_django(each)]
+    for each in connections:
+        begin_hooks.connect(each)
 
     @contextmanager
     def block() -> Iterator[None]:
+        sessions.run_begin_hooks()
         with ExitStack() as savepoints:
             for each in of_django:
                 savepoints.enter_context(_django_atomic(each))
             with sessions.block():
                 yield
 
-    with Sessions(*(unwrap(each)[0] for each in connections)) as sessions, ExitStack() as stack:
+    with Sessions(*map(unwrap, connections)) as sessions, ExitStack() as stack:
         for each in of_django:
             stack.enter_context(_django_two_phase(each))
         yield block()

@@ -14,7 +14,7 @@ from psycopg import errors
 from raftcoord import arguments
 from raftcoord.client import Client, Misused
 from raftcoord.client.options import Duration
-from raftcoord.contrib.postgres import queue, relay, schema
+from raftcoord.contrib.postgres import begin_hooks, queue, relay, schema
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
     Damaged,
@@ -112,6 +112,7 @@ def recover(client: Client, connection: Any, *, wait: Duration = 10.0) -> list[P
 
     Raises psycopg.Error, Misused, and as `Client.transaction_state`.
     """
+    begin_hooks.connect(connection)
     connection, seconds = driver_of(connection), arguments.seconds("wait", wait)
     found = _recover_parts(client, connection)
     run_alone(connection, schema.REPAIR)

@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
 from raftcoord.client.sagas import refusals
-from raftcoord.contrib.postgres import drivers, schema
+from raftcoord.contrib.postgres import begin_hooks, drivers, schema
 from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
 from raftcoord.contrib.postgres.outbox import KEY_PREFIX, to_json_value
@@ -199,6 +199,7 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         Malformed: the result is not JSON.
         The driver's error: the database failed. Respond with 500, so that the leader retries.
     """
+    begin_hooks.connect(connection)
     db = drivers.blocking(connection)
     if is_django(connection) and not connection.get_autocommit():
         text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
@@ -206,7 +207,9 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
     db.check_idle()
     current = None
     while current is None:
-        with Sessions(db.connection) as sessions, db.replicated(), atomic(connection, db):
+        sessions = Sessions((db.connection, db.wrapper))
+        with sessions, db.replicated(), atomic(connection, db):
+            sessions.run_begin_hooks()
             with _suppress_serialization_failure(), db.explain_rights("steps"):
                 db.run(schema.STEPS)
                 current = Step(message, *db.run(_LOCK, *_identify(message))[0])
@@ -227,12 +230,14 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
         connection: an idle asynchronous psycopg, asyncpg or SQLAlchemy connection, or a session.
         message: as for `step`.
     """
+    await begin_hooks.async_connect(connection)
     db = await drivers.asynchronous(connection)
     db.check_idle()
     current = None
     while current is None:
-        with Sessions(db.connection) as sessions, db.replicated():
+        with Sessions((db.connection, db.wrapper)) as sessions, db.replicated():
             async with db.transaction():
+                await sessions.async_run_begin_hooks()
                 with _suppress_serialization_failure(), db.explain_rights("steps"):
                     await db.run(schema.STEPS)
                     current = Step(message, *(await db.run(_LOCK, *_identify(message)))[0])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
@@ -27,7 +28,7 @@ def unwrap(connection: Any) -> tuple[Any, Any]:
 
     Raises Malformed if it is asynchronous.
     """
-    if _is_async(connection):
+    if is_async(connection):
         text = (
             f"{kind_of(connection)} is asynchronous, which is not supported: run the block in a"
             " thread (asyncio.to_thread) with a connection from psycopg.connect()."
@@ -37,9 +38,8 @@ def unwrap(connection: Any) -> tuple[Any, Any]:
         raise Malformed(text, field="databases", allowed=allowed)
     if is_django(connection):
         connection.ensure_connection()
-    elif _is_session(connection):
-        with _explain_unbound(connection):
-            connection = connection.connection()
+    elif is_session(connection):
+        connection = connection_of(connection)
     inner = getattr(connection, "connection", connection)
     wrapper = connection if hasattr(connection, "exec_driver_sql") else None
     return getattr(inner, "driver_connection", inner), wrapper
@@ -47,12 +47,30 @@ def unwrap(connection: Any) -> tuple[Any, Any]:
 
 async def async_unwrap(connection: Any) -> tuple[Any, Any]:
     """Do the same as `unwrap` for an asynchronous connection."""
-    if _is_session(connection) and _is_async(connection):
+    if is_session(connection) and is_async(connection):
         with _explain_unbound(connection):
             connection = await connection.connection()
     if hasattr(connection, "get_raw_connection"):
         return (await connection.get_raw_connection()).driver_connection, connection
     return connection, None
+
+
+def connection_of(session: Any) -> Any:
+    """Return a blocking session's `Connection`. Raises Malformed if it has no default bind."""
+    with _explain_unbound(session):
+        return session.connection()
+
+
+def all_sessions() -> list[Any]:
+    """Return the SQLAlchemy sessions of all threads. A connection has no reference to its own."""
+    references = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", None)
+    sessions = [reference() for reference in references.valuerefs()] if references else []
+    return [each for each in sessions if each is not None]
+
+
+def acquired_by(session: Any) -> tuple[Any, ...]:
+    """Return the connections of a session's transaction, and their engines."""
+    return tuple(getattr(session.get_transaction(), "_connections", ()))
 
 
 @contextmanager
@@ -87,12 +105,13 @@ def forbid_ending(wrapper: Any) -> Iterator[None]:
             raise Misused(text, reason="ended")
 
 
-def _is_session(connection: Any) -> bool:
+def is_session(connection: Any) -> bool:
     """Return whether this is a SQLAlchemy session, plain or scoped, blocking or asynchronous."""
     return hasattr(type(connection), "get_bind")
 
 
-def _is_async(connection: Any) -> bool:
+def is_async(connection: Any) -> bool:
+    """Return whether this connection or session is asynchronous."""
     methods = (getattr(connection, name, None) for name in ("commit", "fetch"))
     return any(map(inspect.iscoroutinefunction, methods))
 

@@ -16,7 +16,7 @@ def blocking(connection: Any) -> Driver:
     if _is_instance(found, "psycopg", "Connection"):
         from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 
-        return Psycopg(found)
+        return Psycopg(found, wrapper)
     if _is_instance(found, "psycopg2.extensions", "connection") and not found.async_:
         from raftcoord.contrib.postgres.drivers.psycopg2 import Psycopg2
 
@@ -28,16 +28,17 @@ def blocking(connection: Any) -> Driver:
 async def asynchronous(connection: Any) -> AsyncDriver:
     """Do the same as `blocking` for an asynchronous connection."""
     found, wrapper = await async_unwrap(connection)
+    blocking_wrapper = None if wrapper is None else wrapper.sync_connection
     if _is_instance(found, "psycopg", "AsyncConnection"):
         from raftcoord.contrib.postgres.drivers.psycopg3 import AsyncPsycopg
 
-        return AsyncPsycopg(found)
+        return AsyncPsycopg(found, blocking_wrapper)
     if _is_instance(found, "asyncpg", "Connection"):
         from raftcoord.contrib.postgres.drivers.asyncpg import Asyncpg
 
         if wrapper is not None and found.is_closed():  # SQLAlchemy would keep it in its pool
             await wrapper.invalidate()
-        return Asyncpg(found, wrapper)
+        return Asyncpg(found, blocking_wrapper)
     allowed = "a psycopg.AsyncConnection, an asyncpg.Connection or a SQLAlchemy wrapper of one"
     raise Malformed(f"{kind_of(connection)} is not {allowed}", field="connection", allowed=allowed)
 

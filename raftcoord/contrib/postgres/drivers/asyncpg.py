@@ -12,14 +12,9 @@ from raftcoord.contrib.postgres.wrappers import forbid_ending
 class Asyncpg(AsyncDriver):
     """An asyncpg connection.
 
-    Args:
-        wrapper: the SQLAlchemy `AsyncConnection` that uses it, or None. SQLAlchemy sends BEGIN only
-            before its own first statement, so ours must make it do that, or would commit alone.
+    SQLAlchemy sends BEGIN only before its own first statement, so ours must make it do that, or
+    would commit alone.
     """
-
-    def __init__(self, connection: Any, wrapper: Any) -> None:
-        super().__init__(connection)
-        self._wrapper = wrapper
 
     def in_transaction(self) -> bool:
         return bool(self.connection.is_in_transaction())
@@ -43,9 +38,11 @@ class Asyncpg(AsyncDriver):
 
     async def _begin_in_wrapper(self) -> bool:
         """Make SQLAlchemy begin a transaction. Return whether it did; not with autocommit."""
-        if self._wrapper is None or self.in_transaction():
+        if self.wrapper is None or self.in_transaction():
             return False
-        await self._wrapper.exec_driver_sql("select 1")
+        # Beneath the wrapper, whose begin hooks must wait for the transaction. Unlike SELECT, SHOW
+        # takes no snapshot, so a hook can still set the isolation level.
+        await self._in_greenlet(lambda: self.wrapper.connection.cursor().execute("show timezone"))
         return self.in_transaction()
 
     @asynccontextmanager
@@ -58,16 +55,15 @@ class Asyncpg(AsyncDriver):
             yield
         except BaseException as error:
             is_broken = self.connection.is_closed() or not isinstance(error, Exception)
-            if is_broken and self._wrapper is not None and not self._wrapper.closed:
-                await self._wrapper.invalidate()
+            if is_broken and self.wrapper is not None and not self.wrapper.closed:
+                await self._in_greenlet(self.wrapper.invalidate)
             raise
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        wrapper = None if self._wrapper is None else self._wrapper.sync_connection
         async with self._discard_if_broken():
             is_begun = await self._begin_in_wrapper()
-            with forbid_ending(wrapper):
+            with forbid_ending(self.wrapper):
                 async with self._end_in_wrapper() if is_begun else self.connection.transaction():
                     yield
 
@@ -78,9 +74,9 @@ class Asyncpg(AsyncDriver):
             yield
         except Exception:
             if not self.connection.is_closed():
-                await self._wrapper.run_sync(lambda each: each.connection.rollback())
+                await self._in_greenlet(self.wrapper.connection.rollback)
             raise
-        await self._wrapper.run_sync(lambda each: each.connection.commit())
+        await self._in_greenlet(self.wrapper.connection.commit)
 
     @contextmanager
     def replicated(self) -> Iterator[None]:

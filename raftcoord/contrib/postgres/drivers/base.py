@@ -1,8 +1,9 @@
 """The interface of a database driver. Steps and the outbox send the same SQL through each."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from importlib import import_module
 from typing import Any, Final, LiteralString
 
 from raftcoord.client import Misused
@@ -17,7 +18,10 @@ PROBLEMS: Final = {
     "closed": "the connection is closed",
     "read-only": "the connection is read-only: set read_only to False",
     "pipeline": "the connection is in a pipeline, which delays errors: use it after the pipeline",
-    "in-transaction": "the connection has a transaction already: commit it, or roll it back",
+    "in-transaction": (
+        "the connection has a transaction already: commit it, or roll it back. If a SQLAlchemy"
+        " hook begins it, pass the session itself, before its first use"
+    ),
 }
 """Reasons why a connection cannot begin a transaction that writes, and their messages."""
 
@@ -32,10 +36,13 @@ class BaseDriver(ABC):
 
     Attributes:
         connection: the driver's own connection object.
+        wrapper: the SQLAlchemy `Connection` that uses it, or None. It is the blocking one even for
+            an asynchronous driver.
     """
 
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, connection: Any, wrapper: Any = None) -> None:
         self.connection = connection
+        self.wrapper = wrapper
 
     @abstractmethod
     def in_transaction(self) -> bool:
@@ -99,6 +106,10 @@ class Driver(BaseDriver):
 
 class AsyncDriver(BaseDriver):
     """An asynchronous connection. The methods are those of `Driver`."""
+
+    async def _in_greenlet(self, function: Callable[[], object]) -> None:
+        """Call a function that uses `wrapper`."""
+        await import_module("sqlalchemy.util").greenlet_spawn(function)
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows: ...

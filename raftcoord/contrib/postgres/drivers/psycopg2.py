@@ -12,15 +12,10 @@ _psycopg2 = import_module("psycopg2")
 
 
 class Psycopg2(Driver):
-    """A psycopg2 connection.
-
-    Args:
-        wrapper: the SQLAlchemy `Connection` that uses it, or None.
-    """
+    """A psycopg2 connection."""
 
     def __init__(self, connection: Any, wrapper: Any) -> None:
-        super().__init__(connection)
-        self._wrapper = wrapper
+        super().__init__(connection, wrapper)
         self._notices = connection.notices
         self._warnings: list[str] = []
 
@@ -50,7 +45,7 @@ class Psycopg2(Driver):
         connection, autocommit = self.connection, self.connection.autocommit
         connection.autocommit = False
         try:
-            with forbid_ending(self._wrapper):
+            with forbid_ending(self.wrapper):
                 yield
             connection.commit()
         finally:

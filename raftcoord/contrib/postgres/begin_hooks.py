@@ -1,0 +1,85 @@
+"""Runs SQLAlchemy's begin hooks once in each database transaction, such as one that sets a tenant.
+
+The library begins and ends database transactions beneath SQLAlchemy, which sees a single one and
+runs the hooks, an engine's `begin` and a session's `after_begin`, only at its start. Two things
+would go wrong:
+
+- The SQL of a hook opens a transaction before the library begins its own. Joining that one does not
+  suffice: psycopg begins a two-phase transaction only on an idle connection.
+- A `SET LOCAL` ends with each database transaction, so a retry, a second step or a query after the
+  step would run without its tenant.
+
+The hooks are therefore *due* whenever SQLAlchemy has a transaction and the database's lacks them.
+They run when the library begins a transaction, or else before SQLAlchemy's next statement.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Any
+from weakref import WeakSet
+
+from raftcoord.contrib.postgres.wrappers import (
+    acquired_by,
+    all_sessions,
+    connection_of,
+    is_async,
+    is_session,
+)
+
+_due: WeakSet[Any] = WeakSet()
+"""SQLAlchemy's transactions whose hooks are due."""
+
+
+def connect(connection: Any) -> None:
+    """Make a blocking session acquire its connection, without its hooks. Ignore anything else."""
+    if is_session(connection) and not is_async(connection):
+        _connect(connection)
+
+
+async def async_connect(connection: Any) -> None:
+    """Do the same as `connect` for an asynchronous session."""
+    if is_session(connection) and is_async(connection):
+        await import_module("sqlalchemy.util").greenlet_spawn(_connect, connection)
+
+
+def _connect(session: Any) -> None:
+    session = session() if callable(session) else session  # a scoped session
+    session = getattr(session, "sync_session", session)
+    if session.in_nested_transaction():  # a savepoint calls after_begin too, and is never idle
+        return
+    begun: list[Any] = []
+    hooks = session.dispatch.after_begin
+    session.dispatch.after_begin = lambda *arguments: begun.append(arguments)
+    try:
+        wrapper = connection_of(session)
+    finally:
+        session.dispatch.after_begin = hooks
+    if not begun:
+        return
+    # An engine's hooks are shared between threads, so they cannot be withheld, only undone. That
+    # must not undo other SQL, which would not run again: the user's, or that of a checkout hook.
+    is_fresh = session.get_bind() is not wrapper and not wrapper.engine.pool.dispatch.checkout
+    if wrapper.dispatch.begin and is_fresh:
+        wrapper.connection.rollback()
+    mark_due(wrapper)
+
+
+def mark_due(wrapper: Any) -> None:
+    """Record that the next database transaction of a SQLAlchemy `Connection` needs the hooks."""
+    if wrapper.in_transaction():
+        _due.add(wrapper.get_transaction())
+        event = import_module("sqlalchemy.event")
+        if not event.contains(wrapper, "before_cursor_execute", run_if_due):
+            event.listen(wrapper, "before_cursor_execute", run_if_due)
+
+
+def run_if_due(wrapper: Any, *_: object) -> None:
+    """Run the hooks of a SQLAlchemy `Connection` and of its sessions, if they are due."""
+    if wrapper.get_transaction() not in _due:
+        return
+    _due.remove(wrapper.get_transaction())
+    wrapper.dispatch.begin(wrapper)
+    for session in all_sessions():
+        if wrapper in acquired_by(session):
+            session.dispatch.after_begin(session, session.get_transaction(), wrapper)
