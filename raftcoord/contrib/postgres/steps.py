@@ -226,6 +226,8 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
 async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
     """Run the block like `step`, on an asynchronous connection.
 
+    A cancellation rolls the step back, unless it interrupts the commit, and propagates unchanged.
+
     Args:
         connection: an idle asynchronous psycopg, asyncpg or SQLAlchemy connection, or a session.
         message: as for `step`.

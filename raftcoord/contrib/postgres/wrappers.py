@@ -90,6 +90,8 @@ def forbid_ending(wrapper: Any) -> Iterator[None]:
 
     def on_end(connection: Any) -> None:
         nonlocal has_ended
+        if connection.invalidated:  # SQLAlchemy cleans up after a cancellation or a lost connection
+            return
         has_ended = True
         connection.invalidate()
         raise Misused(text, reason="ended")

@@ -8,6 +8,8 @@ from typing import Any, LiteralString
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncDriver, Rows
 from raftcoord.contrib.postgres.wrappers import forbid_ending
 
+_asyncpg = import_module("asyncpg")
+
 
 class Asyncpg(AsyncDriver):
     """An asyncpg connection.
@@ -20,7 +22,16 @@ class Asyncpg(AsyncDriver):
         return bool(self.connection.is_in_transaction())
 
     def problem(self) -> str | None:
-        return "closed" if self.connection.is_closed() else None
+        return "closed" if self._is_closed() else None
+
+    def _is_closed(self) -> bool:
+        try:
+            return bool(self.connection.is_closed())
+        except _asyncpg.InterfaceError:  # a pool takes a lost connection back at once
+            return True
+
+    def _is_broken(self, error: BaseException) -> bool:
+        return self._is_closed() or not isinstance(error, Exception)
 
     def names(self) -> tuple[str, str]:
         return self.connection.get_settings().session_authorization, "its database"
@@ -46,26 +57,26 @@ class Asyncpg(AsyncDriver):
         return self.in_transaction()
 
     @asynccontextmanager
-    async def _discard_if_broken(self) -> AsyncIterator[None]:
-        """Keep a lost connection, or one in an unknown state after a cancellation, out of the pool.
-
-        SQLAlchemy does that only for the statements that it sends itself.
-        """
-        try:
-            yield
-        except BaseException as error:
-            is_broken = self.connection.is_closed() or not isinstance(error, Exception)
-            if is_broken and self.wrapper is not None and not self.wrapper.closed:
-                await self._in_greenlet(self.wrapper.invalidate)
-            raise
-
-    @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
         async with self._discard_if_broken():
             is_begun = await self._begin_in_wrapper()
             with forbid_ending(self.wrapper):
-                async with self._end_in_wrapper() if is_begun else self.connection.transaction():
+                async with self._end_in_wrapper() if is_begun else self._transaction():
                     yield
+
+    @asynccontextmanager
+    async def _transaction(self) -> AsyncIterator[None]:
+        # Not `async with`: on a closed connection, it replaces the block's exception with an
+        # InterfaceError. SQLAlchemy closes the connection when a statement is cancelled.
+        transaction = self.connection.transaction()
+        await transaction.start()
+        try:
+            yield
+        except BaseException:
+            if not self._is_closed():
+                await transaction.rollback()
+            raise
+        await transaction.commit()
 
     @asynccontextmanager
     async def _end_in_wrapper(self) -> AsyncIterator[None]:
@@ -73,7 +84,7 @@ class Asyncpg(AsyncDriver):
         try:
             yield
         except Exception:
-            if not self.connection.is_closed():
+            if not self._is_closed():
                 await self._in_greenlet(self.wrapper.connection.rollback)
             raise
         await self._in_greenlet(self.wrapper.connection.commit)
@@ -90,6 +101,7 @@ class Asyncpg(AsyncDriver):
         try:
             yield
         finally:
-            self.connection.remove_log_listener(on_notice)
+            if not self._is_closed():
+                self.connection.remove_log_listener(on_notice)
         if warnings:
-            raise import_module("asyncpg").PostgresConnectionError(warnings[0])
+            raise _asyncpg.PostgresConnectionError(warnings[0])

@@ -1,8 +1,13 @@
 """The interface of a database driver. Steps and the outbox send the same SQL through each."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+)
 from importlib import import_module
 from typing import Any, Final, LiteralString
 
@@ -110,6 +115,24 @@ class AsyncDriver(BaseDriver):
     async def _in_greenlet(self, function: Callable[[], object]) -> None:
         """Call a function that uses `wrapper`."""
         await import_module("sqlalchemy.util").greenlet_spawn(function)
+
+    @abstractmethod
+    def _is_broken(self, error: BaseException) -> bool:
+        """Return whether the connection is closed, or in an unknown state after this exception."""
+
+    @asynccontextmanager
+    async def _discard_if_broken(self) -> AsyncIterator[None]:
+        """Keep the connection out of SQLAlchemy's pool if an exception has left it unusable.
+
+        SQLAlchemy does that only for the statements that it sends itself. Its rollback would fail
+        on such a connection, and that error would replace a cancellation.
+        """
+        try:
+            yield
+        except BaseException as error:
+            if self.wrapper is not None and not self.wrapper.closed and self._is_broken(error):
+                await self._in_greenlet(self.wrapper.invalidate)
+            raise
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows: ...

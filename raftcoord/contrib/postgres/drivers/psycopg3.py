@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, LiteralString
 
 import psycopg
@@ -114,8 +114,14 @@ class AsyncPsycopg(_Common, AsyncDriver):
     async def run(self, query: LiteralString, *values: object) -> Rows:
         cursor = psycopg.AsyncCursor(self.connection, row_factory=tuple_row)
         cursor.adapters.register_loader("text", _Text)
-        await cursor.execute(query, values or None, prepare=False)
+        async with self._discard_if_broken():
+            await cursor.execute(query, values or None, prepare=False)
         return await cursor.fetchall() if cursor.description else []
 
-    def transaction(self) -> AbstractAsyncContextManager[object]:
-        return self.connection.transaction()
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        async with self._discard_if_broken(), self.connection.transaction():
+            yield
+
+    def _is_broken(self, error: BaseException) -> bool:
+        return self.connection.closed  # psycopg closes it if it cannot cancel a statement
