@@ -1,13 +1,15 @@
 """The released builds with which this one shares clusters and data during an upgrade."""
 
+import json
 import os
 import shutil
 import subprocess
+import sys
 import tarfile
 from functools import cache
 from io import BytesIO
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -21,7 +23,8 @@ class Release(NamedTuple):
     level: int
 
 
-FIRST, LATEST = RELEASES = (Release("1687404", 1), Release("44adf4c", 3))
+RELEASES = (Release("1687404", 1), Release("44adf4c", 3), Release("8c0635a", 4))
+FIRST, V0_1_0B, LATEST = RELEASES[0], RELEASES[1], RELEASES[-1]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 
 
@@ -46,3 +49,10 @@ def released_build(release: Release) -> Path:
                 raise
             shutil.rmtree(aside)
     return folder
+
+
+def output_of(build: Path, *arguments: str | Path) -> Any:
+    """Run Python with the packages in a folder, and return its JSON output."""
+    environment = {**os.environ, "PYTHONPATH": str(build)}
+    command = [sys.executable, "-P", *arguments]
+    return json.loads(subprocess.check_output(command, env=environment, timeout=120))

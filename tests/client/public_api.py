@@ -28,7 +28,8 @@ HANDLE_MODULES = tuple(
 )
 """Modules from which programs import the types that a client returns."""
 HANDLES = re.compile(
-    "(Async|Raftcoord)?(Lock|Grant|Taking|Ring|Member|Election|Term|(Tracked)?Transaction|Watch)"
+    "(Async|Raftcoord)?(Lock|Grant|Taking|Ring|Member|Election|Term|(Tracked)?Transaction"
+    "|(Key)?Watch|Keys|Mirror)"
 )
 """Types that only the library constructs, so their constructor arguments are private."""
 

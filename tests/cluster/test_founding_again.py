@@ -14,7 +14,7 @@ from raftcoord.client import Client
 from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
-from tests.released import LATEST, released_build
+from tests.released import RELEASES, Release, released_build
 
 
 @pytest.fixture
@@ -109,22 +109,31 @@ def test_first_token_applies_only_to_the_first_start(tmp_path: Path) -> None:
     assert tokens == [700, 701]
 
 
+each_release_with_founding = pytest.mark.parametrize(
+    "release", RELEASES[1:], ids=lambda release: release.commit
+)
+
+
 @pytest.mark.slow
-def test_a_released_node_that_starts_late_continues_from_the_base(nodes: OwnNodes) -> None:
+@each_release_with_founding
+def test_a_released_node_that_starts_late_continues_from_the_base(
+    nodes: OwnNodes, release: Release
+) -> None:
     nodes.start("n1", "n2", flags=("--init",))
     nodes.ready("n1", "n2")
     first = open_session(nodes.ports["n1"][1])
-    nodes.start("n3", flags=("--init",), build=released_build(LATEST))
-    wait_for(lambda: is_ready(nodes, "n3") and nodes.status("n3")["level"] == LATEST.level, "n3")
-    assert nodes.status("n3")["knows_level"] == LATEST.level
+    nodes.start("n3", flags=("--init",), build=released_build(release))
+    wait_for(lambda: is_ready(nodes, "n3") and nodes.status("n3")["level"] == release.level, "n3")
+    assert nodes.status("n3")["knows_level"] == release.level
     assert open_session(nodes.ports["n3"][1]) == first + 1 > 2
     assert nodes.ask("n3", f"/v1/sessions/{first + 1}")[0] == 200
     assert nodes.status("n3")["revision"] > first
 
 
 @pytest.mark.slow
-def test_the_founding_file_of_a_released_node_opens(nodes: OwnNodes) -> None:
-    nodes.start("n1", flags=("--auto",), build=released_build(LATEST))
+@each_release_with_founding
+def test_the_founding_file_of_a_released_node_opens(nodes: OwnNodes, release: Release) -> None:
+    nodes.start("n1", flags=("--auto",), build=released_build(release))
     file = nodes.folder / "data-n1" / "founding"
     wait_for(file.exists, "the founding file")
     nodes.stop("n1")

@@ -6,18 +6,20 @@ import shlex
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from raftcoord.commands import LEVELS, TRACKED
+from raftcoord.commands import KEY_STORE, LEVELS, TRACKED
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.local.http import NoResponse, Reply
 from tests.cluster.build_node import CHECKPOINT
+from tests.cluster.etcd_client import EtcdClient
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import IDLE_PAUSE, answered
+from tests.cluster.test_backups import backup
 from tests.released import Release, each_release, released_build
 
 BUILD = [sys.executable, str(Path(__file__).with_name("build_node.py"))]
@@ -35,6 +37,9 @@ NEED_KEYS = {
 def cluster(tmp_path: Path, release: Release) -> Iterator[LocalCluster]:
     made = LocalCluster(tmp_path, fake=False)
     made.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(release))])
+    if release.level >= KEY_STORE:
+        made.folder.mkdir()
+        (made.folder / "settings.toml").write_text("[http]\netcd_protocol = true\n")
     yield made
     made.close()
 
@@ -127,6 +132,11 @@ def store_resources(cluster: LocalCluster, release: Release) -> dict[str, Any]:
     transaction = ask(cluster, 1, "POST", "/v1/transactions", begin).body["id"]
     paths = ["/v1/rings/r", "/v1/rings/r/ranges?member=a", "/v1/locks/kept"]
     paths += [f"/v1/transactions/{transaction}", f"/v1/sessions/{session}"]
+    if release.level >= KEY_STORE:
+        ask(cluster, 1, "PUT", "/v1/keys/kept", {"value": {"a": [1]}})
+        ask(cluster, 1, "PUT", "/v1/keys/expiring", {"value": 1, "ttl": 3600})
+        ask(cluster, 1, "PUT", "/v1/keys/ephemeral", {"value": 1, "session": session})
+        paths += ["/v1/keys/kept", "/v1/keys/expiring", "/v1/keys/ephemeral"]
     replies = {path: ask(cluster, 1, "GET", path) for path in paths}
     assert {reply.status for reply in replies.values()} == {200}
     return {path: reply.body for path, reply in replies.items()}
@@ -148,19 +158,22 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     old = release.level
     wait_for(lambda: {levels(cluster, n) for n in NUMBERS} == {(old, old)}, "the release's level")
     stored = store_resources(cluster, release)
+    etcd = EtcdClient(cluster.port) if old >= KEY_STORE else None
     load = Load(cluster)
     load.goes_on()
     for number in NUMBERS:
-        exchange(cluster, number, new=True)
-        load.goes_on()
+        with etcd.continues_despite_restart(number) if etcd else nullcontext():
+            exchange(cluster, number, new=True)
+            load.goes_on()
         if number < 3:
             assert levels(cluster, number) == (old, NEWEST)
+        if number < 3 and old < NEWEST:
             cluster.shows_in_status(f"{old} (knows {NEWEST})", number)
+        if number < 3 and old < KEY_STORE:
             rejected = ask(cluster, number, "DELETE", CONDITIONAL_LEAVE)
             assert rejected.body["type"] == "upgrade-unfinished"
-        if number == 1:
             for path, body in NEED_KEYS.items():
-                assert ask(cluster, 1, "PUT", path, body).body["type"] == "upgrade-unfinished"
+                assert ask(cluster, number, "PUT", path, body).body["type"] == "upgrade-unfinished"
     wait_for(
         lambda: {levels(cluster, n) for n in NUMBERS} == {(NEWEST, NEWEST)}, "the level to rise"
     )
@@ -171,16 +184,44 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     for path, before in stored.items():
         after = ask(cluster, 1, "GET", path).body
         assert is_kept(before, after), (before, after)
+    if etcd:
+        etcd.revoke()
     load.goes_on()
     assert stopped(cluster) == []
 
     exchange(cluster, 3, new=False)
-    wait_for(lambda: cluster.node("n3")["phase"] == "refused", "the old build to be refused")
-    reason = cluster.node("n3")["reason"]
-    assert f"knows up to level {old}: upgrade this node" in reason
+    if old < NEWEST:
+        wait_for(lambda: cluster.node("n3")["phase"] == "refused", "the old build to be refused")
+        assert f"knows up to level {old}: upgrade this node" in cluster.node("n3")["reason"]
+    else:  # the level has not risen, so the release opens the data that this build has written
+        wait_for(lambda: cluster.node("n3")["phase"] == "ready", "the old build to rejoin")
+        assert ask(cluster, 3, "GET", "/v1/keys/a").body["value"] == 1
     load.goes_on()
+    assert stopped(cluster) == []
 
     (cluster.folder / "n3.odd").touch()
     exchange(cluster, 3, new=True)
     wait_for(lambda: stopped(cluster) == ["n3"], "the members to compare their states")
     load.end()
+
+
+@each_release
+def test_a_released_backup_is_restored(
+    cluster: LocalCluster, release: Release, tmp_path: Path
+) -> None:
+    file, has_keys = tmp_path / "released.snap", release.level >= KEY_STORE
+    cluster.up("--nodes", "1")
+    wait_for(lambda: levels(cluster, 1)[0] == release.level, "the release's level")
+    ask(cluster, 1, "PUT", "/v1/rings/cache/members/a", {})
+    token = ask(cluster, 1, "POST", "/v1/locks/a/acquire", {"owner": "a", "ttl": 60}).body["token"]
+    if has_keys:
+        ask(cluster, 1, "PUT", "/v1/keys/kept", {"value": {"a": [1]}})
+    backup("save", str(file), "--nodes", f"127.0.0.1:{cluster.port}")
+
+    with closing(LocalCluster(tmp_path / "restored", fake=False)) as new:
+        new.up("--nodes", "1", "--restore", str(file))
+        assert [one["id"] for one in ask(new, 1, "GET", "/v1/rings/cache").body["members"]] == ["a"]
+        granted = ask(new, 1, "POST", "/v1/locks/a/acquire", {"owner": "b", "ttl": 60})
+        assert granted.body["token"] > token
+        if has_keys:
+            assert ask(new, 1, "GET", "/v1/keys/kept").body["value"] == {"a": [1]}

@@ -15,7 +15,7 @@ from raftcoord.contrib.postgres import recovery, relay
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.servers import Server
-from tests.released import LATEST, released_build
+from tests.released import RELEASES, released_build
 
 ROWS, BATCH = 4_000, 10
 TABLES = "raftcoord.branches", "raftcoord.steps", "raftcoord.outbox"
@@ -30,12 +30,12 @@ def dsn(preparing: Server) -> str:
     return f"{preparing.dsn} dbname=plans"
 
 
-@pytest.fixture(params=["released", "current"])
+@pytest.fixture(params=[*RELEASES[1:], None], ids=lambda one: one.commit if one else "current")
 def db(dsn: str, request: pytest.FixtureRequest) -> Iterator[Connection]:
     """Provide a connection to empty tables, which one of the builds has created."""
     setup = postgres.SETUP
-    if request.param == "released":
-        path = released_build(LATEST) / "raftcoord/contrib/postgres/schema.py"
+    if request.param is not None:
+        path = released_build(request.param) / "raftcoord/contrib/postgres/schema.py"
         setup = runpy.run_path(str(path))["SETUP"]
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute(f"drop schema if exists raftcoord cascade; {setup}")

@@ -16,11 +16,14 @@ from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.servers import USER, Server
-from tests.released import LATEST, released_build
+from tests.released import LATEST, RELEASES, V0_1_0B, Release, released_build
 
 Connect = Callable[[str], Connection]
 APPLICATIONS = "owner", "Web App", "member"
 """The database's owner, a role that may create schemas in it, and a member of such a role."""
+each_release_with_tables = pytest.mark.parametrize(
+    "release", RELEASES[1:], ids=lambda release: release.commit
+)
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +76,7 @@ def assert_only_applications_work(client: Client, connect: Connect) -> None:
             use(client, guest)
 
 
-def run_released(code: str, dsn: str, cluster: MemoryCluster) -> None:
+def run_released(release: Release, code: str, dsn: str, cluster: MemoryCluster) -> None:
     """Run statements with the released build, in which `db` and `client` are connected."""
     program = (
         "import sys, psycopg\n"
@@ -83,7 +86,7 @@ def run_released(code: str, dsn: str, cluster: MemoryCluster) -> None:
     )
     subprocess.run(
         [sys.executable, "-P", "-c", program, dsn, cluster.address],
-        env={**os.environ, "PYTHONPATH": str(released_build(LATEST))},
+        env={**os.environ, "PYTHONPATH": str(released_build(release))},
         check=True,
         timeout=120,
     )
@@ -151,18 +154,23 @@ def test_a_right_of_public_is_not_passed_on(connect: Connect) -> None:
 def test_recovery_repairs_the_schema_of_the_released_recovery(
     shop: str, connect: Connect, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
 ) -> None:
-    run_released("postgres.recover(client, db)", shop, raftcoord_cluster)
+    run_released(V0_1_0B, "postgres.recover(client, db)", shop, raftcoord_cluster)
     with pytest.raises(Misused, match=r"schema raftcoord.* superuser"):
         send(None, connect("owner"))
     postgres.recover(raftcoord_client, connect(USER))
     assert_only_applications_work(raftcoord_client, connect)
 
 
+@each_release_with_tables
 def test_setup_shares_the_released_tables_and_keeps_their_rows(
-    shop: str, connect: Connect, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+    release: Release,
+    shop: str,
+    connect: Connect,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
 ) -> None:
     code = "db.execute(postgres.SETUP); postgres.send(db, {'mail': 'https://mail.example/'})"
-    run_released(code, shop, raftcoord_cluster)
+    run_released(release, code, shop, raftcoord_cluster)
     admin, query = connect(USER), "select * from raftcoord.database, raftcoord.outbox"
     (row,) = admin.execute(query)
     setup(None, admin)
@@ -170,11 +178,33 @@ def test_setup_shares_the_released_tables_and_keeps_their_rows(
     assert_only_applications_work(raftcoord_client, connect)
 
 
+@each_release_with_tables
 def test_the_released_build_uses_the_new_tables(
-    shop: str, connect: Connect, raftcoord_cluster: MemoryCluster
+    release: Release, shop: str, connect: Connect, raftcoord_cluster: MemoryCluster
 ) -> None:
     send(None, connect(USER))
     code = """with postgres.transaction(client, {"shop": db}): pass
     with postgres.step(db, Message("test", 1, "stock")): postgres.send(db, {"a": "http://a.example"})
     assert len(postgres.recover(client, db)) == 2"""
-    run_released(code, f"{shop} user=owner", raftcoord_cluster)
+    run_released(release, code, f"{shop} user=owner", raftcoord_cluster)
+
+
+@pytest.mark.parametrize("writer", ["released", "current"])
+def test_either_build_begins_the_sagas_that_the_other_has_queued(
+    shop: str,
+    connect: Connect,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    writer: str,
+) -> None:
+    db = connect(USER)
+    if writer == "released":
+        code = "postgres.saga(db, {'approval': None}, meta={'n': 7}, order='a')"
+        run_released(LATEST, code, shop, raftcoord_cluster)
+        postgres.recover(raftcoord_client, db, wait=0)
+    else:
+        with db.transaction():
+            postgres.saga(db, {"approval": None}, meta={"n": 7}, order="a")
+        run_released(LATEST, "postgres.recover(client, db, wait=0)", shop, raftcoord_cluster)
+    ((number,),) = db.execute("select transaction from raftcoord.queue")
+    assert raftcoord_client.transaction_state(number)["meta"] == {"n": 7}

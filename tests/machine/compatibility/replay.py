@@ -1,7 +1,8 @@
 """Apply logs with whichever build is on the path, and print the resulting states.
 
 Input: one line of JSON with overrides for `bounds`, then one log per line.
-Output: one line for each log, with the digest, the snapshot and a hash of all events.
+Output: one line for each log, with the digest, the snapshot and a hash of all events. From
+level 4 on, the hash includes the memory charged after each entry, which decides later rejections.
 
 This also runs under the released builds, so it may use only names that exist there.
 """
@@ -15,6 +16,8 @@ import msgspec
 from raftcoord.commands import bounds
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Machine
+
+BUDGETED = 4
 
 
 def slug_of(error: RaftcoordError) -> str:
@@ -31,4 +34,6 @@ if __name__ == "__main__":
             index, term, time, payload = text.split(",")
             applied = machine.apply(int(index), int(term), int(time), bytes.fromhex(payload))
             events.update(msgspec.msgpack.encode(applied.events, enc_hook=slug_of))
+            if machine.level >= BUDGETED:
+                events.update(b"%d" % machine.budget.used)
         print(machine.digest(), b"".join(machine.pack()).hex(), events.hexdigest())

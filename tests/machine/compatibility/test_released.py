@@ -4,54 +4,54 @@ import json
 import os
 import subprocess
 import sys
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from random import Random
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 
-from raftcoord import hashring
 from raftcoord.commands import (
     BATCHED,
+    BUDGETED,
     LEVELS,
     TRACKED,
     AcquireLock,
-    AnyCommand,
     BeginAccess,
     BeginTransaction,
+    ClaimSlot,
+    CommitKeys,
     DeleteCredential,
     DeleteIdentity,
     DeleteRole,
     Envelope,
     ForgetTransaction,
+    FoundCluster,
     Guard,
     JoinRing,
     OpenSession,
     PutCredential,
     PutIdentity,
+    PutKey,
     PutRing,
     PutRole,
     RaiseLevel,
+    RecordBackup,
     Rule,
+    SetBudget,
     bounds,
     encode,
     keyed,
     level_of,
 )
-from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
-from raftcoord.errors import Unauthenticated, UnknownCredential
-from raftcoord.machine import Machine, execution
-from raftcoord.machine import machine as state
-from raftcoord.machine.access import revocation
-from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
-from raftcoord.machine.requests import idempotency
+from raftcoord.errors import LimitReached, Unauthenticated, UnknownCredential
+from raftcoord.machine import Machine
 from tests.machine.helpers import Driver
 from tests.machine.logs import Entry, LogMaker
 from tests.machine.resources.test_tracked import random_command
-from tests.machine.story import Story, tag_of
+from tests.machine.story import Story
 from tests.machine.test_stories import STORIES
-from tests.released import FIRST, LATEST, Release, each_release, released_build
+from tests.released import FIRST, RELEASES, Release, released_build
 
 REPLAY = Path(__file__).with_name("replay.py")
 SMALL = {
@@ -60,6 +60,7 @@ SMALL = {
     "KEYS": 4,
     "KEY_ANSWER_BYTES": 60,
     "QUEUE": 2,
+    "KEY_HISTORY": 20,
     "REENTRIES": 2,
     "RING_POINTS": 300,
     "SLOTS": 2,
@@ -87,10 +88,12 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
     ]
 
 
-RELEASED_LEVELS = [(FIRST, 1), (LATEST, 1), (LATEST, 2), (LATEST, 3)]
-each_released_level = pytest.mark.parametrize(
-    ("release", "level"), RELEASED_LEVELS, ids=lambda value: getattr(value, "commit", value)
-)
+def each_level_from(lowest: int) -> pytest.MarkDecorator:
+    """Run a test with each release, at each of its levels from `lowest` on."""
+    pairs = [(one, level) for one in RELEASES for level in range(lowest, one.level + 1)]
+    return pytest.mark.parametrize(
+        ("release", "level"), pairs, ids=lambda value: getattr(value, "commit", value)
+    )
 
 
 def at_level(level: int, log: list[Entry]) -> list[Entry]:
@@ -112,7 +115,7 @@ def story_logs() -> list[list[Entry]]:
     return logs
 
 
-@each_released_level
+@each_level_from(1)
 def test_stories_leave_the_same_state(release: Release, level: int) -> None:
     logs = [
         at_level(level, log)
@@ -192,7 +195,7 @@ def rare_log() -> list[Entry]:
     return log
 
 
-@each_released_level
+@each_level_from(1)
 def test_rare_refusals_leave_the_same_state(release: Release, level: int) -> None:
     old, new = states(release, [at_level(level, rare_log())], **RARE)
     assert old == new
@@ -231,7 +234,7 @@ def random_log(seed: int, level: int) -> list[Entry]:
     return log
 
 
-@each_released_level
+@each_level_from(1)
 def test_random_logs_leave_the_same_state(
     release: Release, level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -242,98 +245,81 @@ def test_random_logs_leave_the_same_state(
     assert old == new
 
 
-def saga_log(seed: int) -> list[Entry]:
-    """Return a random log of sagas and dtm transactions, at level 3."""
+def saga_log(seed: int, level: int) -> list[Entry]:
+    """Return a random log of sagas and dtm transactions."""
     random, driver = Random(seed), Driver()
-    log = at_level(TRACKED, [])
+    log = at_level(level, [])
     driver.apply(log[0][3])
     for index in range(2, 600):
         driver.time += random.choice((0, 0, 10, 700))
         command = random_command(random, driver)
-        version = LEVELS.version(command, TRACKED)
+        version = LEVELS.version(command, level)
         payload = encode(Envelope("n1", 1, index, index, "", command, version))
         log.append((index, 1, driver.time, payload))
         driver.apply(payload)
     return log
 
 
-def test_random_sagas_leave_the_same_state() -> None:
-    old, new = states(LATEST, [saga_log(seed) for seed in range(3)])
+@each_level_from(TRACKED)
+def test_random_sagas_leave_the_same_state(release: Release, level: int) -> None:
+    old, new = states(release, [saga_log(seed, level) for seed in range(3)])
     assert old == new
 
 
-@pytest.mark.parametrize("make_log", [partial(random_log, level=LATEST.level), saga_log])
-def test_a_snapshot_of_the_latest_release_opens_whole(make_log: Any) -> None:
-    (old,), _ = states(LATEST, [make_log(1)])
+def budget_log(seed: int, level: int) -> list[Entry]:
+    """Return a random log of a new cluster that fills its budget, partly with idempotency keys."""
+    random, driver = Random(seed), Driver()
+    log: list[Entry] = []
+    rejections = 0
+
+    def send(command: Any, identity: str = "", key: str | None = None) -> None:
+        nonlocal rejections
+        index, version = len(log) + 1, LEVELS.version(command, level)
+        named = None if key is None else keyed(key, command)
+        payload = encode(Envelope("n1", 1, index, index, identity, command, version, named))
+        log.append((index, 1, driver.time, payload))
+        rejections += isinstance(driver.apply(payload).reply, LimitReached)
+
+    send(FoundCluster(random.getrandbits(48), first_token=700))
+    send(RaiseLevel(level))
+    send(SetBudget({"memory": bounds.MEMORY_LIMIT_MIN}, shrink=bool(seed % 2)))
+    send(PutRole("r", (Rule("read", "keys"), Rule("admin", "backups"))))
+    for number in range(1, 1_000):
+        driver.time += random.choices((0, 10, 700, 70_000, bounds.RETENTION), (99, 99, 90, 9, 1))[0]
+        put = PutKey(b"%d" % random.randrange(200), bytes(random.choice((1, 3_000, 40_000))))
+        weighted = [
+            (random_command(random, driver), 12),
+            (CommitKeys((put,)), 6),
+            (ClaimSlot("job", str(number), "w", random.choice((5_000, 100_000))), 2),
+            (AcquireLock(str(number), "w", ttl=60_000, meta={"pad": "x" * 3_000}), 3),
+            (RecordBackup(number), 1),
+        ]
+        lane = f"{bounds.LANE_PREFIX}a:{max(1, number - random.choice((0, 0, 0, 9)))}"
+        key = random.choice((None, None, lane, f"k{random.randrange(500)}"))
+        send(random.choices(*zip(*weighted, strict=True))[0], random.choice(("", "", "eve")), key)
+    assert rejections > 10
+    return log
+
+
+@each_level_from(BUDGETED)
+def test_a_full_budget_leaves_the_same_state(release: Release, level: int) -> None:
+    old, new = states(release, [budget_log(seed, level) for seed in range(2)])
+    assert old == new
+
+
+@pytest.mark.parametrize(
+    ("release", "make_log"),
+    [
+        pytest.param(release, make_log, id=f"{release.commit}-{make_log.__name__}")
+        for make_log, lowest in ((random_log, BATCHED), (saga_log, TRACKED), (budget_log, BUDGETED))
+        for release in RELEASES
+        if release.level >= lowest
+    ],
+)
+def test_a_released_snapshot_is_rewritten_unchanged(release: Release, make_log: Any) -> None:
+    (old,), _ = states(release, [make_log(1, release.level)])
     digest, snapshot, _ = old.split()
     machine = Machine()
     machine.restore([bytes.fromhex(snapshot)])
-    assert (machine.level, machine.digest()) == (LATEST.level, int(digest))
+    assert (machine.level, machine.digest()) == (release.level, int(digest))
     assert b"".join(machine.pack()).hex() == snapshot
-
-
-PRINT_BOUNDS = """
-import json
-from raftcoord.commands import bounds
-print(json.dumps({name: value for name, value in vars(bounds).items() if name.isupper()}))
-"""
-
-PRINT_LEVELS = """
-import json
-from raftcoord.commands import LEVELS
-print(json.dumps(LEVELS.steps))
-"""
-
-PRINT_TAGS = """
-import json, typing
-from raftcoord.commands import AnyCommand
-print(json.dumps([kind.__struct_config__.tag for kind in typing.get_args(AnyCommand)]))
-"""
-
-
-def run_released(release: Release, program: str) -> Any:
-    """Run a program under a released build and return its JSON output."""
-    released = subprocess.run(
-        [sys.executable, "-c", program],
-        env={**os.environ, "PYTHONPATH": str(released_build(release)), "PYTHONSAFEPATH": "1"},
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    return json.loads(released.stdout)
-
-
-def test_every_new_command_has_a_feature_level() -> None:
-    new = {tag for step in LEVELS.steps for tag, change in step.items() if change.version == 1}
-    assert {"batch", *map(tag_of, get_args(AnyCommand))} == {*run_released(FIRST, PRINT_TAGS), *new}
-
-
-def test_released_levels_are_frozen() -> None:
-    steps = LEVELS.steps[: LATEST.level]
-    assert not any(change.has_new_value for step in steps for change in step.values())
-    released = [{tag: change[:2] for tag, change in step.items()} for step in steps]
-    assert json.loads(json.dumps(released)) == run_released(LATEST, PRINT_LEVELS)
-
-
-@each_release
-def test_limits_and_defaults_match_the_release(release: Release) -> None:
-    """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
-    was = run_released(release, PRINT_BOUNDS)
-    assert len(was) > 50
-    assert {name: getattr(bounds, name) for name in was} == was
-    assert (DEFAULT_SLOT_RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
-    assert (deadlocks.MAX_EDGES, deadlocks.MAX_SKIPPED, deadlocks.MAX_LISTED) == (
-        10_000,
-        50_000,
-        64,
-    )
-    assert (revocation.MAX_WAITERS, revocation.MAX_LOCKS) == (2_048, 32_768)
-    assert (idempotency.OVERHEAD, locks.MAX_FORCED, errors.RETRY_AFTER) == (1_024, 1_000, 1_000)
-    assert (execution.EXPIRIES_PER_ENTRY, execution.CHANGES_PER_ENTRY) == (256, 4_096)
-    assert state.PRIORITY_GRACE == 1_000
-    assert (scheduler.MAX_GRANTS, scheduler.MAX_CHANGES, scheduler.MAX_OVERTAKEN) == (256, 4_096, 8)
-    assert (scheduler.MAX_CLOSED_SCANNED, scheduler.MAX_OTHER_WAITS, scheduler.MAX_LISTED) == (
-        256,
-        64,
-        16,
-    )

@@ -15,7 +15,7 @@ from raftcoord.server.process import _host_names
 from tests.project.kubernetes.network import DNS_CACHE
 from tests.project.kubernetes.pods import environment
 from tests.project.runner import ROOT
-from tests.released import LATEST, released_build
+from tests.released import V0_1_0B, released_build
 
 MANIFESTS = ROOT / "docs" / "deploy" / "kubernetes"
 SHUTDOWN = 5
@@ -69,7 +69,7 @@ def test_a_rollout_without_the_options_fails_a_request(tmp_path: Path) -> None:
 def play(tmp_path: Path, variant: str, version: str, scene: str) -> None:
     """Run a method of `play.Play` with the controller of a Kubernetes version."""
     if scene == "upgrade":
-        released_build(LATEST)  # skips the test outside a clone
+        released_build(V0_1_0B)  # skips the test outside a clone
     pytest.importorskip("cryptography")
     if reason := unsupported_reason():
         pytest.skip(reason)
