@@ -39,6 +39,26 @@ loop = spawn(asyncio.run, other())
 tasks = [spawn(task, number) for number in range(5)]
 print([getattr(each, result)() for each in tasks], getattr(loop, result)())
 """
+WITHOUT_BLOCK = """
+import sys, threading
+from raftcoord.client import Client
+
+def task(name):
+    lock = client.lock(name)
+    lock.acquire()
+    (hold,) = lock._grants
+    finished.append(hold.has_caller_finished())
+    lock.release()
+
+finished = []
+with Client(sys.argv[1]) as client:
+    thread, greenlet = threading.Thread(target=task, args=["thread"]), spawn(task, "greenlet")
+    thread.start()
+    task("main")
+    thread.join()
+    getattr(greenlet, result)()
+print(finished)
+"""
 HOLD = """
 import sys
 from raftcoord.client import Client
@@ -64,6 +84,15 @@ def test_clients_work_beside_each_other_and_another_event_loop(
     program = PATCH[library] + TOGETHER
     output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
     assert output == "[0, 1, 2, 3, 4] True\n"
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_locks_are_acquired_without_a_block(
+    environment: Environment, raftcoord_cluster: MemoryCluster, library: str
+) -> None:
+    program = PATCH[library] + WITHOUT_BLOCK
+    output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
+    assert output == "[False, False, False]\n"
 
 
 @pytest.mark.parametrize("library", PATCH)

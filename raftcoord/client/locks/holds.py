@@ -11,7 +11,7 @@ import itertools
 import os
 import threading
 from types import FrameType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeGuard, cast
 from weakref import ref
 
 from raftcoord.client.options import LockSpec
@@ -33,6 +33,15 @@ class Caller(NamedTuple):
     runner: threading.Thread | asyncio.Task[Any]
     stack: Stack | None = None
     job_holds: set[ref[Hold]] | None = None
+
+
+def _is_task(runner: object) -> TypeGuard[asyncio.Task[Any]]:
+    """Return whether a runner is a task rather than a thread.
+
+    The class does not tell: gevent and eventlet replace `threading.Thread`, and their current
+    thread is no instance of the replacement.
+    """
+    return asyncio.isfuture(runner)
 
 
 class Hold:
@@ -77,7 +86,7 @@ class Hold:
             if stack.generators:
                 self.generators = stack.generators
                 self.call_site = stack.root.f_lasti, stack.callee
-        elif block is None and not isinstance(runner, threading.Thread):
+        elif block is None and _is_task(runner):
             self.root = getattr(runner.get_coro(), "cr_frame", None)
         if self.job_holds is not None:
             self.job_holds.add(ref(self, self.job_holds.discard))
@@ -145,9 +154,9 @@ class Hold:
 
     def _has_runner_ended(self) -> bool:
         runner = self._runner()
-        if isinstance(runner, threading.Thread):
-            return not runner.is_alive()
-        return runner is None or runner.done()
+        if runner is None:
+            return True
+        return runner.done() if _is_task(runner) else not cast(threading.Thread, runner).is_alive()
 
     def is_of_thread(self, caller: Caller) -> bool:
         """Return whether a pool's job has acquired the lock in the caller's thread."""

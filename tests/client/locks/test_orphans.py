@@ -30,6 +30,20 @@ def forget_thread_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(threading, "excepthook", lambda _: None)
 
 
+def test_a_thread_need_not_be_an_instance_of_the_thread_class(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """gevent and eventlet replace the class after the main thread was created."""
+    monkeypatch.setattr(threading, "Thread", type("Thread", (threading.Thread,), {}))
+    with cluster.client() as client:
+        lock = client.lock("a")
+        grant = lock.acquire()
+        (hold,) = lock._grants
+        assert not hold.has_caller_finished()
+        grant.release()
+        assert cluster.holders("a") == []
+
+
 async def run_to_end(driver: Driver, work: Callable[[], Any], *, fails: bool) -> None:
     """Call `work` in a new thread or task, which then returns or raises."""
 
