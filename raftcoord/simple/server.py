@@ -1,5 +1,8 @@
 """Blocking HTTP transport for the simple protocol."""
 
+# `socket` would load the codec at the first request. A child that is forked meanwhile would wait
+# forever for the module's lock.
+import encodings.idna  # noqa: F401
 import http.client
 import json
 import os

@@ -25,6 +25,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from raftcoord.client.errors import Misused
+from raftcoord.client.runtime import imports
 
 STOP_TIMEOUT: Final = 10.0
 """Seconds that the blocks and callbacks of ring members may delay `close` or the process's end."""
@@ -65,7 +66,7 @@ def add(holder: Holder) -> None:
     is_worker = multiprocessing is not None and multiprocessing.parent_process() is not None
     if is_worker and os.getpid() not in _workers:
         # Such workers do not call the functions that the parent has registered with atexit.
-        from multiprocessing.util import Finalize
+        from multiprocessing.util import Finalize  # every worker has loaded it
 
         _workers.add(os.getpid())
         Finalize(None, _at_end_of_worker, exitpriority=_AFTER_CHILDREN)
@@ -147,11 +148,11 @@ def _is_unhandled(number: signal.Signals) -> bool:
         return False
     # Python does not know of handlers that were installed in C after its start, as by uWSGI.
     try:
-        status = Path("/proc/self/status").read_text(encoding="ascii", errors="replace")
+        status = Path("/proc/self/status").read_bytes()
     except OSError:  # not on Linux
         return True
-    caught = status.partition("\nSigCgt:")[2].partition("\n")[0]
-    return not int(caught or "0", 16) >> (number - 1) & 1
+    caught = status.partition(b"\nSigCgt:")[2].partition(b"\n")[0]
+    return not int(caught or b"0", 16) >> (number - 1) & 1
 
 
 def _terminated(number: int, frame: object) -> None:
@@ -205,6 +206,7 @@ def _call_in_main_thread(call: Callable[[], None]) -> None:
     waits resume after a signal; others, such as `signal.pause`, would end, so they are left alone.
     """
     try:
+        imports.load("ctypes")
         from ctypes import CDLL, PYFUNCTYPE, c_int, c_void_p, cast, pythonapi
     except ImportError:  # an interpreter without libffi, or without CPython's C API
         return

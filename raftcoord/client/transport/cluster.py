@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from copy import copy
@@ -22,7 +21,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftcoord.client.errors import Misused, Unavailable
-from raftcoord.client.runtime import jitter
+from raftcoord.client.runtime import imports, jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider, peer_url
@@ -77,24 +76,18 @@ _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
 _REJECTIONS: Final = (Unauthenticated, Forbidden, RateLimited, LimitReached, Overloaded)
 """Errors with which a running node of the cluster rejects a connection."""
-_importing = threading.RLock()
-if hasattr(os, "register_at_fork"):  # not on Windows
-    # A child forked during another thread's import would wait forever for the module's lock.
-    os.register_at_fork(
-        before=_importing.acquire,
-        after_in_parent=_importing.release,
-        after_in_child=_importing.release,
-    )
 
 
-@cache  # later clients skip the lock: uWSGI forks without the hooks that release it
+@cache
 def _load_dialer() -> type[Dialer]:
     """Import the dialer with aiohttp, which takes longer than the rest of the client.
 
     The constructor of a process's first client does this, so no lease or timeout is running yet.
     """
-    with _importing:
-        from raftcoord.client.transport.dialer import Dialer
+    imports.preload_standard_library()
+    imports.load("raftcoord.client.transport.dialer")
+    from raftcoord.client.transport.dialer import Dialer
+
     return Dialer
 
 

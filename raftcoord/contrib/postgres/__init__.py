@@ -21,9 +21,9 @@ commits or rolls back. If a client dies in between, `recover` finishes the prepa
 - `identity`: the cluster id in the names of prepared parts.
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING
 
+from raftcoord.client.runtime import imports
 from raftcoord.contrib.postgres.outbox import async_saga, async_send, saga, send
 from raftcoord.contrib.postgres.participants import Participant, participant
 from raftcoord.contrib.postgres.responses import StepResponse
@@ -45,7 +45,7 @@ else:
         """Import psycopg 3 only for the names that need it: a service may have another driver."""
         if name not in _NEED_PSYCOPG:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(f"{__name__}.{_NEED_PSYCOPG[name]}"), name)
+        return getattr(imports.load(f"{__name__}.{_NEED_PSYCOPG[name]}"), name)
 
 
 __all__ = [

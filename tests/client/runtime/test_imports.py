@@ -1,4 +1,4 @@
-"""The first client imports aiohttp, which must not disturb leases, forks or the exit."""
+"""Late imports, such as that of aiohttp, must not disturb leases, forks or the exit."""
 
 import subprocess
 import sys
@@ -45,4 +45,14 @@ os.wait() if os.fork() else work()
 )
 def test_the_first_client_may_be_created_during(cluster: InspectedCluster, program: str) -> None:
     command = [sys.executable, "-c", START + program, cluster.address]
+    assert subprocess.check_output(command, cwd=ROOT, text=True, timeout=60) == "done\n"
+
+
+@pytest.mark.parametrize(
+    "scenario", ["blocking", "in_thread", "asynchronous", "simple", "postgres"]
+)
+def test_no_import_can_be_interrupted_by_a_fork(cluster: InspectedCluster, scenario: str) -> None:
+    if scenario == "postgres":
+        pytest.importorskip("psycopg")
+    command = [sys.executable, "-m", "tests.client.runtime.late_imports", scenario, cluster.address]
     assert subprocess.check_output(command, cwd=ROOT, text=True, timeout=60) == "done\n"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from raftcoord.client.runtime import imports
 from raftcoord.contrib.postgres.drivers.base import AsyncDriver, Driver
 from raftcoord.contrib.postgres.wrappers import async_unwrap, kind_of, unwrap
 from raftcoord.errors import Malformed
@@ -14,10 +15,12 @@ def blocking(connection: Any) -> Driver:
     """Return the driver for a connection or an ORM's wrapper of one. Raises Malformed."""
     found, wrapper = unwrap(connection)
     if _is_instance(found, "psycopg", "Connection"):
+        imports.load(f"{__name__}.psycopg3")
         from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 
         return Psycopg(found, wrapper)
     if _is_instance(found, "psycopg2.extensions", "connection") and not found.async_:
+        imports.load(f"{__name__}.psycopg2")
         from raftcoord.contrib.postgres.drivers.psycopg2 import Psycopg2
 
         return Psycopg2(found, wrapper)
@@ -30,10 +33,12 @@ async def asynchronous(connection: Any) -> AsyncDriver:
     found, wrapper = await async_unwrap(connection)
     blocking_wrapper = None if wrapper is None else wrapper.sync_connection
     if _is_instance(found, "psycopg", "AsyncConnection"):
+        imports.load(f"{__name__}.psycopg3")
         from raftcoord.contrib.postgres.drivers.psycopg3 import AsyncPsycopg
 
         return AsyncPsycopg(found, blocking_wrapper)
     if _is_instance(found, "asyncpg", "Connection"):
+        imports.load(f"{__name__}.asyncpg")
         from raftcoord.contrib.postgres.drivers.asyncpg import Asyncpg
 
         if wrapper is not None and found.is_closed():  # SQLAlchemy would keep it in its pool
