@@ -44,6 +44,10 @@ class Core:
     """Connections, sessions, lock registry and background thread of one client.
 
     See `Client` for the arguments. Raises Malformed.
+
+    Attributes:
+        leases: the sessions of locks, elections and transactions.
+        all_leases: those, and the sessions of ephemeral keys. Each ring member has its own.
     """
 
     def __init__(
@@ -71,7 +75,9 @@ class Core:
         meta = process_meta(self.name)
         new_leases = partial(LeaseManager, self.background, self.connection, meta)
         self.leases = new_leases()
-        self.ephemeral_keys = EphemeralKeys(self.background, self.connection, self.leases)
+        key_leases = new_leases(resumes=True)
+        self.ephemeral_keys = EphemeralKeys(self.background, self.connection, key_leases, self)
+        self.all_leases = (self.leases, key_leases)
         self.members = Memberships(self.connection, new_leases)
         self.sweeper = Sweeper(self.connection, self.registry, self.background.submit)
         self.locker = self.locker_for(self.connection)
@@ -81,7 +87,7 @@ class Core:
         exits.add(self)
         # Stop the thread when the client and all its objects have been garbage-collected.
         self._parts = _Parts(
-            self.background, self.connection, self.leases, self.members, self._rings
+            self.background, self.connection, self.all_leases, self.members, self._rings
         )
         dropped = finalize(self, self._parts.close_later)
         dropped.atexit = False  # `exits` handles interpreter exit
@@ -184,7 +190,7 @@ class _Parts(NamedTuple):
 
     background: Background
     connection: ClusterConnection
-    leases: LeaseManager
+    leases: tuple[LeaseManager, ...]
     members: Memberships
     rings: dict[str, RingCache]
 
@@ -206,4 +212,5 @@ class _Parts(NamedTuple):
 
     async def release(self) -> None:
         """End all sessions except those of members that may still be serving."""
-        await asyncio.gather(self.leases.close(), self.members.wait_until_left())
+        closing = [leases.close() for leases in self.leases]
+        await asyncio.gather(*closing, self.members.wait_until_left())

@@ -4,6 +4,10 @@ A client opens one session per TTL (see `session_ttls`), and more if that sessio
 renewed three times per TTL. Its resources count as lost one TTL, less a margin, after the last
 successful renewal was sent. So the client always stops before the cluster grants them to another
 owner. One node failure or leader election causes no loss.
+
+The cluster's leases pause during an outage, so a session can outlive that deadline. The client then
+closes it, because its holders have been told to stop. Only a session without exclusive resources
+resumes: it is renewed until the cluster reports its end.
 """
 
 import asyncio
@@ -19,7 +23,8 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.session_ttls import session_ttl
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import RaftcoordError, SessionGone, UnknownSession
+from raftcoord.client.transport.retries import is_permanent
+from raftcoord.errors import OutcomeUnknown, RaftcoordError, SessionGone, UnknownSession
 
 RENEWALS_PER_TTL: Final = 3
 ATTEMPTS_PER_TTL: Final = 6
@@ -32,7 +37,7 @@ MARGIN: Final = 0.05
 MAX_RESOURCES: Final = 900
 """Most resources attached to one session; the cluster's limit is 1,024."""
 RETRY_DELAY: Final = 0.5
-"""Seconds before a rejected renewal is retried."""
+"""Seconds before a failed renewal or closing of a session is retried."""
 VERIFY_BATCH: Final = 64
 """Number of grants verified concurrently."""
 IDLE_TIMEOUT: Final = 30.0
@@ -77,16 +82,20 @@ class Lease:
         number: session id.
         ttl: time to live in seconds.
         started: time at which the session was requested (`clock.now`).
+        resumes: whether the client keeps the session after `deadline`.
 
     Attributes:
+        deadline: time until which the session is guaranteed (`clock.now`).
+        is_overdue: whether the client has warned that `deadline` has passed.
         end_reason: why the session ended; None while it is believed to be alive.
         last_error: why the last renewal failed, if it did.
         lists_revoked: whether renewal responses list revoked grants.
     """
 
-    def __init__(self, number: int, ttl: float, started: float) -> None:
+    def __init__(self, number: int, ttl: float, started: float, *, resumes: bool = False) -> None:
         self.id = number
         self.ttl = ttl
+        self._resumes = resumes
         self.end_reason: str | None = None
         self.last_error: str | None = None
         self.lists_revoked = True
@@ -101,10 +110,20 @@ class Lease:
 
     def renewed(self, sent: float) -> None:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
-        self.last_error = None
+        self.last_error, self.is_overdue = None, False
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
         self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
         self._stalls = {ended: length for ended, length in self._stalls.items() if ended > sent}
+
+    @property
+    def ends_at(self) -> float:
+        """The time at which the client gives the session up without a renewal (`clock.now`)."""
+        return math.inf if self._resumes else self.deadline
+
+    def overdue_reason(self) -> str:
+        """Return why the deadline has passed, unless the cause is a stall."""
+        cause = "" if self.last_error is None else f": {self.last_error}"
+        return f"no renewal was answered for {self.ttl:g} s{cause}"
 
     def expect_turn(self, within: float) -> None:
         """Record that the renewing task runs now, and should run again in `within` seconds."""
@@ -115,9 +134,9 @@ class Lease:
 
     def loss_reason(self) -> str:
         """Return why `remaining` is 0, even if the background thread has not noticed it yet."""
-        return self.end_reason or self._stall_reason() or "its lease was not renewed in time"
+        return self.end_reason or self.stall_reason() or "its lease was not renewed in time"
 
-    def _stall_reason(self) -> str | None:
+    def stall_reason(self) -> str | None:
         """Describe the stall of this process that made the lease expire, if there was one."""
         time = now()
         stalled = sum(self._stalls.values()) + max(time - self._due, 0.0)
@@ -131,11 +150,10 @@ class Lease:
         )
 
     def remaining(self) -> float:
-        """Return the seconds that the session is guaranteed; 0 if ended or in a forked
-        child."""
+        """Return the seconds until `ends_at`; 0 if the lease has ended, or in a forked child."""
         if self.end_reason is not None or os.getpid() != self._process:
             return 0.0
-        return max(self.deadline - now(), 0.0)
+        return max(self.ends_at - now(), 0.0)
 
     def end_if_idle(self) -> bool:
         """End the lease if it has been idle for long enough, and return whether it has."""
@@ -202,7 +220,7 @@ class Lease:
         Args:
             reason: the cause, unless a stall of this process has already made the lease expire.
         """
-        stall = self._stall_reason()
+        stall = self.stall_reason()
         with self._lock:
             if self.end_reason is not None:
                 return
@@ -227,6 +245,8 @@ class LeaseManager:
 
     Args:
         meta: session metadata, visible to other clients.
+        resumes: whether sessions are renewed until the cluster reports their end. That is safe only
+            if their resources exclude no other client.
 
     Attributes:
         is_closed: whether renewals have stopped for good.
@@ -240,8 +260,14 @@ class LeaseManager:
     verify: Callable[[Any], Coroutine[Any, Any, None]]
 
     def __init__(
-        self, background: Submitter, connection: ClusterConnection, meta: dict[str, Any]
+        self,
+        background: Submitter,
+        connection: ClusterConnection,
+        meta: dict[str, Any],
+        *,
+        resumes: bool = False,
     ) -> None:
+        self._resumes = resumes
         self.closes_ended = True
         self.is_wanted: Callable[[], bool] = lambda: True
         self.check_holders: Callable[[Lease], None] = lambda _: None
@@ -301,14 +327,14 @@ class LeaseManager:
         response = await self._connection.request(
             "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}, repeatable=True
         )
-        lease = Lease(response.value["id"], ttl, started)
+        lease = Lease(response.value["id"], ttl, started, resumes=self._resumes)
         self._by_ttl[ttl] = [*self._by_ttl.get(ttl, ()), lease]
         self._renewers[lease] = asyncio.get_running_loop().create_task(self._keep_alive(lease))
 
     async def _keep_alive(self, lease: Lease) -> None:
         """Renew a lease until it ends or is not needed."""
         while lease.end_reason is None:
-            until_renewal = max(min(lease.renew_at, lease.deadline) - now(), 0.0)
+            until_renewal = max(min(lease.renew_at, lease.ends_at) - now(), 0.0)
             pause = min(until_renewal, CHECK_INTERVAL)
             lease.expect_turn(within=pause)
             await asyncio.sleep(pause)
@@ -319,17 +345,22 @@ class LeaseManager:
             if pause == until_renewal:
                 await self._renew(lease)
         self._forget(lease)
-        # If the cluster was unreachable, the session and its resources may still exist there.
+        # After an outage the session still exists, and other clients would wait a TTL for it.
         if self.closes_ended:
-            await self._close(lease)
+            lease.end("the client closed its session")
+            await self.close_after_outage(lease.id)
+        del self._renewers[lease]
 
     async def _renew(self, lease: Lease) -> None:
         sent = now()
-        left = lease.deadline - sent
+        left = lease.ends_at - sent
         if left <= 0:
-            reason = "" if lease.last_error is None else f": {lease.last_error}"
-            lease.end(f"no renewal was answered for {lease.ttl:g} s{reason}")
+            lease.end(lease.overdue_reason())
             return
+        if sent >= lease.deadline and not lease.is_overdue:
+            lease.is_overdue = True
+            text = "session %d and its ephemeral keys may have ended, still renewing: %s"
+            _log.warning(text, lease.id, lease.stall_reason() or lease.overdue_reason())
         retry_timeout = min(left, _attempt_timeout(lease))
         try:
             async with asyncio.timeout(retry_timeout):
@@ -346,6 +377,8 @@ class LeaseManager:
         except RaftcoordError as error:
             lease.last_error = error.detail
             lease.renew_at = min(now() + RETRY_DELAY, sent + retry_timeout)
+            if is_permanent(error) and now() >= lease.deadline:  # no node will report its end
+                lease.end(lease.overdue_reason())
         except Exception:  # noqa: BLE001  # no error may stop the renewals
             _log.exception("a renewal failed")
             lease.renew_at = now() + RETRY_DELAY
@@ -386,11 +419,10 @@ class LeaseManager:
         """Renew all leases now, which detects those that have ended, and check their holders."""
         for lease in self._renewers:
             self.check_holders(lease)
-        await asyncio.gather(*(self._renew(lease) for lease in list(self._renewers)))
+        await asyncio.gather(*(self.renew(lease) for lease in list(self._renewers)))
         await asyncio.gather(*self._verifying.values())
 
     def _forget(self, lease: Lease) -> None:
-        self._renewers.pop(lease, None)
         self._by_ttl[lease.ttl] = [one for one in self._by_ttl[lease.ttl] if one is not lease]
         self._forget_if_unused(lease.ttl)
 
@@ -410,6 +442,17 @@ class LeaseManager:
                 await self._connection.request("DELETE", target, key=False, retry_timeout=0.5)
         except (RaftcoordError, TimeoutError):
             return  # the session will expire
+
+    async def close_after_outage(self, number: int) -> None:
+        """Close a session, and retry until the cluster responds."""
+        while True:
+            try:
+                await self._connection.request("DELETE", f"/v1/sessions/{number}", key=False)
+                return
+            except RaftcoordError as error:
+                if is_permanent(error) and not isinstance(error, OutcomeUnknown):
+                    return
+            await asyncio.sleep(RETRY_DELAY)
 
     async def close(self) -> None:
         """End all sessions, and with them everything that the client holds."""

@@ -121,7 +121,7 @@ class MemoryCluster:
         """Renew all leases now, so that clients notice losses without waiting in real time."""
         for core in list(self._clients):
             if core.background.is_running:
-                for leases in (core.leases, *(each.leases for each in core.members.current())):
+                for leases in (*core.all_leases, *(each.leases for each in core.members.current())):
                     core.background.submit(leases.renew_all()).result(TIMEOUT)
 
     # Time and faults.

@@ -37,7 +37,8 @@ class LoopBinding:
         if core is not self._entered:  # the first use, or the first in a forked child
             self._entered, self._loop = core, loop
             # After the loop is closed, no code can release the locks: let them expire.
-            core.leases.is_wanted = lambda: not loop.is_closed()
+            for leases in core.all_leases:
+                leases.is_wanted = lambda: not loop.is_closed()
         elif loop is not self._loop:
             text = "the client belongs to another event loop; create a new client in this loop"
             raise Misused(text, reason="other-loop")

@@ -1,8 +1,11 @@
 """The keys that end with a client's sessions.
 
-Each key is a resource of its lease, so the session is not closed as idle, and a full session is
-followed by another. If a session is lost, the client tells the program and does not write the keys
-again: the cluster does not say whether a key ended with its session or was deleted just before.
+The keys share no session with locks: the client gives those up during a long outage, but a key
+has to stay for as long as the cluster keeps it. Each key is a resource of its lease, so the session
+is not closed as idle, and a full session is followed by another.
+
+If a session is lost, the client tells the program and does not write the keys again: the cluster
+does not say whether a key ended with its session or was deleted just before.
 """
 
 from __future__ import annotations
@@ -14,11 +17,11 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
+from weakref import ref
 
 from raftcoord.client.errors import Misused
-from raftcoord.client.leases import RETRY_DELAY, Lease, LeaseManager, Submitter
+from raftcoord.client.leases import Lease, LeaseManager, Submitter
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.transport.retries import is_permanent
 from raftcoord.errors import OutcomeUnknown, RaftcoordError, SessionGone
 
 CHECK_INTERVAL = 30.0
@@ -31,12 +34,18 @@ Notify = Callable[[str], object]
 
 
 class _Holding(NamedTuple):
-    """A key in a session. `version` is that of the put, or 0 if its outcome is unknown."""
+    """A key in a session.
+
+    Attributes:
+        version: version of the put, or 0 if its outcome is unknown.
+        client: keeps the garbage collector from closing the client, which would delete the key.
+    """
 
     lease: Lease
     resource: object
     version: int
     notify: Notify | None
+    client: object
 
 
 class EphemeralKeys:
@@ -44,11 +53,18 @@ class EphemeralKeys:
 
     Args:
         connection: the background thread's connection.
+        leases: sessions for these keys alone, which resume after an outage.
+        client: object to keep alive while there are keys.
     """
 
     def __init__(
-        self, background: Submitter, connection: ClusterConnection, leases: LeaseManager
+        self,
+        background: Submitter,
+        connection: ClusterConnection,
+        leases: LeaseManager,
+        client: object,
     ) -> None:
+        self._client = ref(client)
         self._background = background
         self._connection = connection
         self._leases = leases
@@ -70,6 +86,7 @@ class EphemeralKeys:
         Args:
             write: sends the put for a session id, and returns the version.
         """
+        client = self._client()
         while True:
             resource = object()
             lease = await self._leases.get(ttl, resource)
@@ -78,10 +95,10 @@ class EphemeralKeys:
             except SessionGone:
                 lease.end("the cluster ended its session")
             except (OutcomeUnknown, asyncio.CancelledError):  # the key may exist
-                self._hold(key, _Holding(lease, object(), 0, notify), resource)
+                self._hold(key, _Holding(lease, object(), 0, notify, client), resource)
                 raise
             else:
-                self._hold(key, _Holding(lease, object(), version, notify), resource)
+                self._hold(key, _Holding(lease, object(), version, notify, client), resource)
                 return version
             finally:
                 lease.detach(resource)
@@ -149,7 +166,9 @@ class EphemeralKeys:
             await self._connection.request(
                 "POST", f"/v1/sessions/{lease.id}/keepalive", repeatable=True
             )
-            self._remove(key, lambda one: one is holding)  # a newer put may have moved the key
+            was_held = self._remove(key, lambda one: one is holding)  # unless a put has moved it
+            if was_held and holding.version:
+                _log.warning("another client has deleted or replaced the ephemeral key %s", key)
 
     # Lost sessions.
 
@@ -166,12 +185,11 @@ class EphemeralKeys:
         self._submit(self._report_loss(lease))
 
     async def _report_loss(self, lease: Lease) -> None:
-        """Notify the program once the cluster responds and the keys are gone.
+        """Notify the program once the keys are gone, so that a callback can write its key again.
 
-        Earlier, a callback that writes its key again would fail, or find the old key.
+        The keys of an expired session stay until the cluster has collected or closed the session.
         """
-        while not await self._try_close(lease):  # noqa: ASYNC110  # an outage has no limit
-            await asyncio.sleep(RETRY_DELAY)
+        await self._leases.close_after_outage(lease.id)
         with self._lock:
             self._ending.discard(lease)
             keys = self._keys_of(lease)
@@ -179,14 +197,6 @@ class EphemeralKeys:
             for holding in self._remove(key, lambda one: one.lease is lease):
                 if holding.notify is not None and not self._leases.is_closed:
                     holding.notify(key)
-
-    async def _try_close(self, lease: Lease) -> bool:
-        """Close a session, and return False if that is worth another attempt."""
-        try:
-            await self._connection.request("DELETE", f"/v1/sessions/{lease.id}", key=False)
-        except RaftcoordError as error:
-            return is_permanent(error) and not isinstance(error, OutcomeUnknown)
-        return True
 
     def _keys_of(self, lease: Lease) -> list[str]:
         return [key for key, held in self._held.items() if any(one.lease is lease for one in held)]

@@ -11,6 +11,7 @@ from raftcoord.client import Client, OutcomeUnknown, leases
 from raftcoord.client.keys import ephemeral
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
+from tests.client.transport.test_successor import fork_cluster
 
 
 @pytest.fixture
@@ -64,7 +65,7 @@ def test_a_lost_session_is_reported_and_no_key_is_revived(
     driver.run(scenario)
 
 
-def test_on_lost_waits_until_the_cluster_has_ended_the_session(
+def test_a_key_outlasts_an_outage_that_ends_a_lock_with_the_same_ttl(
     cluster: InspectedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     found: queue.Queue[Any] = queue.Queue()
@@ -72,10 +73,25 @@ def test_on_lost_waits_until_the_cluster_has_ended_the_session(
         client.keys.put(
             "a", 1, ephemeral=True, ttl=2, on_lost=lambda key: found.put(other.keys.entry(key))
         )
-        cluster.stop_leading()  # the cluster's time stands still, so the session survives there
-        cluster.until(lambda _: "ephemeral" in caplog.text)
+        grant = client.lock("a", ttl=2).acquire()
+        cluster.stop_leading()  # the cluster's time stands still, so the sessions survive there
+        cluster.until(lambda _: grant.lost.is_set() and "may have ended" in caplog.text)
         cluster.lead_again()
+        cluster.until(lambda server: not server.machine.locks.get("a").holders)
+        assert (other.keys.get("a"), found.empty()) == (1, True)
+        cluster.advance(3)
         assert found.get(timeout=WAIT_TIMEOUT) is None
+
+
+def test_a_key_is_lost_if_the_nodes_reject_its_client_for_a_whole_ttl(
+    cluster: InspectedCluster,
+) -> None:
+    lost: queue.Queue[str] = queue.Queue()
+    with cluster.client() as client:
+        client.keys.put("a", 1, ephemeral=True, ttl=2, on_lost=lost.put)
+        cluster.do(lambda server: fork_cluster(server, "unrelated", ancestor="another"))
+        cluster.hang_up()
+        assert lost.get(timeout=WAIT_TIMEOUT) == "a"
 
 
 def test_a_put_replaces_a_session_that_has_ended_unnoticed(driver: Driver) -> None:
@@ -105,7 +121,7 @@ def test_a_full_session_is_followed_by_another(
 
 @pytest.mark.usefixtures("eager")
 def test_a_session_stays_open_exactly_while_it_has_keys(
-    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(ephemeral, "CHECK_INTERVAL", 0.01)
     with cluster.client() as client, cluster.client() as other:
@@ -115,6 +131,7 @@ def test_a_session_stays_open_exactly_while_it_has_keys(
             client.keys.put(key, 1, ephemeral=True, ttl=300)
         other.keys.commit({"replaced": 2}, delete="deleted")
         cluster.until(lambda server: set(server.machine.sessions.table.rows) == kept)
+        assert sorted(message.split()[-1] for message in caplog.messages) == ["deleted", "replaced"]
         assert client.keys.delete_prefix("kept") == 1
         cluster.until(lambda server: not server.machine.sessions.table.rows)
 
