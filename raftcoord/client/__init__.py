@@ -38,7 +38,7 @@ from raftcoord.client.errors import (
     Unavailable,
 )
 from raftcoord.client.guards import Guard
-from raftcoord.client.keys.values import KeyChange, KeyEntry
+from raftcoord.client.keys.values import KeyChange, KeyEntry, KeyList
 from raftcoord.client.options import (
     DeliveryOptions,
     Duration,
@@ -148,6 +148,7 @@ __all__ = [
     "InvalidMessage",
     "KeyChange",
     "KeyEntry",
+    "KeyList",
     "KeyWatch",
     "Keys",
     "LeadOptions",

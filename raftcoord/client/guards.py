@@ -1,5 +1,6 @@
 """Guards: the conditions under which a transaction commits or keys are written."""
 
+import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -29,6 +30,13 @@ def parse_guards(guards: Guards | None, *, terms: bool = False) -> list[dict[str
     parsed = [one for guard in guards for one in _guards(guard, terms=terms)]
     check_fields({"guards": parsed})
     return parsed
+
+
+def warn_of_none(guards: Guards | None) -> None:
+    """Warn the caller of `transaction` if it passes None, the result of a failed `try_lock`."""
+    if guards is None:
+        text = "guards is None, so the commit is unguarded; check the grant first, or omit guards"
+        warnings.warn(text, stacklevel=3)
 
 
 def _not_a_guard(guard: object) -> arguments.WrongType:

@@ -7,20 +7,26 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 from urllib.parse import quote
 
+import msgspec
+
 from raftcoord import arguments
+from raftcoord.client.options import Duration
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff, requested_delay
 from raftcoord.client.transport.stream import NoResponse, Response, error_of
 from raftcoord.errors import ClusterError, LimitReached, SlowReader
 
-MAX_BUFFERED: Final = 10_000
-"""Unread changes above which the watch pauses until the reader has caught up."""
+MAX_BUFFERED, MAX_BUFFERED_BYTES = 10_000, 16 << 20
+"""Number and size of unread changes above which a watch pauses until its reader has caught up."""
 RESYNC: Final = "resync"
 _T = TypeVar("_T")
 
@@ -44,6 +50,16 @@ class Change(NamedTuple):
     data: dict[str, Any]
 
 
+def size_of(value: object) -> int:
+    """Return the bytes of a value in MessagePack, as a measure of the memory that it needs."""
+    return len(msgspec.msgpack.encode(value))
+
+
+def parse_timeout(timeout: Duration | None) -> float:
+    """Return the seconds that a read of a watch may wait. Raises Malformed."""
+    return math.inf if timeout is None else arguments.seconds("timeout", timeout, high=math.inf)
+
+
 class EventSource(ABC, Generic[_T]):
     """A request for server-sent events that reconnects, in the event loop of its connection.
 
@@ -53,7 +69,10 @@ class EventSource(ABC, Generic[_T]):
 
     Attributes:
         is_connected: whether a node is sending the events at the moment.
+        prefix: start of the watched paths or keys, for messages.
     """
+
+    prefix = ""
 
     def __init__(self, connection: ClusterConnection, target: str, start: str = "") -> None:
         self.is_connected = False
@@ -61,7 +80,9 @@ class EventSource(ABC, Generic[_T]):
         self._target = target
         self._start = start
         self._last_event_id: str | None = None
-        self._changes: deque[_T] = deque()
+        self._process = os.getpid()
+        self._changes: deque[tuple[_T, int]] = deque()  # each with its share of a message's bytes
+        self._buffered_bytes = 0
         self._changed = asyncio.Event()
         self._last_message_at = 0.0
         self._closed = False
@@ -71,27 +92,51 @@ class EventSource(ABC, Generic[_T]):
     def _parse(self, kind: str, data: Any) -> list[_T]:
         """Return the changes in a message that has data."""
 
-    async def next(self) -> _T | None:
+    async def next(self, timeout: float = math.inf) -> _T | None:
         """Wait for the next change and return it, or None after `close`.
 
+        Args:
+            timeout: seconds to wait.
+
         Raises:
+            TimeoutError: no change has arrived in time. The watch stays open.
             RevisionForgotten: the cluster has discarded some of the changes after `since`.
             Unavailable: the watch could not be established within the retry timeout.
         """
-        while not self._changes:
-            if self._closed:
-                return None
-            await self._wait_for_message()
-        return self._changes.popleft()
+        check_process(self._process)
+        try:
+            async with asyncio.timeout(None if timeout == math.inf else timeout):
+                while not (self._changes or self._closed):
+                    await self._wait_for_message()
+        except TimeoutError:
+            text = f"the watch of {self.prefix!r} has reported no change for {timeout:g} s"
+            raise TimeoutError(text) from None
+        return self._pop() if self._changes else None
 
-    def take(self) -> list[_T]:
-        """Return the changes that have already arrived, without waiting."""
-        changes = list(self._changes)
-        self._changes.clear()
+    def take(self, is_wanted: Callable[[_T], bool] = lambda _: True) -> list[_T]:
+        """Return the changes that have already arrived, up to the first that is not wanted."""
+        changes = []
+        while self._changes and is_wanted(self._changes[0][0]):
+            changes.append(self._pop())
         return changes
+
+    def _pop(self) -> _T:
+        change, size = self._changes.popleft()
+        self._buffered_bytes -= size
+        return change
+
+    async def put_back(self, changes: list[_T]) -> None:
+        """Undo a read whose caller was interrupted before it got the result."""
+        self._changes.extendleft((one, 0) for one in reversed(changes))
+        self._changed.set()
+
+    def open_task(self) -> asyncio.Task[None] | None:
+        """Return the task that listens to a node, unless the watch or its client is closed."""
+        return None if self._closed or self._connection.is_closed else self._task
 
     async def ready(self) -> None:
         """Wait until the watch is established or closed. Raises as `next`."""
+        check_process(self._process)
         while self._last_event_id is None and not self._closed:
             await self._wait_for_message()
 
@@ -154,14 +199,19 @@ class EventSource(ABC, Generic[_T]):
     def _on_message(self, response: Response) -> None:
         kind, self._last_event_id, data = (response.value[key] for key in ("event", "id", "data"))
         self._last_message_at, self.is_connected = now(), True
-        if data is not None:
-            self._changes += self._parse(kind, data)
+        if data is not None and (changes := self._parse(kind, data)):
+            share = size_of(data) // len(changes)
+            self._changes += [(change, share) for change in changes]
+            self._buffered_bytes += share * len(changes)
         self._changed.set()
-        if len(self._changes) > MAX_BUFFERED and self._task is not None:
+        is_full = len(self._changes) > MAX_BUFFERED or self._buffered_bytes > MAX_BUFFERED_BYTES
+        if is_full and self._task is not None:
             self._task.cancel()  # `next` resumes from the last event id
 
     async def close(self) -> None:
-        """Stop the watch and wake its readers."""
+        """Stop the watch and wake its readers. In a forked child, it stays open for the parent."""
+        if os.getpid() != self._process:
+            return
         self._closed = True
         self._changed.set()
         if self._task is not None:
@@ -188,24 +238,24 @@ class WatchStream(EventSource[Change]):
     def __init__(
         self, connection: ClusterConnection, prefix: str, since: int | None, *, exact: bool = False
     ) -> None:
-        self._prefix = arguments.name("prefix", prefix)
+        self.prefix = arguments.name("prefix", prefix)
         self._exact = exact
-        target = f"/v1/watch?prefix={quote(self._prefix, safe='')}"
+        target = f"/v1/watch?prefix={quote(self.prefix, safe='')}"
         super().__init__(connection, target, "" if since is None else f"&since={since}")
 
     def _parse(self, kind: str, data: Any) -> list[Change]:
         if kind == RESYNC:
-            return [Change(data["revision"], RESYNC, self._prefix, self._own_state(data))]
+            return [Change(data["revision"], RESYNC, self.prefix, self._own_state(data))]
         return [
             Change(data["revision"], event["kind"], event["path"], event["data"])
             for event in ([] if kind else data["events"])
-            if not self._exact or event["path"] == self._prefix
+            if not self._exact or event["path"] == self.prefix
         ]
 
     def _own_state(self, data: dict[str, Any]) -> dict[str, Any]:
         """Return the data of a resync without the resources that the watch does not report."""
         if not self._exact:
             return data
-        kind, _, name = self._prefix.partition("/")
+        kind, _, name = self.prefix.partition("/")
         found = [entry for entry in data["state"][kind] if entry["name"] == name]
         return {**data, "complete": data["complete"] or bool(found), "state": {kind: found}}

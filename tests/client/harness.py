@@ -135,7 +135,7 @@ class SyncDriver(Driver):
 
     def run(self, scenario: Callable[[Driver], Awaitable[None]], **options: Any) -> None:
         with self.cluster.client(**options) as self.client:
-            _drive(scenario(self))
+            drive(scenario(self))
 
     def spawn(self, scenario: Callable[[], Awaitable[T]]) -> Any:
         return _Thread(scenario)
@@ -157,7 +157,7 @@ class _Thread(threading.Thread):
 
     def run(self) -> None:
         try:
-            self._value = _drive(self._scenario())
+            self._value = drive(self._scenario())
         except BaseException as error:  # noqa: BLE001
             self._error = error
 
@@ -169,7 +169,7 @@ class _Thread(threading.Thread):
         return self._value
 
 
-def _drive(coroutine: Any) -> Any:
+def drive(coroutine: Any) -> Any:
     """Run a coroutine that never suspends."""
     try:
         coroutine.send(None)

@@ -17,7 +17,7 @@ from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTran
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.core import Core
 from raftcoord.client.errors import LockTimeout
-from raftcoord.client.guards import Guard
+from raftcoord.client.guards import Guard, warn_of_none
 from raftcoord.client.locks import elections
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import (
@@ -223,6 +223,7 @@ class AsyncClient(Handle):
             ttl: seconds after which the transaction is aborted if this process dies.
             **fields: `decide`, `callbacks`, `meta`, `key` and more; see `TransactionFields`.
         """
+        warn_of_none(guards)
 
         async def begin(locker: Locker) -> TransactionHandle:
             return await TransactionHandle.begin(locker, participants, timeout, ttl, guards, fields)
@@ -299,14 +300,18 @@ class AsyncClient(Handle):
         """Return the consistent-hash ring with this name; see `AsyncRing`."""
         return AsyncRing(self._binding, self._binding.core.ring(arguments.name("name", name)))
 
-    def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncWatch:
+    def watch(
+        self, prefix: str = "", *, since: int | None = None, timeout: Duration | None = None
+    ) -> AsyncWatch:
         """Return an iterator over the changes under a path; see `AsyncWatch`.
 
         Args:
             prefix: start of the paths to watch, such as `"locks/orders/"`. Empty for all paths.
             since: deliver the changes after this revision. None starts from now.
+            timeout: seconds that each read may wait before it raises TimeoutError; None for no
+                limit. The watch stays open.
         """
-        return AsyncWatch(WatchStream(self._binding.connection, prefix, since))
+        return AsyncWatch(WatchStream(self._binding.connection, prefix, since), timeout)
 
     async def close(self) -> None:
         """Release everything the client holds, and close its connections.

@@ -10,9 +10,8 @@ from raftcoord import arguments
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant
 from raftcoord.client.aio.watches import AsyncWatch
-from raftcoord.client.errors import LockLost
 from raftcoord.client.locks import elections
-from raftcoord.client.options import LeadOptions, parse_lead_options
+from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
 from raftcoord.client.results import ElectionState
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
@@ -66,27 +65,38 @@ class AsyncElection(Handle):
 
         If leadership is lost, the function is cancelled and called again in the next term.
 
+        It is also called again if it raises Unavailable or OutcomeUnknown, or any error of the
+        client, such as GuardFailed, after the term was lost. Other exceptions end `run`.
+
         Args:
             work: called with the `AsyncTerm`.
             **options: see `LeadOptions`.
         """
         check_callback("work", work, awaited=True)
         while True:
-            term = None
+            term, is_done = None, False
             try:
                 async with self.lead(**options) as term:
                     done: Any = work(term)
                     result: T = await done if inspect.isawaitable(done) else done
-                    return ensure_finished(work, result)
-            except LockLost:
-                if term is None or not term.lost.is_set():
+                    result, is_done = ensure_finished(work, result), True
+                return result
+            except Exception as error:
+                if term is None or not elections.should_run_again(
+                    term, error, is_lost=term.lost.is_set(), is_done=is_done
+                ):
                     raise
 
     async def state(self) -> ElectionState:
         """Return the current leader, the published value and the waiting candidates."""
         return await elections.fetch_state(self._binding.connection, self._name)
 
-    def watch(self) -> AsyncWatch:
-        """Return a watch that reports each new leader, new value and vacancy, in order."""
-        path = f"elections/{self._name}"
-        return AsyncWatch(WatchStream(self._binding.connection, path, None, exact=True))
+    def watch(self, *, timeout: Duration | None = None) -> AsyncWatch:
+        """Return a watch that reports each new leader, new value and vacancy, in order.
+
+        Args:
+            timeout: seconds that each read may wait before it raises TimeoutError; None for no
+                limit. The watch stays open.
+        """
+        stream = WatchStream(self._binding.connection, f"elections/{self._name}", None, exact=True)
+        return AsyncWatch(stream, timeout)

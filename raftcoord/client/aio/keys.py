@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import builtins
 import inspect
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar
@@ -15,15 +15,16 @@ from raftcoord.client.aio.watches import BaseAsyncWatch
 from raftcoord.client.errors import Misused
 from raftcoord.client.guards import Guards
 from raftcoord.client.keys.events import KeyChanges
-from raftcoord.client.keys.mirror import BaseMirror, Replica
+from raftcoord.client.keys.mirror import BaseMirror, OnChange
+from raftcoord.client.keys.replica import Replica
 from raftcoord.client.keys.store import NO_DEFAULT, KeyStore, Update
-from raftcoord.client.keys.values import KeyChange, KeyEntry
+from raftcoord.client.keys.values import KeyChange, KeyEntry, KeyList, warn_of_empty_prefix
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_function
 from raftcoord.client.runtime.handles import Handle
 
 T = TypeVar("T")
-OnChange = Callable[[list[KeyChange]], object]
+_log = logging.getLogger("raftcoord.client")
 
 
 async def _result(value: T | Awaitable[T]) -> T:
@@ -37,9 +38,31 @@ class AsyncKeyWatch(BaseAsyncWatch[KeyChange]):
     It raises RevisionForgotten if it has missed changes; after a gap, the iteration can go on.
 
     Example:
-        async for change in client.keys.watch("config/"):
-            print(change.key, "deleted" if change.deleted else change.value)
+        async with client.keys.watch("config/") as watch:
+            async for change in watch:
+                print(change.key, "deleted" if change.deleted else change.value)
     """
+
+    _stream: KeyChanges
+
+    def commits(self) -> AsyncIterator[list[KeyChange]]:
+        """Return an iterator over the changes of each commit, as one list.
+
+        To resume later with `since`, save the version of a commit after handling all its changes.
+        """
+        return _Commits(self)
+
+
+class _Commits(AsyncIterator[list[KeyChange]]):
+    """Iterator over the commits of a watch. Unlike a generator, it goes on after an exception."""
+
+    def __init__(self, watch: AsyncKeyWatch) -> None:
+        self._watch = watch
+
+    async def __anext__(self) -> list[KeyChange]:
+        if commit := await self._watch._stream.next_commit(self._watch._timeout):
+            return commit
+        raise StopAsyncIteration
 
 
 class AsyncMirror(BaseMirror):
@@ -49,10 +72,8 @@ class AsyncMirror(BaseMirror):
     """
 
     def __init__(self, binding: LoopBinding, prefix: str, on_change: OnChange | None) -> None:
-        super().__init__(prefix)
+        super().__init__(prefix, on_change)
         self._binding = binding
-        self._on_change = on_change
-        self._core = binding.core
         self._opening = asyncio.Lock()
 
     async def _open(self) -> Self:
@@ -61,32 +82,46 @@ class AsyncMirror(BaseMirror):
                 self._check_open()
                 return self
             self._binding.enter()
-            on_change, background = self._on_change, self._core.background
-            replica = Replica(
-                self._core.connection, self._prefix, has_callback=on_change is not None
-            )
+            replica = self._new_replica()
             try:
-                await asyncio.wrap_future(background.submit(replica.open()))
+                await asyncio.wrap_future(replica.background.submit(replica.open()))
             except BaseException:  # after a cancellation, the background thread still opens it
                 with suppress(Misused):
-                    background.submit(replica.close())
+                    replica.background.submit(replica.close())
                 raise
-            self._opened = replica
-            if on_change is not None:
-                self._binding.call_soon(self._report, on_change)
+            self._adopt(replica)
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self._open().__await__()
 
-    async def _report(self, on_change: OnChange) -> None:
-        replica, submit = self._replica, self._core.background.submit
+    def _new_replica(self) -> Replica:
+        core, has_callback = self._binding.core, self._on_change is not None
+        return Replica(core.background, core.connection, self._prefix, has_callback=has_callback)
+
+    def _start_reporting(self, replica: Replica, on_change: OnChange) -> None:
+        try:
+            self._binding.enter()
+        except (RuntimeError, Misused):
+            text = (
+                "on_change of the mirror of %r is not called in this forked process, whose first"
+                " read came from outside the client's event loop; open a new mirror in that loop"
+            )
+            _log.warning(text, self._prefix)
+        else:
+            self._binding.call_soon(self._report, replica, on_change)
+
+    async def _report(self, replica: Replica, on_change: OnChange) -> None:
+        submit = replica.background.submit
         with suppress(Misused):  # the mirror or the client is closed
             while True:
                 changes = await asyncio.wrap_future(submit(replica.next_changes()))
                 try:
                     await _result(on_change(changes))
-                except Exception:  # noqa: BLE001  # keep reporting later changes
+                except (Exception, asyncio.CancelledError):  # keep reporting later changes
+                    # The callback may have awaited another task that was cancelled.
+                    if (task := asyncio.current_task()) is not None and task.cancelling():
+                        raise
                     self._log_failure()
 
     async def wait_for(
@@ -101,14 +136,15 @@ class AsyncMirror(BaseMirror):
         Raises:
             TimeoutError: the mirror has not caught up in time.
         """
-        waiting = self._replica.wait_for(version, timeout)
-        await asyncio.wrap_future(self._core.background.submit(waiting))
+        replica = self._replica
+        await asyncio.wrap_future(replica.background.submit(replica.wait_for(version, timeout)))
 
     async def close(self) -> None:
         """Stop the updates and the calls of `on_change`. The last contents stay readable."""
-        with suppress(Misused):  # the client is closed, or the mirror belongs to the parent
-            closing = self._core.background.submit(self._replica.close())
-            await asyncio.shield(asyncio.wrap_future(closing))
+        if (replica := self._begin_close()) is not None:
+            with suppress(Misused):  # the client is closed
+                closing = replica.background.submit(replica.close())
+                await asyncio.shield(asyncio.wrap_future(closing))
 
     async def __aenter__(self) -> Self:
         return await self._open()
@@ -122,7 +158,8 @@ class AsyncKeys(Handle):
 
     Reads are linearizable, and a write is executed at most once, however often it is resent. Each
     write takes `guards`: one or more grants, terms of elections, or guard objects of the HTTP API.
-    If one of them does not hold, the write changes nothing and raises GuardFailed.
+    If one of them does not hold, the write changes nothing and raises GuardFailed. `None` is
+    rejected as `guards`, because it is the result of a failed `try_lock`.
 
     Example:
         async with client.lock("import") as grant:
@@ -145,8 +182,8 @@ class AsyncKeys(Handle):
         """Return a key with its value, version and lifetime, or None if it does not exist."""
         return await self._store.entry(key)
 
-    async def list(self, prefix: str = "") -> builtins.list[KeyEntry]:
-        """Return the keys with a prefix in ascending order, all as they were at one moment."""
+    async def list(self, prefix: str = "") -> KeyList:
+        """Return the keys with a prefix in ascending order, all as they were at one version."""
         return await self._store.entries(prefix)
 
     async def put(
@@ -168,11 +205,11 @@ class AsyncKeys(Handle):
                 `bytearray` as `bytes`.
             ttl: seconds after which the key is deleted; None for never. For an ephemeral key they
                 count from the death of this process, as for a lock, and default to 15.
-            ephemeral: delete the key when this client is closed or dies.
-            on_lost: called with the key, in the event loop, if an ephemeral key has
-                ended with its session while this client lives. The call waits for the cluster to
-                respond again, so that it can put the key back. The client checks its keys every
-                30 seconds, and makes no call for one that it has found deleted or replaced.
+            ephemeral: delete the key when this client is closed or dies. The client is not
+                garbage-collected while it has such keys.
+            on_lost: called with the key, in the event loop, once the cluster reports that an
+                ephemeral key has ended with its session; it can put the key back. The client checks
+                its keys every 30 seconds, and only logs one that it finds deleted or replaced.
             guards: see `AsyncKeys`.
             if_version: write only if the key is at this version; 0 if it must not exist.
 
@@ -237,11 +274,19 @@ class AsyncKeys(Handle):
         """Delete a key, and return whether it existed. The options are as in `put`."""
         return await self._store.delete(key, guards, if_version)
 
-    async def delete_prefix(self, prefix: str, *, guards: Guards = ()) -> int:
+    async def delete_prefix(
+        self, prefix: str, *, guards: Guards = (), all_keys: bool = False
+    ) -> int:
         """Delete all keys with a prefix, and return their number.
 
         More than 4,096 keys or 16 MiB take several commits, each of which checks the guards.
+
+        Args:
+            prefix: start of the keys to delete.
+            guards: see `AsyncKeys`.
+            all_keys: confirms that an empty prefix is intended. Without it, the call warns.
         """
+        warn_of_empty_prefix(prefix, all_keys=all_keys)
         return await self._store.delete_prefix(prefix, guards)
 
     async def commit(
@@ -270,14 +315,18 @@ class AsyncKeys(Handle):
         """
         return await self._store.commit(put, add, delete, if_versions, guards)
 
-    def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncKeyWatch:
+    def watch(
+        self, prefix: str = "", *, since: int | None = None, timeout: Duration | None = None
+    ) -> AsyncKeyWatch:
         """Return an iterator over the changes of the keys with a prefix; see `AsyncKeyWatch`.
 
         Args:
             prefix: start of the keys to watch. Empty for all keys.
             since: deliver the changes after this version. None starts at `ready` or the first read.
+            timeout: seconds that each read may wait before it raises TimeoutError; None for no
+                limit. The watch stays open.
         """
-        return AsyncKeyWatch(KeyChanges(self._binding.connection, prefix, since))
+        return AsyncKeyWatch(KeyChanges(self._binding.connection, prefix, since), timeout)
 
     def mirror(self, prefix: str = "", *, on_change: OnChange | None = None) -> AsyncMirror:
         """Return a mapping of the keys with a prefix, which stays current until it is closed.
@@ -290,8 +339,8 @@ class AsyncKeys(Handle):
             prefix: start of the keys to copy. The mapping has the whole keys.
             on_change: called with the list of changes of each later commit, in order and in
                 the event loop. Its exceptions are logged. The mirror does not wait for it, and
-                may already show later commits. After a gap in the history, or if 1,000 calls are
-                waiting, one call brings the last change of each key.
+                may already show later commits. After a gap in the history, or if 1,000 calls or
+                16 MiB are waiting, one call brings the last change of each key.
         """
         check_function("on_change", on_change, awaited=True, optional=True)
         return AsyncMirror(self._binding, prefix, on_change)

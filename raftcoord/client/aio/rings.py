@@ -20,7 +20,7 @@ from raftcoord.client.options import (
     parse_member_options,
 )
 from raftcoord.client.results import MemberState
-from raftcoord.client.rings.cache import RingCache, RingSnapshot
+from raftcoord.client.rings.cache import RingCache, RingSnapshot, warn_of_inherited_watch
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
@@ -198,6 +198,7 @@ class AsyncRing(Handle):
         self._binding = binding
         self._last_cache = cache
         self._process = os.getpid()
+        self._watched_in: int | None = None  # id of the process that has last called `watch`
 
     @property
     def _cache(self) -> RingCache:
@@ -205,6 +206,7 @@ class AsyncRing(Handle):
         if self._process != os.getpid():
             self._last_cache = self._binding.core.ring(self._last_cache.name)
             self._process = os.getpid()
+            warn_of_inherited_watch(self._last_cache.name, self._watched_in)
         return self._last_cache
 
     def _label(self) -> str:
@@ -270,10 +272,12 @@ class AsyncRing(Handle):
         """Register a callback for new versions of the ring.
 
         Args:
-            on_change: called with the result of `members()`, in the event loop.
+            on_change: called with the result of `members()`, in the event loop. After a fork,
+                only the parent calls it.
         """
         check_callback("on_change", on_change, awaited=True)
         self._binding.enter()
+        self._watched_in = os.getpid()
         snapshot = await self._snapshot()
         self._cache.add_listener(lambda: self._binding.call_soon(self._notify, on_change))
         if self._cache.snapshot is not snapshot:  # the ring changed before the listener was added

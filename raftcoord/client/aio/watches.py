@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Generic, Self, TypeVar
 
+from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.watches import Change, EventSource
+from raftcoord.client.watches import Change, EventSource, parse_timeout
 
 T = TypeVar("T")
 
@@ -14,8 +15,13 @@ T = TypeVar("T")
 class BaseAsyncWatch(Handle, Generic[T]):
     """Asynchronous iterator over the changes of a source that runs in the caller's event loop."""
 
-    def __init__(self, stream: EventSource[T]) -> None:
+    def __init__(self, stream: EventSource[T], timeout: Duration | None) -> None:
         self._stream = stream
+        self._timeout = parse_timeout(timeout)
+        self._cancel_when_dropped(stream.open_task)
+
+    def _label(self) -> str:
+        return repr(self._stream.prefix)
 
     async def ready(self) -> Self:
         """Wait until the watch is established, so that no later change is missed. Return self."""
@@ -26,7 +32,7 @@ class BaseAsyncWatch(Handle, Generic[T]):
         return self
 
     async def __anext__(self) -> T:
-        change = await self._stream.next()
+        change = await self._stream.next(self._timeout)
         if change is None:
             raise StopAsyncIteration
         return change
@@ -35,11 +41,23 @@ class BaseAsyncWatch(Handle, Generic[T]):
         """Stop watching and end the iteration."""
         await self._stream.close()
 
+    async def __aenter__(self) -> Self:
+        """Establish the watch as `ready` does, and close it at the end of the block."""
+        try:
+            return await self.ready()
+        except BaseException:
+            await self.close()
+            raise
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
 
 class AsyncWatch(BaseAsyncWatch[Change]):
     """Asynchronous iterator over changes in the cluster. It ends with `close` or the event loop.
 
     Example:
-        async for change in client.watch("locks/"):
-            print(change.kind, change.path)
+        async with client.watch("locks/") as watch:
+            async for change in watch:
+                print(change.kind, change.path)
     """

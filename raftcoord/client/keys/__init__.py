@@ -1,6 +1,6 @@
 """Keys, shared by the blocking and asyncio clients; see docs/keys.md.
 
-- `mirror`: the local copy of a prefix.
+- `mirror`, `replica`: the local copy of a prefix, as a mapping, and its updates.
 - `store`: reads and writes.
 - `events`: watches.
 - `ephemeral`: the keys that end with the client's sessions.

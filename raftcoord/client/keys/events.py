@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -35,7 +36,8 @@ class _KeySource(EventSource[_T]):
     """A watch of the keys with a prefix, after the version `since` or else from now."""
 
     def __init__(self, connection: ClusterConnection, prefix: str, since: int | None) -> None:
-        target = f"/v1/keys:watch?prefix={quote(arguments.name('prefix', prefix), safe='')}"
+        self.prefix = arguments.name("prefix", prefix)
+        target = f"/v1/keys:watch?prefix={quote(self.prefix, safe='')}"
         start = "" if since is None else f"&since={parse_integer('since', since)}"
         super().__init__(connection, target, start)
 
@@ -64,9 +66,18 @@ class KeyChanges(_KeySource[Any]):
             return [RevisionForgotten(text, oldest=data["version"])]
         return [change_of(change) for change in data.get("changes", ())]
 
-    async def next(self) -> KeyChange | None:
+    async def next(self, timeout: float = math.inf) -> KeyChange | None:
         """See `EventSource.next`. It raises RevisionForgotten once for each gap."""
-        change: KeyChange | RevisionForgotten | None = await super().next()
+        change: KeyChange | RevisionForgotten | None = await super().next(timeout)
         if isinstance(change, RevisionForgotten):
             raise change
         return change
+
+    async def next_commit(self, timeout: float) -> list[KeyChange]:
+        """Return the unread changes of the next commit; none after `close`. Raises as `next`."""
+        first = await self.next(timeout)
+        if first is None:
+            return []
+        # A node sends each commit in one message, so the rest of it has arrived.
+        rest = self.take(lambda one: isinstance(one, KeyChange) and one.version == first.version)
+        return [first, *rest]

@@ -19,6 +19,7 @@ from raftcoord.client.keys.ephemeral import EphemeralKeys, Notify
 from raftcoord.client.keys.values import (
     MAX_NUMBER,
     KeyEntry,
+    KeyList,
     entry_of,
     needing_keys,
     parse_integer,
@@ -43,20 +44,21 @@ NO_DEFAULT: Final[Any] = ...
 Fields = dict[str, Any]
 
 
-async def list_at(connection: ClusterConnection, prefix: str, version: int = 0) -> list[KeyEntry]:
+async def list_at(connection: ClusterConnection, prefix: str, version: int = 0) -> KeyList:
     """Return the keys with a prefix as they were at a version; 0 for the current one.
 
     Raises:
         RevisionForgotten: the version left the history before the last page was read.
     """
     target = f"/v1/keys?prefix={quote(prefix, safe='')}&limit={PAGE_SIZE}"
-    entries: list[KeyEntry] = []
+    entries = KeyList()
     position = f"&version={version}" if version else ""
     while True:
         with needing_keys():
             page = (await connection.request("GET", target + position)).value
         entries += map(entry_of, page["keys"])
         if page["next"] is None:
+            entries.version = page["version"]
             return entries
         position = f"&version={page['version']}&after={quote(page['next'], safe='')}"
 
@@ -77,7 +79,7 @@ class KeyStore:
         except UnknownKey:
             return None
 
-    async def entries(self, prefix: str) -> list[KeyEntry]:
+    async def entries(self, prefix: str) -> KeyList:
         """Return the keys with a prefix, all at one version."""
         prefix, until = arguments.name("prefix", prefix), now() + self.connection.retry_timeout
         while True:
@@ -180,7 +182,7 @@ class Update:
         self._store = store
         self._key = parse_key(key)
         self._default = default
-        self._guards = parse_guards(guards, terms=True)  # once: they may be an iterator
+        self._guards = _parse_guards(guards)  # once: they may be an iterator
         self._version = 0
         self._backoff = Backoff(MAX_CONFLICT_DELAY)
         self._until = math.inf
@@ -237,7 +239,17 @@ def _conditions(versions: Mapping[str, int], guards: Guards) -> Fields:
         {"key": parse_key(key), "version": parse_integer("if_version", version)}
         for key, version in versions.items()
     ]
-    return {"conditions": conditions, "guards": parse_guards(guards, terms=True)}
+    return {"conditions": conditions, "guards": _parse_guards(guards)}
+
+
+def _parse_guards(guards: Guards | None) -> list[Fields]:
+    if guards is None:
+        text = (
+            "guards is None, as try_lock() is while another owner holds the lock; nothing was"
+            " written. Check the grant first, or omit guards for a write that needs no lock"
+        )
+        raise arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
+    return parse_guards(guards, terms=True)
 
 
 def _mapping(option: str, given: object) -> Mapping[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import warnings
 from base64 import b64decode
 from collections.abc import Iterator, Mapping, Set
 from contextlib import contextmanager
@@ -46,6 +47,16 @@ class KeyEntry(NamedTuple):
     created: int
     session: int | None = None
     expires_in: float | None = None
+
+
+class KeyList(list[KeyEntry]):
+    """A list of keys, as they were at one version of the store.
+
+    Attributes:
+        version: that version. Pass it as `since` to a watch, which then misses no later change.
+    """
+
+    version: int = 0
 
 
 class KeyChange(NamedTuple):
@@ -105,6 +116,13 @@ def parse_key(key: object) -> str:
         return name
     text = f"key {arguments.shown(name)} {problem}; allowed: {_KEY_ALLOWED}"
     raise Malformed(text, field="key", allowed=_KEY_ALLOWED)
+
+
+def warn_of_empty_prefix(prefix: object, *, all_keys: bool) -> None:
+    """Warn the caller of `delete_prefix` if it deletes all keys without saying so."""
+    if prefix == "" and not all_keys:
+        text = 'delete_prefix("") deletes all keys; if that is intended, pass all_keys=True'
+        warnings.warn(text, stacklevel=3)
 
 
 def parse_integer(option: str, value: Any, low: int = 0) -> int:

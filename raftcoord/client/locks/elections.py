@@ -1,20 +1,46 @@
-"""Requests for election values and run-once slots. `locker` acquires the leadership itself."""
+"""Election values, the rule of `Election.run`, and slots. `locker` acquires the leadership."""
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 from urllib.parse import quote
 
 from raftcoord import arguments
+from raftcoord.client.errors import LockLost, Unavailable
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.release import path_of
 from raftcoord.client.options import Duration, check_fields
 from raftcoord.client.results import ElectionState
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import (
-    SlotTaken,
-)
+from raftcoord.errors import GuardFailed, OutcomeUnknown, RaftcoordError, SlotTaken
+
+_log = logging.getLogger("raftcoord.client")
+
+
+def should_run_again(term: BaseGrant, error: Exception, *, is_lost: bool, is_done: bool) -> bool:
+    """Return whether `Election.run` calls its function again after an error, and log it if so.
+
+    Args:
+        term: the term, from which the client has tried to resign.
+        is_lost: whether it was lost. A resignation detects a loss that no renewal has shown yet.
+        is_done: whether the function has returned, so that the error comes from resigning.
+    """
+    again = isinstance(error, LockLost) if is_done else _is_interruption(term, error, is_lost)
+    if again:
+        text = "term %d of election %s has ended; running the function in the next term: %s"
+        _log.warning(text, term.token, term.name, str(error))
+    return again
+
+
+def _is_interruption(term: BaseGrant, error: BaseException, is_lost: bool) -> bool:
+    """Return whether the error is due to the end of the term or to an outage of the cluster."""
+    if isinstance(error, BaseExceptionGroup):  # from a task group
+        return all(_is_interruption(term, one, is_lost) for one in error.exceptions)
+    if isinstance(error, GuardFailed) and not is_lost:  # the resignation may have got no response
+        return error.fields.get("guard") == {"election": term.name, "token": term.token}
+    return isinstance(error, RaftcoordError if is_lost else Unavailable | OutcomeUnknown)
 
 
 async def proclaim(connection: ClusterConnection, term: BaseGrant, value: Any) -> None:

@@ -212,10 +212,12 @@ class Locker:
                 was_held = await release(self.connection, held, first and first[0]) and was_held
             held.lease.detach(held)
             self.registry.unclaim(owner, paths)
-        except BaseException:
+        except BaseException as error:
             claimed = self.registry.pass_claim(owner, paths, claimant)
             self.sweeper.retry_release(held, claimed=claimed)
-            raise
+            # The holder of a lost lock must learn of the loss, rather than of the outage.
+            if was_held or not isinstance(error, Unavailable | OutcomeUnknown):
+                raise
         return was_held
 
     async def verify(self, held: HeldLock) -> None:

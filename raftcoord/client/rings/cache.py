@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -215,6 +216,13 @@ class RingCache:
         self.is_closed = True
         for listener in list(self._listeners):
             listener()
+
+
+def warn_of_inherited_watch(ring: str, watched_in: int | None) -> None:
+    """Warn a forked child if the process `watched_in` has registered `on_change` for the ring."""
+    if watched_in not in (None, os.getpid()):
+        text = "on_change of ring %s runs only in this process's parent; call watch here too"
+        _log.warning(text, ring)
 
 
 def check_hash(ring: str, algorithm: str) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout
-from raftcoord.client.guards import Guard
+from raftcoord.client.guards import Guard, warn_of_none
 from raftcoord.client.locks import elections
 from raftcoord.client.options import (
     RETRY_TIMEOUT,
@@ -38,6 +38,7 @@ from raftcoord.client.transactions import (
     begin_tracked,
     fetch_transaction,
 )
+from raftcoord.client.watches import WatchStream
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -51,9 +52,9 @@ class Client(Forkable, Handle):
             with client.lock("orders/42") as grant:
                 ship(token=grant.token)
 
-    A forked child can use an inherited client and its lock, election, keys and ring objects; it
-    gets connections and locks of its own. Grants, members, transactions, watches and mirrors stay
-    with the parent.
+    A forked child can use an inherited client and its lock, election, keys, mirror and ring
+    objects; it gets connections and locks of its own. Grants, members, transactions and watches
+    stay with the parent.
 
     Args:
         addresses: `host:port` of one or more nodes, comma-separated or as a list. One node is
@@ -221,6 +222,7 @@ class Client(Forkable, Handle):
             ttl: seconds after which the transaction is aborted if this process dies.
             **fields: `decide`, `callbacks`, `meta`, `key` and more; see `TransactionFields`.
         """
+        warn_of_none(guards)
 
         async def begin() -> TransactionHandle:
             locker = self._core.locker
@@ -296,14 +298,18 @@ class Client(Forkable, Handle):
         """Return the consistent-hash ring with this name; see `Ring`."""
         return Ring(self._core, self._core.ring(arguments.name("name", name)))
 
-    def watch(self, prefix: str = "", *, since: int | None = None) -> Watch:
+    def watch(
+        self, prefix: str = "", *, since: int | None = None, timeout: Duration | None = None
+    ) -> Watch:
         """Return an iterator over the changes under a path; see `Watch`.
 
         Args:
             prefix: start of the paths to watch, such as `"locks/orders/"`. Empty for all paths.
             since: deliver the changes after this revision. None starts from now.
+            timeout: seconds that each read may wait before it raises TimeoutError; None for no
+                limit. The watch stays open.
         """
-        return Watch(self._core, prefix, since)
+        return Watch(self._core, WatchStream(self._core.connection, prefix, since), timeout)
 
     def close(self) -> None:
         """Release everything the client holds, and close its connections.

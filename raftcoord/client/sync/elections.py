@@ -7,14 +7,14 @@ from typing import Any, TypeVar, Unpack
 
 from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
-from raftcoord.client.errors import LockLost
 from raftcoord.client.locks import elections
-from raftcoord.client.options import LeadOptions, parse_lead_options
+from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
 from raftcoord.client.results import ElectionState
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.locks import Acquirable, Grant
 from raftcoord.client.sync.watches import Watch
+from raftcoord.client.watches import WatchStream
 
 T = TypeVar("T")
 
@@ -63,24 +63,36 @@ class Election(Forkable, Handle):
         If leadership is lost, `term.lost` is set. Once the function has ended, it is called again
         in the next term.
 
+        That also happens if it raises Unavailable or OutcomeUnknown, or any error of the client,
+        such as GuardFailed, after the term was lost. Other exceptions end `run`.
+
         Args:
             work: called with the `Term`.
             **options: see `LeadOptions`.
         """
         check_callback("work", work, awaited=False)
         while True:
-            term = None
+            term, is_done = None, False
             try:
                 with self.lead(**options) as term:
-                    return ensure_finished(work, work(term))
-            except LockLost:
-                if term is None or not term.lost.is_set():
+                    result, is_done = ensure_finished(work, work(term)), True
+                return result
+            except Exception as error:
+                if term is None or not elections.should_run_again(
+                    term, error, is_lost=term.lost.is_set(), is_done=is_done
+                ):
                     raise
 
     def state(self) -> ElectionState:
         """Return the current leader, the published value and the waiting candidates."""
         return self._core.background.run(elections.fetch_state(self._core.connection, self._name))
 
-    def watch(self) -> Watch:
-        """Return a watch that reports each new leader, new value and vacancy, in order."""
-        return Watch(self._core, f"elections/{self._name}", None, exact=True)
+    def watch(self, *, timeout: Duration | None = None) -> Watch:
+        """Return a watch that reports each new leader, new value and vacancy, in order.
+
+        Args:
+            timeout: seconds that each read may wait before it raises TimeoutError; None for no
+                limit. The watch stays open.
+        """
+        stream = WatchStream(self._core.connection, f"elections/{self._name}", None, exact=True)
+        return Watch(self._core, stream, timeout)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import builtins
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
@@ -12,16 +11,16 @@ from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import Misused
 from raftcoord.client.guards import Guards
 from raftcoord.client.keys.events import KeyChanges
-from raftcoord.client.keys.mirror import BaseMirror, Replica
+from raftcoord.client.keys.mirror import BaseMirror, OnChange
+from raftcoord.client.keys.replica import Replica
 from raftcoord.client.keys.store import NO_DEFAULT, KeyStore, Update
-from raftcoord.client.keys.values import KeyChange, KeyEntry
+from raftcoord.client.keys.values import KeyChange, KeyEntry, KeyList, warn_of_empty_prefix
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_function
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.watches import BaseWatch
 
 T = TypeVar("T")
-OnChange = Callable[[list[KeyChange]], object]
 
 
 class KeyWatch(BaseWatch[KeyChange]):
@@ -30,32 +29,47 @@ class KeyWatch(BaseWatch[KeyChange]):
     It raises RevisionForgotten if it has missed changes; after a gap, the iteration can go on.
 
     Example:
-        for change in client.keys.watch("config/"):
-            print(change.key, "deleted" if change.deleted else change.value)
+        with client.keys.watch("config/") as watch:
+            for change in watch:
+                print(change.key, "deleted" if change.deleted else change.value)
     """
 
+    _stream: KeyChanges
 
-class Mirror(BaseMirror):
+    def commits(self) -> Iterator[list[KeyChange]]:
+        """Return an iterator over the changes of each commit, as one list.
+
+        To resume later with `since`, save the version of a commit after handling all its changes.
+        """
+        return iter(lambda: self._read(self._stream.next_commit), [])
+
+
+class Mirror(Forkable, BaseMirror):
     """Read-only mapping of the keys with a prefix, which stays current; see `Keys.mirror`.
 
-    Use it in a `with` block, or keep it until the client is closed. A forked child must open its
-    own. All readers share the values, so do not change them.
+    Use it in a `with` block, or keep it until the client is closed. All readers share the values,
+    so do not change them.
     """
 
     def __init__(self, core: Core, prefix: str, on_change: OnChange | None) -> None:
-        super().__init__(prefix)
+        super().__init__(prefix, on_change)
         self._core = core
-        replica = Replica(core.connection, self._prefix, has_callback=on_change is not None)
-        core.background.run(replica.open(), lambda _: replica.close())
-        self._opened = replica
-        if on_change is not None:
-            name = "raftcoord-mirror"
-            threading.Thread(target=self._report, args=(on_change,), name=name, daemon=True).start()
+        replica = self._new_replica()
+        replica.background.run(replica.open(), lambda _: replica.close())
+        self._adopt(replica)
 
-    def _report(self, on_change: OnChange) -> None:
+    def _new_replica(self) -> Replica:
+        core, has_callback = self._core, self._on_change is not None
+        return Replica(core.background, core.connection, self._prefix, has_callback=has_callback)
+
+    def _start_reporting(self, replica: Replica, on_change: OnChange) -> None:
+        name, args = "raftcoord-mirror", (replica, on_change)
+        threading.Thread(target=self._report, args=args, name=name, daemon=True).start()
+
+    def _report(self, replica: Replica, on_change: OnChange) -> None:
         with suppress(Misused):  # the mirror or the client is closed
             while True:
-                changes = self._core.background.run(self._replica.next_changes())
+                changes = replica.background.run(replica.next_changes())
                 try:
                     on_change(changes)
                 except (Exception, SystemExit):  # noqa: BLE001  # keep reporting later changes
@@ -71,12 +85,14 @@ class Mirror(BaseMirror):
         Raises:
             TimeoutError: the mirror has not caught up in time.
         """
-        self._core.background.run(self._replica.wait_for(version, timeout))
+        replica = self._replica
+        replica.background.run(replica.wait_for(version, timeout))
 
     def close(self) -> None:
         """Stop the updates and the calls of `on_change`. The last contents stay readable."""
-        with suppress(Misused):  # the client is closed, or the mirror belongs to the parent
-            self._core.background.run(self._replica.close())
+        if (replica := self._begin_close()) is not None:
+            with suppress(Misused):  # the client is closed
+                replica.background.run(replica.close())
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -91,7 +107,8 @@ class Keys(Forkable, Handle):
 
     Reads are linearizable, and a write is executed at most once, however often it is resent. Each
     write takes `guards`: one or more grants, terms of elections, or guard objects of the HTTP API.
-    If one of them does not hold, the write changes nothing and raises GuardFailed.
+    If one of them does not hold, the write changes nothing and raises GuardFailed. `None` is
+    rejected as `guards`, because it is the result of a failed `try_lock`.
 
     Example:
         with client.lock("import") as grant:
@@ -115,8 +132,8 @@ class Keys(Forkable, Handle):
         """Return a key with its value, version and lifetime, or None if it does not exist."""
         return self._core.background.run(self._store.entry(key))
 
-    def list(self, prefix: str = "") -> builtins.list[KeyEntry]:
-        """Return the keys with a prefix in ascending order, all as they were at one moment."""
+    def list(self, prefix: str = "") -> KeyList:
+        """Return the keys with a prefix in ascending order, all as they were at one version."""
         return self._core.background.run(self._store.entries(prefix))
 
     def put(
@@ -138,11 +155,11 @@ class Keys(Forkable, Handle):
                 `bytearray` as `bytes`.
             ttl: seconds after which the key is deleted; None for never. For an ephemeral key they
                 count from the death of this process, as for a lock, and default to 15.
-            ephemeral: delete the key when this client is closed or dies.
-            on_lost: called with the key, in a new thread, if an ephemeral key has
-                ended with its session while this client lives. The call waits for the cluster to
-                respond again, so that it can put the key back. The client checks its keys every
-                30 seconds, and makes no call for one that it has found deleted or replaced.
+            ephemeral: delete the key when this client is closed or dies. The client is not
+                garbage-collected while it has such keys.
+            on_lost: called with the key, in a new thread, once the cluster reports that an
+                ephemeral key has ended with its session; it can put the key back. The client checks
+                its keys every 30 seconds, and only logs one that it finds deleted or replaced.
             guards: see `Keys`.
             if_version: write only if the key is at this version; 0 if it must not exist.
 
@@ -214,11 +231,17 @@ class Keys(Forkable, Handle):
         """Delete a key, and return whether it existed. The options are as in `put`."""
         return self._core.background.run(self._store.delete(key, guards, if_version))
 
-    def delete_prefix(self, prefix: str, *, guards: Guards = ()) -> int:
+    def delete_prefix(self, prefix: str, *, guards: Guards = (), all_keys: bool = False) -> int:
         """Delete all keys with a prefix, and return their number.
 
         More than 4,096 keys or 16 MiB take several commits, each of which checks the guards.
+
+        Args:
+            prefix: start of the keys to delete.
+            guards: see `Keys`.
+            all_keys: confirms that an empty prefix is intended. Without it, the call warns.
         """
+        warn_of_empty_prefix(prefix, all_keys=all_keys)
         return self._core.background.run(self._store.delete_prefix(prefix, guards))
 
     def commit(
@@ -247,14 +270,18 @@ class Keys(Forkable, Handle):
         """
         return self._core.background.run(self._store.commit(put, add, delete, if_versions, guards))
 
-    def watch(self, prefix: str = "", *, since: int | None = None) -> KeyWatch:
+    def watch(
+        self, prefix: str = "", *, since: int | None = None, timeout: Duration | None = None
+    ) -> KeyWatch:
         """Return an iterator over the changes of the keys with a prefix; see `KeyWatch`.
 
         Args:
             prefix: start of the keys to watch. Empty for all keys.
             since: deliver the changes after this version. None starts at `ready` or the first read.
+            timeout: seconds that each read may wait before it raises TimeoutError; None for no
+                limit. The watch stays open.
         """
-        return KeyWatch(self._core, KeyChanges(self._core.connection, prefix, since))
+        return KeyWatch(self._core, KeyChanges(self._core.connection, prefix, since), timeout)
 
     def mirror(self, prefix: str = "", *, on_change: OnChange | None = None) -> Mirror:
         """Load the keys with a prefix into a mapping that stays current until it is closed.
@@ -267,8 +294,8 @@ class Keys(Forkable, Handle):
             prefix: start of the keys to copy. The mapping has the whole keys.
             on_change: called with the list of changes of each later commit, in order and in a
                 dedicated thread. Its exceptions are logged. The mirror does not wait for it, and
-                may already show later commits. After a gap in the history, or if 1,000 calls are
-                waiting, one call brings the last change of each key.
+                may already show later commits. After a gap in the history, or if 1,000 calls or
+                16 MiB are waiting, one call brings the last change of each key.
         """
         check_function("on_change", on_change, awaited=False, optional=True)
         return Mirror(self._core, prefix, on_change)

@@ -21,7 +21,7 @@ from raftcoord.client.options import (
     parse_member_options,
 )
 from raftcoord.client.results import MemberState
-from raftcoord.client.rings.cache import RingCache, RingSnapshot
+from raftcoord.client.rings.cache import RingCache, RingSnapshot, warn_of_inherited_watch
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
@@ -193,6 +193,7 @@ class Ring(Forkable, Handle):
         self._core = core
         self._last_cache = cache
         self._process = os.getpid()
+        self._watched_in: int | None = None  # id of the process that has last called `watch`
 
     @property
     def _cache(self) -> RingCache:
@@ -200,6 +201,7 @@ class Ring(Forkable, Handle):
         if self._process != os.getpid():
             self._last_cache = self._core.ring(self._last_cache.name)
             self._process = os.getpid()
+            warn_of_inherited_watch(self._last_cache.name, self._watched_in)
         return self._last_cache
 
     def _label(self) -> str:
@@ -268,6 +270,7 @@ class Ring(Forkable, Handle):
                 it.
         """
         check_callback("on_change", on_change, awaited=False)
+        self._watched_in = os.getpid()
         snapshot, changed = self._snapshot(), threading.Event()
 
         def notify() -> None:

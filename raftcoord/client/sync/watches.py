@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
 from raftcoord.client.core import Core
+from raftcoord.client.errors import Misused
+from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.watches import Change, EventSource, WatchStream
+from raftcoord.client.watches import Change, EventSource, parse_timeout
 
 T = TypeVar("T")
 
@@ -15,9 +19,14 @@ T = TypeVar("T")
 class BaseWatch(Handle, Generic[T]):
     """Iterator over the changes of a source that runs in the background thread."""
 
-    def __init__(self, core: Core, stream: EventSource[T]) -> None:
+    def __init__(self, core: Core, stream: EventSource[T], timeout: Duration | None) -> None:
         self._core = core
         self._stream = stream
+        self._timeout = parse_timeout(timeout)
+        self._cancel_when_dropped(stream.open_task)
+
+    def _label(self) -> str:
+        return repr(self._stream.prefix)
 
     def ready(self) -> Self:
         """Wait until the watch is established, so that no later change is missed. Return self."""
@@ -28,14 +37,38 @@ class BaseWatch(Handle, Generic[T]):
         return self
 
     def __next__(self) -> T:
-        change = self._core.background.run(self._stream.next())
-        if change is None:
-            raise StopIteration
-        return change
+        async def read(timeout: float) -> list[T]:
+            change = await self._stream.next(timeout)
+            return [] if change is None else [change]
+
+        for change in self._read(read):
+            return change
+        raise StopIteration
+
+    def _read(self, read: Callable[[float], Awaitable[list[T]]]) -> list[T]:
+        """Take changes from the source, and put them back if this thread is interrupted."""
+
+        async def in_order() -> list[T]:
+            await asyncio.sleep(0)  # an interrupted read puts its changes back in this turn
+            return await read(self._timeout)
+
+        return self._core.background.run(in_order(), self._stream.put_back)
 
     def close(self) -> None:
         """Stop watching and end the iteration."""
-        self._core.background.run(self._stream.close())
+        with suppress(Misused):  # the client is closed, or the watch belongs to the parent
+            self._core.background.run(self._stream.close())
+
+    def __enter__(self) -> Self:
+        """Establish the watch as `ready` does, and close it at the end of the block."""
+        try:
+            return self.ready()
+        except BaseException:
+            self.close()
+            raise
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
 
 
 class Watch(BaseWatch[Change]):
@@ -44,12 +77,7 @@ class Watch(BaseWatch[Change]):
     Each client watches at a random node, and tries the others if that one is at its limit.
 
     Example:
-        for change in client.watch("locks/"):
-            print(change.kind, change.path)
+        with client.watch("locks/") as watch:
+            for change in watch:
+                print(change.kind, change.path)
     """
-
-    def __init__(self, core: Core, prefix: str, since: int | None, *, exact: bool = False) -> None:
-        async def create() -> WatchStream:
-            return WatchStream(core.connection, prefix, since, exact=exact)
-
-        super().__init__(core, core.background.run(create()))

@@ -132,6 +132,11 @@ class ClusterConnection:
         """The name of the cluster; None until a node has responded."""
         return self._dialer.cluster
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._closed
+
     async def request(
         self,
         method: str,

@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from raftcoord.client import Client, KeyChange, Misused
-from raftcoord.client.keys import mirror as mirrors
+from raftcoord.client.keys import replica as mirrors
 from raftcoord.client.keys import store
 from raftcoord.commands import bounds
 from raftcoord.server.gateway import key_watches
@@ -146,10 +146,11 @@ def test_a_mirror_follows_a_restore(cluster: InspectedCluster) -> None:
             assert mirror == {"a": "backup", "c": 1}
 
 
+@pytest.mark.parametrize("limit", ["MAX_BACKLOG", "MAX_BACKLOG_BYTES"])
 def test_a_slow_callback_delays_nothing_and_gets_merged_changes(
-    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
-    monkeypatch.setattr(mirrors, "MAX_BACKLOG", 2)
+    monkeypatch.setattr(mirrors, limit, 2)
     proceed, seen = threading.Event(), list[int]()
     with cluster.client() as client:
 
@@ -192,21 +193,101 @@ def test_coroutine_callbacks_run_one_at_a_time(cluster: InspectedCluster) -> Non
     assert asyncio.run(main()) == [1, 2, 3]
 
 
-def test_a_mirror_ends_with_its_client_and_stays_in_its_process(cluster: InspectedCluster) -> None:
+def test_a_mirror_ends_with_its_client(cluster: InspectedCluster) -> None:
     threads: queue.Queue[threading.Thread] = queue.Queue()
-
-    def child() -> None:
-        with pytest.raises(Misused):
-            mirror.get("a")
-
     with cluster.client() as client:
         mirror = client.keys.mirror(on_change=lambda _: threads.put(threading.current_thread()))
         client.keys.put("a", 1)
         thread = threads.get(timeout=WAIT_TIMEOUT)
-        in_child(child)
     thread.join(WAIT_TIMEOUT)
     assert (thread.is_alive(), mirror.is_stale, mirror) == (False, True, {"a": 1})
     mirror.close()
+
+
+def test_a_callback_may_await_a_cancelled_task(
+    cluster: InspectedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> list[int]:
+        seen = asyncio.Queue[int]()
+
+        async def on_change(changes: list[KeyChange]) -> None:
+            seen.put_nowait(changes[0].value)
+            (other := asyncio.create_task(asyncio.sleep(60))).cancel()
+            await other
+
+        async with cluster.async_client() as client, client.keys.mirror(on_change=on_change):
+            for _ in range(2):
+                await client.keys.add("a")
+            return [await asyncio.wait_for(seen.get(), WAIT_TIMEOUT) for _ in range(2)]
+
+    assert asyncio.run(main()) == [1, 2]
+    assert "CancelledError" in caplog.text
+
+
+def test_a_forked_child_serves_the_inherited_contents_during_an_outage(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def child() -> None:
+        monkeypatch.setattr(mirrors, "STALE_AFTER", 0.05)
+        assert (mirror.snapshot(), mirror.is_stale) == ({"a": 1}, True)
+        assert "stale after a fork" in caplog.text
+
+    with cluster.client() as client:
+        client.keys.put("a", 1)
+        with client.keys.mirror() as mirror:
+            cluster.stop_leading()
+            in_child(child)
+
+
+def test_a_child_forked_during_an_update_sees_the_whole_commit(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_halfway, may_continue = threading.Event(), threading.Event()
+
+    class Pausing(dict):
+        def __setitem__(self, key: str, change: KeyChange) -> None:
+            super().__setitem__(key, change)
+            is_halfway.set()
+            may_continue.wait(WAIT_TIMEOUT)
+
+    def child() -> None:
+        monkeypatch.setattr(mirrors, "STALE_AFTER", 0.05)
+        assert mirror == {"a": 1, "b": 1}
+
+    with cluster.client() as client, cluster.client() as other, client.keys.mirror() as mirror:
+        mirror._replica.latest = Pausing()
+        other.keys.commit({"a": 1, "b": 1})
+        assert is_halfway.wait(WAIT_TIMEOUT)
+        cluster.stop_leading()
+        try:
+            in_child(child)
+        finally:
+            may_continue.set()
+
+
+def test_a_mirror_closed_before_a_fork_stays_closed(cluster: InspectedCluster) -> None:
+    def child() -> None:
+        assert (mirror.snapshot(), mirror.is_stale) == ({}, True)
+
+    with cluster.client() as client:
+        with client.keys.mirror() as mirror:
+            pass
+        client.keys.put("a", 1)
+        in_child(child)
+
+
+def test_a_child_without_an_event_loop_is_warned_about_on_change(
+    cluster: InspectedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    def child() -> None:
+        assert mirror == {}
+        assert "on_change of the mirror of 'c/' is not called" in caplog.text
+
+    client = cluster.async_client()
+    with asyncio.Runner() as runner:
+        mirror = runner.run(client.keys.mirror("c/", on_change=print).__aenter__())
+        in_child(child)
+        runner.run(client.close())
 
 
 def test_a_closed_mirror_cannot_be_entered_again(driver: Driver) -> None:

@@ -74,6 +74,24 @@ def test_a_forked_child_cannot_use_its_parents_grants(cluster: InspectedCluster)
         transaction.rollback()
 
 
+def test_a_forked_child_is_warned_that_a_rings_on_change_stays_in_the_parent(
+    cluster: InspectedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    def look_up() -> None:
+        ring.get("key")
+        assert "on_change of ring r" in caplog.text
+
+    def watch_again() -> None:
+        ring.watch(print)
+        assert not caplog.text
+
+    with Client(cluster.address) as client:
+        ring = client.ring("r")
+        ring.watch(print)
+        in_child(look_up)
+        in_child(watch_again)
+
+
 def test_an_async_client_made_before_a_fork(cluster: InspectedCluster) -> None:
     client = AsyncClient(cluster.address)
 
