@@ -111,6 +111,7 @@ def demonstrate(client: Client) -> None:
     checkpoints = [first]
     while checkpoints[-1] <= resumed:
         checkpoints.append(next(history).value)
+    history.close()
     assert all(later - earlier in (0, 1) for earlier, later in pairwise(checkpoints))
     print("the checkpoint never went back, and skipped no tick")
 
