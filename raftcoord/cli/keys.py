@@ -225,7 +225,7 @@ def delete(
     if not is_many:
         count = int(client.keys.delete(name, guards=required, if_version=if_version))
     elif if_version is None:
-        count = client.keys.delete_prefix(name, guards=required)
+        count = client.keys.delete_prefix(name, guards=required, all_keys=everything)
     else:
         raise click.UsageError("--if-version applies to one key, not to --prefix or --all.")
     if as_json:

@@ -53,7 +53,7 @@ def connected() -> Iterator[Shell]:
 
 @pytest.fixture
 def shell(connected: Shell) -> Shell:
-    connected.client.keys.delete_prefix("")
+    connected.client.keys.delete_prefix("", all_keys=True)
     return connected
 
 
@@ -210,6 +210,7 @@ def test_guarded_write_needs_the_lock(shell: Shell) -> None:
     assert shell.client.keys.get("k") == 2
 
 
+@pytest.mark.filterwarnings("error::UserWarning")  # --all is the confirmation
 def test_list_and_delete_by_prefix(shell: Shell) -> None:
     shell.client.keys.commit(put={"a/\u202e": f"{ESCAPES}\n" * 99, "a/b": b"\xff\0", "b": None})
     table = shell("key", "ls", "a/").stdout.splitlines()

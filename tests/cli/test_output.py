@@ -142,7 +142,7 @@ def test_a_problem_that_two_nodes_time_differently_is_shown_once() -> None:
 @pytest.mark.parametrize("flags", [(), ("--json",)])
 def test_watch_escapes_names(cli: Cli, flags: tuple[str, ...], monkeypatch) -> None:
     change = Change(revision=1, kind="lock.granted", path=f"locks/{NAME}", data={"meta": TEXT})
-    monkeypatch.setattr(Client, "watch", lambda *_, **__: [change])
+    monkeypatch.setattr(Client, "watch", lambda *_, **__: (one for one in [change]))
     output = cli.run("watch", *flags).removesuffix("\n")
     assert (output.isprintable(), "locks/a\\u202e" in output) == (True, True)
 
