@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftcoord.commands import LEVELS, Batch, Envelope, decode
+from raftcoord.machine import Machine, levels
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.process import _bind
@@ -19,6 +20,8 @@ from tests.server import contract
 
 TIMEOUT = 60.0
 """Seconds that a test waits for an expected event."""
+LEVEL = LEVELS.highest
+"""Default feature level of a server: the one that a new cluster soon reaches."""
 
 
 class Reply(NamedTuple):
@@ -78,12 +81,23 @@ class Connection:
         self.writer.transport.abort()
 
 
-class Harness(InMemoryServer):
-    """An in-memory server with methods that send requests to it."""
+def start_at(machine: Machine, level: int) -> None:
+    """Set a feature level without a log entry, so that revisions count only a test's requests."""
+    levels.raise_level(machine._store, level)
+    machine._store.commit()
 
-    def __init__(self, **gateway: Any) -> None:
+
+class Harness(InMemoryServer):
+    """An in-memory server with methods that send requests to it.
+
+    Args:
+        level: feature level to start at; defaults to `LEVEL`.
+    """
+
+    def __init__(self, *, level: int | None = None, **gateway: Any) -> None:
         # On a busy machine, the default target would make the server reject bursts of requests.
         super().__init__(**{"target_latency": TIMEOUT, **gateway})
+        start_at(self.machine, level or LEVEL)
 
     def allow(self, *urls: str) -> None:
         """Set the permitted callback URLs."""
@@ -164,7 +178,7 @@ def sent(entries: list[bytes]) -> list[Envelope]:
 
 
 def raise_level(server: Harness) -> None:
-    """Raise the cluster to the highest feature level, as after a completed upgrade."""
+    """Raise a server that started lower to the highest feature level, as an upgrade does."""
     server.node.append(features(LEVELS).raising(LEVELS.highest))
 
 
@@ -194,10 +208,11 @@ async def served(
     connections: int = 1_000,
     server: Harness | None = None,
     host: str = "127.0.0.1",
+    level: int | None = None,
     **gateway: int,
 ) -> AsyncIterator[Harness]:
     """Run a server on a free port of the address `host`."""
-    server = server or Harness(**gateway)
+    server = server or Harness(level=level, **gateway)
     manager = opened(server, simple_protocol=simple_protocol, connections=connections)
     acceptor = await asyncio.get_running_loop().create_server(manager, sock=_bind(host, 0))
     server.port = acceptor.sockets[0].getsockname()[1]

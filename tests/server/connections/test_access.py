@@ -12,8 +12,6 @@ from tests.server.handling.test_access import ApiClient, identity, locked_down
 from tests.server.handling.test_access_revocation import apply_at_next_barrier
 from tests.server.harness import Harness, in_loop
 
-pytestmark = pytest.mark.usefixtures("highest_level")
-
 Row = list[Any]
 
 

@@ -17,8 +17,6 @@ from tests.server.connections.wire import Step, compare_paths
 from tests.server.handling.test_bad_input import CASES
 from tests.server.harness import Harness, in_loop
 
-pytestmark = pytest.mark.usefixtures("highest_level")
-
 LINES = [b"Host: 127.0.0.1", b"Content-Type: application/json"]
 ACQUIRE_BODY = b'{"owner":"w","ttl":30}'
 

@@ -18,7 +18,6 @@ import pytest
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
 from raftcoord.server.connections import reading
 from raftcoord.server.operations.metrics import render
-from tests.server.conftest import begin_at
 from tests.server.connections.test_parsers_agree import (
     ACQUIRE,
     LINES,
@@ -33,8 +32,6 @@ from tests.server.connections.test_parsers_agree import (
 )
 from tests.server.connections.wire import Wire, run_until_idle, seeded_server
 from tests.server.harness import Harness, in_loop, opened, raise_level, sent, served, until
-
-pytestmark = pytest.mark.usefixtures("highest_level")
 
 WAIT = post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait": 60})
 BODY = b'{"owner":"w","ttl":30}'
@@ -232,7 +229,7 @@ async def test_requests_of_one_turn_are_one_entry_and_each_is_answered() -> None
 async def test_requests_are_sent_together_as_soon_as_the_cluster_allows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    begin_at(1, monkeypatch)
+    monkeypatch.setattr("tests.server.harness.LEVEL", 1)
     server, wire = wired()
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)

@@ -13,7 +13,7 @@ from raftcoord.server.connections import stream
 from raftcoord.server.routes import sessions
 from raftcoord.steps import finish
 from tests.server.connections.wire import Wire
-from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, sent, served, until
+from tests.server.harness import TIMEOUT, Harness, in_loop, sent, served, until
 
 pytestmark = pytest.mark.usefixtures("each_level")
 
@@ -70,8 +70,6 @@ async def test_each_request_is_answered_as_over_http() -> None:
         ("GET", "/v1/watch?since=x"),
     ]
     async with served() as one, served() as other, streaming(one) as client:
-        raise_level(one)
-        raise_level(other)
         for request in requests:
             reply = await client.ask(*request)
             response = await other.request(*request)

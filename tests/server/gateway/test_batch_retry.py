@@ -5,14 +5,13 @@ import pytest
 from raftcoord.commands import AcquireLock
 from raftcoord.errors import NoLeader, OutcomeUnknown
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
-from tests.server.harness import in_loop, raise_level, served, until
+from tests.server.harness import in_loop, served, until
 
 
 @pytest.mark.parametrize("unsure", [False, True])
 @in_loop
 async def test_command_reported_as_not_executed_is_left_out_of_the_retry(unsure: bool) -> None:
     async with served() as server:
-        raise_level(server)
         server.node.has_leader = False
         outcomes: list[CommandOutcome] = []
         early, late = (

@@ -12,6 +12,7 @@ from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.pending_commands import WINDOW, PendingCommands
 from raftcoord.testing.node import Fault, LocalNode
+from tests.server import harness
 from tests.server.harness import in_loop, sent, served, until
 
 pytestmark = pytest.mark.usefixtures("each_path")
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.usefixtures("each_path")
 def opened(**bounds: int) -> tuple[Gateway, LocalNode]:
     """Return an open gateway and its node, without an HTTP server."""
     machine = Machine()
+    harness.start_at(machine, harness.LEVEL)
     node = LocalNode(machine)
     gateway = Gateway(machine, **bounds)
     node.on_applied = gateway.on_applied

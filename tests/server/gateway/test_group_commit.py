@@ -20,8 +20,6 @@ from raftcoord.testing.node import LocalNode
 from tests.server.gateway.test_gateway import opened
 from tests.server.harness import sent, until
 
-pytestmark = pytest.mark.usefixtures("highest_level")
-
 COMMIT = 0.001
 
 

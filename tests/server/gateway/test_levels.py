@@ -17,7 +17,7 @@ SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 60}
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Harness:
     """Return a server that rejects entries above its level, as a leader does."""
-    server = Harness()
+    server = Harness(level=1)
     process = server.node._process
 
     def checked(payload: bytes, done: Done) -> None:

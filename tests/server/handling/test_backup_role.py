@@ -3,13 +3,12 @@
 from raftcoord.commands import LEVELS
 from raftcoord.commands.access import PutRole, Rule
 from tests.server.handling.test_access import identity, locked_down
-from tests.server.harness import in_loop, raise_level
+from tests.server.harness import in_loop
 
 
 @in_loop
 async def test_the_backup_role_may_only_download_and_record_backups():
-    async with locked_down() as (server, admin):
-        raise_level(server)
+    async with locked_down() as (_, admin):
         job = await identity(admin, "job", "admin backups")
         assert (await job("GET", "/v1/snapshot")).json()["reason"] == "in-memory"
         assert (await job("POST", "/v1/snapshot/saved")).status == 200
@@ -20,8 +19,7 @@ async def test_the_backup_role_may_only_download_and_record_backups():
 
 @in_loop
 async def test_rules_that_only_read_or_write_allow_no_backup():
-    async with locked_down() as (server, admin):
-        raise_level(server)
+    async with locked_down() as (_, admin):
         other = await identity(admin, "other", "write *", "admin cluster")
         assert (await other("GET", "/v1/snapshot")).status == 403
         assert (await other("POST", "/v1/snapshot/saved")).status == 403

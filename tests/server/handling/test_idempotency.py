@@ -110,7 +110,7 @@ async def test_two_keys_are_refused() -> None:
 @in_loop
 async def test_the_number_of_keys_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "KEYS", 2)
-    async with served() as server:
+    async with served(level=3) as server:
         for name in ("a", "b"):
             assert (await keyed(server, name, "POST", "/v1/sessions", {"ttl": 10})).status == 200
         full = await keyed(server, "c", "POST", "/v1/sessions", {"ttl": 10})

@@ -18,7 +18,7 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.testing.node import Fault, LocalNode
-from tests.server.harness import until
+from tests.server.harness import LEVEL, start_at, until
 
 FAULTS: tuple[Fault, ...] = ("lost", "answer-lost", "answer-lost", "no-leader", "silent")
 CALLERS = 3
@@ -31,6 +31,7 @@ class Cluster:
     def __init__(self, random: Random) -> None:
         self.random = random
         self.machine = Machine()
+        start_at(self.machine, LEVEL)
         self.node = LocalNode(self.machine)
         self.node.on_applied = self._applied
         self.gateways = [Gateway(self.machine) for _ in range(3)]

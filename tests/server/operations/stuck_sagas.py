@@ -13,7 +13,6 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.machine.fork import LEAP, Successor
-from raftcoord.server.operations.leader_duties import features
 from raftcoord.testing.server import InMemoryServer
 
 LOST, OPEN, UNDOING = 1, LEAP + 2, LEAP + 3
@@ -43,7 +42,6 @@ def stuck_sagas(server: InMemoryServer) -> None:
         apply(server, saga)
         apply(server, VoteTransaction(number, {"stock": "commit"}, {"stock": b'{"bin":"<b>7"}'}))
 
-    server.node.append(features(LEVELS).raising(LEVELS.highest))
     begin(LOST, "order/lost")
     successor = Successor()
     successor.restore(server.machine.pack())

@@ -73,7 +73,7 @@ async def test_each_write_has_a_line(tmp_path: Path) -> None:
     async with audited(tmp_path / "audit") as (server, admin, log):
         ann = await identity(admin, "ann", "write locks a", "write transactions")
         public = ann.headers["Authorization"].removeprefix("Bearer ").partition(".")[0]
-        await ann("POST", "/v1/locks/a%2F1/acquire", {"owner": "w", "ttl": 9}, **KEY)
+        first = await ann("POST", "/v1/locks/a%2F1/acquire", {"owner": "w", "ttl": 9}, **KEY)
         await ann("POST", "/v1/locks/a%2F1/acquire", {"owner": "w", "ttl": 9}, **KEY)
         await ann("GET", "/v1/locks/a%2F1")
         both = {"names": ["a2", "a3"], "owner": "w", "ttl": 9}
@@ -99,7 +99,7 @@ async def test_each_write_has_a_line(tmp_path: Path) -> None:
         **lines[3],
         "credential": public,
         "key": "k1",
-        "request": "n1-1-5",
+        "request": first.headers["x-request-id"],
         "revision": 5,
     }
     assert lines[7]["revision"] == revision

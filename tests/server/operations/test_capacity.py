@@ -23,7 +23,6 @@ class Slots:
     """Use of the account "slots" over time, without the records."""
 
     def __init__(self, server: Harness) -> None:
-        raise_level(server)
         apply(server, SetBudget({"memory": 0, "slots": LIMIT}))
         self.server = server
         self.account: Account = server.machine.once.table.account
@@ -128,7 +127,6 @@ async def test_timer_samples_only_while_the_node_is_ready(
 @in_loop
 async def test_full_budget_is_one_problem_about_the_largest_feature() -> None:
     async with served() as server:
-        raise_level(server)
         apply(server, SetBudget({"memory": MIB}))
         server.machine.once.table.account.bytes = server.machine._store.bytes = MIB
         (problem,) = await problems(server)
@@ -138,7 +136,7 @@ async def test_full_budget_is_one_problem_about_the_largest_feature() -> None:
 
 @in_loop
 async def test_missing_budget_is_a_warning_until_the_operator_chooses() -> None:
-    async with served() as server:
+    async with served(level=1) as server:
         assert (await server.get("/v1/cluster")).json()["warnings"] == []
         raise_level(server)
         view = (await server.get("/v1/cluster")).json()
@@ -155,7 +153,6 @@ async def test_missing_budget_is_a_warning_until_the_operator_chooses() -> None:
 async def test_metrics_show_each_account() -> None:
     async with served() as server:
         stuck_sagas(server)
-        raise_level(server)
         await server.post("/v1/sessions", {"ttl": 60})
         await server.post("/v1/budget", {"memory": "1GiB", "transactions": "5MiB"})
         found, used = await samples(server), server.machine.budget.used
@@ -190,7 +187,6 @@ async def test_many_owners_are_scanned_in_slices_and_the_result_is_reused(
 async def every_memory_problem() -> list[str]:
     """Return one message of each kind about the memory budget."""
     async with served() as server:
-        raise_level(server)
         server.machine._store.bytes = 2 << 30
         view = (await server.get("/v1/cluster")).json()
         found, slots = view["problems"] + view["warnings"], Slots(server)

@@ -21,7 +21,7 @@ from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.gateway.gateway import TransactionAges
 from raftcoord.server.operations.backlog import LISTED_HANDOFFS
 from tests.memory import kept_entries
-from tests.server.harness import Harness, in_loop, raise_level, served
+from tests.server.harness import Harness, in_loop, served
 from tests.server.operations.stuck_sagas import ERROR, OPEN, UNDOING, apply, stuck_sagas
 from tests.server.operations.test_members import member, status
 from tests.server.operations.test_metrics import samples, value
@@ -203,7 +203,6 @@ async def test_names_that_the_caller_may_not_read_are_hidden() -> None:
 @in_loop
 async def test_the_age_of_the_backup_is_a_problem_only_above_a_configured_maximum() -> None:
     async with served() as server:
-        raise_level(server)
         assert (await problems(server), await metric(server, "backup_age_seconds")) == ([], inf)
         configure(server, health=HealthConfig(max_backup_age=86_400))
         assert (await problems(server))[0].startswith("no backup is recorded")
@@ -219,7 +218,7 @@ async def test_the_age_of_the_backup_is_a_problem_only_above_a_configured_maximu
 @in_loop
 async def test_backups_are_neither_recorded_nor_missed_below_level_4() -> None:
     assert LEVELS.since(RecordBackup(0), 1) == BACKUPS_RECORDED == 4
-    async with served() as server:
+    async with served(level=3) as server:
         configure(server, health=HealthConfig(max_backup_age=86_400))
         assert await problems(server) == []
 
@@ -263,7 +262,7 @@ async def every_state_problem() -> list[str]:
         found = await problems(server)
         apply(server, RecordBackup(0))
         found += await problems(server)
-    async with served() as server:  # below level 4, where transactions have a fixed limit
+    async with served(level=3) as server:  # where transactions have a fixed limit
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type(server.machine.transactions.progress), "bytes", bounds.TRACKED_BYTES)
             return found + await problems(server)

@@ -62,7 +62,7 @@ async def test_every_response_has_a_request_id() -> None:
         replies += [await server.get(path) for path in ("/v1/locks/x", "/nowhere")]
         named = await server.get("/v1/locks/x", {"X-Request-Id": "mine"})
     made = [reply.headers["x-request-id"] for reply in replies]
-    assert made == ["n1-1-1", "n1-1-2", "n1-1-3", "n1-1-r1", "n1-1-r2"]
+    assert made == ["n1-1-1", "n1-1-3", "n1-1-4", "n1-1-r1", "n1-1-r2"], "a batch has number 2"
     assert named.headers["x-request-id"] == "mine"
 
 
@@ -88,7 +88,7 @@ async def test_a_failed_request_is_logged_with_its_id(
     assert "command" not in first
     assert (second["request"], second["command"], second["path"], second["type"]) == (
         "mine",
-        "n1-1-2",
+        "n1-1-3",
         "/v1/sessions",
         "storage-full",
     )
@@ -128,7 +128,7 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
         server.gateway.leader_changed()
         assert (await waiting).status == 200
     (about,) = logged_fields(caplog)
-    assert (about["request"], about["method"], about["status"]) == ("n1-1-2", "POST", 200)
+    assert (about["request"], about["method"], about["status"]) == ("n1-1-3", "POST", 200)
     assert 0.05 <= about["no_leader"] <= about["seconds"]
     assert about["sync"] == 0.04
 

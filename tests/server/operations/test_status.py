@@ -11,7 +11,7 @@ from tests.server.harness import in_loop, served, until
 
 @in_loop
 async def test_status_describes_the_node() -> None:
-    async with served() as server:
+    async with served(level=1) as server:
         await server.acquire("a", "w")
         reply = await server.get("/v1/status")
         status = reply.json()

@@ -22,7 +22,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.server.routes.transactions import begin
 from raftcoord.steps import Steps
-from tests.server.harness import in_loop, raise_level, served, until
+from tests.server.harness import in_loop, served, until
 
 META = {"text": "x" * 300}
 HELD = {"owner": "w", "ttl": 60, "meta": META}
@@ -159,7 +159,6 @@ async def test_responses_that_are_encoded_in_steps_are_complete(accept: str) -> 
 @in_loop
 async def test_an_entry_holds_few_ends_of_sessions() -> None:
     async with served() as server:
-        raise_level(server)
         opened = [(await server.post("/v1/sessions", {"ttl": 60})).json()["id"] for _ in range(9)]
         before = len(server.node.entries)
         await asyncio.gather(*(server.gateway.submit(CloseSession(number)) for number in opened))

@@ -15,7 +15,6 @@ from tests.server.operations.stuck_sagas import apply
 from tests.server.operations.test_audit import audited
 from tests.server.saga_callbacks.test_dtm import Dtm, with_dtm
 
-pytestmark = pytest.mark.usefixtures("highest_level")
 MIB = 1 << 20
 
 

@@ -7,8 +7,8 @@ import pytest
 from aiohttp import ClientConnectionResetError
 from aiohttp.http_writer import StreamWriter
 
-from raftcoord.commands import CancelAcquire, decode, refusals
-from tests.server.harness import Harness, Reply, in_loop, served, until
+from raftcoord.commands import CancelAcquire, refusals
+from tests.server.harness import Harness, Reply, in_loop, sent, served, until
 from tests.server.routes.test_watch import watching
 
 PATH = "/v1/elections/jobs%2Fnightly"
@@ -115,7 +115,7 @@ async def test_the_next_connected_candidate_leads() -> None:
         third = await campaigning(server, "w3")
         assert (await server.get(PATH)).json()["queue"] == 2
         gone.close()
-        await until(lambda: isinstance(decode(server.node.entries[-1]).command, CancelAcquire))
+        await until(lambda: isinstance(sent(server.node.entries)[-1].command, CancelAcquire))
         await server.delete("/v1/sessions/1")
         assert (await third).json()["leader"] == {"owner": "w3"}
         now = (await server.get(PATH)).json()

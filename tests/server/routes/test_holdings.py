@@ -4,7 +4,7 @@ import asyncio
 
 from raftcoord.commands import CommitKeys, PutKey
 from tests.server.handling.test_access import ApiClient, identity, locked_down
-from tests.server.harness import in_loop, raise_level, served, until
+from tests.server.harness import in_loop, served, until
 
 HOLDINGS = "/v1/sessions/1/holdings"
 LISTS = ("locks", "elections", "waits", "members", "former_members", "transactions", "keys")
@@ -25,8 +25,7 @@ async def hold_one_of_each(client: ApiClient, name: str) -> None:
 
 @in_loop
 async def test_each_kind_is_listed_as_far_as_the_caller_may_read_it() -> None:
-    async with locked_down() as (server, admin):
-        raise_level(server)
+    async with locked_down() as (_, admin):
         await admin("POST", "/v1/sessions", {"ttl": 60})
         await hold_one_of_each(admin, "a")
         await hold_one_of_each(admin, "b")
@@ -89,7 +88,6 @@ async def test_a_member_that_has_left_is_listed_while_it_owes_a_handoff() -> Non
 @in_loop
 async def test_ended_grants_are_left_out_and_binary_keys_are_counted() -> None:
     async with served() as server:
-        raise_level(server)
         await server.post("/v1/sessions", {"ttl": 60})
         await server.acquire("delayed", "w", session=1, ttl=1, delay=30)
         await server.gateway.submit(CommitKeys((PutKey(b"\xff", b"", False, 1),)))

@@ -87,8 +87,8 @@ async def test_a_slot_is_read_listed_and_forgotten() -> None:
 async def test_slots_are_bounded_and_none_is_forgotten_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bounds, "SLOTS", 2)
-    async with served() as server:
+    monkeypatch.setattr(bounds, "SLOTS", 2)  # the memory budget replaces it at level 4
+    async with served(level=3) as server:
         for slot in ("a", "b"):
             await server.post(f"/v1/once/n/{slot}", {"owner": "w", "retention": 5})
         full = await server.post("/v1/once/n/c", {"owner": "w"})

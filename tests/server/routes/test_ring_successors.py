@@ -6,7 +6,6 @@ from raftcoord.commands import LEVELS, JoinRing, LeaveRing
 from tests.server.harness import in_loop, served
 
 MEMBER = "/v1/rings/r/members/a"
-pytestmark = pytest.mark.usefixtures("highest_level")
 
 
 @in_loop

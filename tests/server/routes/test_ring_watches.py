@@ -12,8 +12,6 @@ from raftcoord.server.routes import ring_watches
 from tests.server.harness import TIMEOUT, Harness, in_loop, served, until
 from tests.server.routes.test_watch import Watcher
 
-pytestmark = pytest.mark.usefixtures("highest_level")
-
 RING = "/v1/rings/r"
 Bounds = tuple[int, int, int | None]
 

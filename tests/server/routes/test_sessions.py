@@ -4,7 +4,7 @@ import asyncio
 
 from raftcoord.commands import KeepAlive, decode
 from tests.server.handling.test_access import locked_down
-from tests.server.harness import in_loop, raise_level, served
+from tests.server.harness import in_loop, served
 
 
 @in_loop
@@ -21,7 +21,7 @@ async def test_a_session_is_opened_seen_kept_and_closed() -> None:
 
         server.node.time += 4_000
         kept = await server.post("/v1/sessions/1/keepalive")
-        assert (kept.status, kept.json()) == (200, {"expires_in": 10.0})
+        assert (kept.status, kept.json()) == (200, {"expires_in": 10.0, "revoked": []})
         assert kept.headers["raftcoord-revision"] == "2"
 
         closed = await server.delete("/v1/sessions/1")
@@ -90,7 +90,6 @@ async def test_a_keepalive_without_a_leader_is_refused_like_a_command(
 async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> None:
     """Every keepalive lists them, because a response can be lost, and they survive a snapshot."""
     async with locked_down() as (server, admin):
-        raise_level(server)
         await admin("POST", "/v1/sessions", {"ttl": 10})
         lock = (await admin.acquire("a", session=1)).json()["token"]
         body = {"owner": "w", "session": 1}
@@ -116,7 +115,7 @@ async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> Non
 
 @in_loop
 async def test_revoked_grants_are_omitted_during_an_upgrade() -> None:
-    async with served() as server:
+    async with served(level=1) as server:
         await server.post("/v1/sessions", {"ttl": 10})
         kept = await server.post("/v1/sessions/1/keepalive")
         assert kept.json() == {"expires_in": 10.0}

@@ -86,7 +86,7 @@ STORIES: dict[str, list[Step]] = {
         ("TX k 0 0", 200, {"state": "aborted", "transaction": 2}),
         ("after 599", 0, NONE),
         ("TX k 0 v", 200, {"state": "committed"}),
-        ("after 1", 0, NONE),
+        ("after 2", 0, NONE),  # the deadline is rounded up by at most 1/1024
         ("TX k 0 v", 409, {"type": "not-prepared"}),
     ],
     "keys do not know of each other": [

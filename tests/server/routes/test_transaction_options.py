@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 from raftcoord.commands import LEVELS, STEP_DETAILS, bounds
-from raftcoord.server.operations.leader_duties import features
 from tests.server.harness import in_loop, served
 from tests.server.saga_callbacks.test_saga_api import FIRST, SAGA, begin, upgraded, vote
 
@@ -90,8 +89,7 @@ async def test_a_valid_trace_is_kept_for_callbacks(fields: Any, headers: Any, tr
 async def test_during_an_upgrade_only_options_and_large_meta_need_the_new_level(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with served() as server:
-        server.node.append(features(LEVELS).raising(STEP_DETAILS - 1))
+    async with served(level=STEP_DETAILS - 1) as server:
         server.allow("http://r/")
         monkeypatch.setattr(server.gateway, "send", send := Mock(wraps=server.gateway.send))
         for fields, level in (

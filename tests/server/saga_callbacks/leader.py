@@ -14,7 +14,6 @@ from raftcoord.commands import (
     AnyCommand,
     BeginTransaction,
     CallbackOptions,
-    RaiseLevel,
 )
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.views import TransactionView
@@ -24,6 +23,7 @@ from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, No
 from raftcoord.server.saga_callbacks.urls import AllowList
 from raftcoord.testing.node import LocalNode
 from tests.machine.helpers import check_indexes
+from tests.server.harness import start_at
 
 SECRET = b"known to the receivers"
 NOON = 1_800_000_000
@@ -132,9 +132,11 @@ class Leader:
         allow: str = "http://r/",
         cluster: str = "test",
         dtm_timeout: float = 3,
+        level: int = LEVELS.highest,
         **limits: int,
     ) -> None:
         self.machine = Machine() if before is None else before.machine
+        start_at(self.machine, level)
         self.node = LeaderNode(self.machine)
         if before is not None:
             self.node.applied = before.node.applied
@@ -186,9 +188,7 @@ class Leader:
 
 
 class SagaLeader(Leader):
-    """Leader at the feature level `level`, whose participants have one-letter names."""
-
-    level = LEVELS.highest
+    """Leader whose participants have one-letter names."""
 
     async def begin(
         self,
@@ -199,8 +199,6 @@ class SagaLeader(Leader):
         **options: Any,
     ) -> int:
         """Begin a transaction. `names` may map each participant to its URL."""
-        if self.machine.level < self.level:
-            await self.submit(RaiseLevel(self.level))
         urls = names if isinstance(names, dict) else {name: f"http://r/{name}" for name in names}
         chosen = CallbackOptions(**options) if options else None
         command = BeginTransaction(

@@ -44,6 +44,7 @@ async def test_a_2xx_response_acknowledges_the_decision() -> None:
         "decision": "commit",
         "vote": "commit",
         "meta": {"order": 7},
+        "uid": leader.machine.transactions.get(number).uid,
     }
     assert leader.sender.received == [
         (0.0, "http://r/a", message),

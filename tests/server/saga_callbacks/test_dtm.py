@@ -23,7 +23,6 @@ from raftcoord.server.config.config import DtmConfig, HttpConfig
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.auth import Auth
-from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.saga_callbacks import limits, notifier
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse
 from raftcoord.server.saga_callbacks.urls import AllowList
@@ -42,8 +41,7 @@ class Dtm(Leader):
         self, enabled: bool = True, level: int = LEVELS.highest, **settings: float
     ) -> None:
         config = DtmConfig(**settings)
-        super().__init__(dtm_timeout=config.branch_timeout)
-        self.node.append(features(LEVELS).raising(level))
+        super().__init__(dtm_timeout=config.branch_timeout, level=level)
         self.responses: dict[str, tuple[Any, ...]] = {}
         self.sent: list[HttpRequest] = []
         self.sender.send = self._branch

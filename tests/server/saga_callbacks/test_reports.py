@@ -63,8 +63,7 @@ def test_a_report_is_recorded_once_although_its_entry_fails(fault: str) -> None:
 
 @in_skipped_time
 async def test_no_report_is_sent_during_an_upgrade() -> None:
-    leader = SagaLeader()
-    leader.level = 3
+    leader = SagaLeader(level=3)
     leader.script("a", 500, 500, 409)
     await leader.begin("a")
     await leader.after(1.5)

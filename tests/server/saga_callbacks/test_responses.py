@@ -135,8 +135,7 @@ async def test_redirects_share_the_request_timeout() -> None:
 def test_202_is_polled_without_backoff_or_many_entries(level: int, options: dict[str, int]) -> None:
     @in_skipped_time
     async def run() -> None:
-        leader = SagaLeader()
-        leader.level = level
+        leader = SagaLeader(level=level)
         leader.script("a", *[202] * 300)
         await leader.begin("a", **options)  # type: ignore[arg-type]
         before = leader.node.applied
@@ -154,8 +153,7 @@ def test_202_is_polled_without_backoff_or_many_entries(level: int, options: dict
 def test_an_undo_does_not_wait_for_the_pause_after_a_202(level: int) -> None:
     @in_skipped_time
     async def run() -> None:
-        leader = SagaLeader()
-        leader.level = level
+        leader = SagaLeader(level=level)
         leader.script("a", HttpResponse(202, headers={"Retry-After": "600"}))
         await leader.begin("a")
         await leader.after(2)

@@ -12,7 +12,7 @@ from aiohttp.test_utils import RawTestServer
 from raftcoord.commands import CallbackNote, NoteCallbacks, RollbackTransaction, SetBudget, bounds
 from raftcoord.server.saga_callbacks.sender import MAX_BODY, AddressPolicy, HttpRequest, HttpSender
 from tests.machine.helpers import check_indexes
-from tests.server.harness import Harness, Reply, in_loop, raise_level, served, until
+from tests.server.harness import Harness, Reply, in_loop, served, until
 
 SAGA = {"participants": ["a", "b"], "ask": "in_order", "timeout": 60}
 FIRST = "/v1/transactions/1"
@@ -21,7 +21,6 @@ FIRST = "/v1/transactions/1"
 @asynccontextmanager
 async def upgraded() -> AsyncIterator[Harness]:
     async with served() as server:
-        raise_level(server)
         server.allow("http://r/")
         yield server
         check_indexes(server.machine)

@@ -191,8 +191,7 @@ def test_a_vote_counts_even_if_its_body_cannot_be_kept(level: int, size: int, co
 
     @in_skipped_time
     async def run() -> None:
-        leader, names = SagaLeader(), ascii_lowercase[: len(cases)]
-        leader.level = level
+        leader, names = SagaLeader(level=level), ascii_lowercase[: len(cases)]
         for name, (body, _) in zip(names, cases, strict=True):
             leader.respond(name, body=body)
         await leader.begin(names)
