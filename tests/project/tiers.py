@@ -7,11 +7,13 @@ install anything, so a test in the wrong tier fails even where its program is pr
 from __future__ import annotations
 
 from collections.abc import Generator
+from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
 from tests import debian
+from tests.project.runner import ROOT
 
 NEED_PROGRAMS = ("tests/console/", "tests/contrib/")
 """Their tests install a browser, databases and proxies."""
@@ -30,6 +32,15 @@ QUICK_EXCEPTIONS = (
     "tests/cluster/test_real_faults.py::test_the_leader_is_killed_under_load",
     "tests/cluster/test_real_nodes.py::test_a_lock_outlives_its_leader_and_a_whole_restart",
 )
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Omit files without a quick test; importing them would cost each process four seconds."""
+    if config.option.markexpr != "quick" or not collection_path.is_relative_to(ROOT):
+        return None
+    name = collection_path.relative_to(ROOT).as_posix()
+    has_exception = any(exception.startswith(name) for exception in QUICK_EXCEPTIONS)
+    return True if name.startswith(FULL_ONLY) and not has_exception else None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
