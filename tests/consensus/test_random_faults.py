@@ -15,6 +15,7 @@ from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.rules.membership import Member
 from raftcoord.errors import DataDamaged
 from tests.consensus.harness.lockstep import JOURNAL, RunningMember, World
+from tests.seeds import seeds
 
 
 class Write(NamedTuple):
@@ -216,7 +217,7 @@ class Storm:
 
 
 @pytest.mark.parametrize("members", [False, True])
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(30))
 def test_every_request_gets_one_correct_outcome(seed: int, members: bool) -> None:
     storm = Storm(seed, members=members)
     storm.run(1500)

@@ -37,6 +37,7 @@ from raftcoord.machine.locks.grants import Grants
 from raftcoord.machine.requests.dedup import RequestDedup
 from tests.machine.helpers import check_indexes, packed
 from tests.machine.logs import OWNERS, LogMaker
+from tests.seeds import seeds
 
 TTLS = (None, 50, 300, 300, 5_000, 5_000, 5_000, 0, bounds.LOCK_TTL + 1)
 OPTIONS = (
@@ -79,7 +80,7 @@ def rows(machine: Machine) -> dict[str, Any]:
     return tables
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", seeds(40))
 @pytest.mark.parametrize("make", [LogMaker, LockLogMaker])
 def test_batch_equals_its_commands_applied_separately(make: type[LogMaker], seed: int) -> None:
     machine, other = Machine(), Machine()

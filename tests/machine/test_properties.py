@@ -13,6 +13,7 @@ from raftcoord.machine.store.tables import Store
 from raftcoord.steps import as_steps, finish
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.logs import Entry, LogMaker, make
+from tests.seeds import seeds
 
 LOGS = st.randoms(use_true_random=True)
 """A seeded generator. Drawing each of a log's choices from Hypothesis is far slower."""
@@ -43,7 +44,7 @@ def test_rules_hold_in_any_log(expiries: int, random: Random) -> None:
 
 
 @EXPIRIES
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(30))
 def test_rules_hold_in_long_logs(expiries: int, seed: int) -> None:
     check_log(Random(seed), 400, expiries)
 
@@ -112,6 +113,7 @@ def apply_with_fault(machine: Machine, entry: Entry, after: int) -> int:
 CHANGING = ("put", "delete", "set", "unset", "emit")
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(random=LOGS)
 def test_an_undone_command_leaves_nothing(random: Random) -> None:

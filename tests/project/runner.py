@@ -80,7 +80,7 @@ def pytest_arguments(argv: list[str]) -> list[str]:
         selection, processes = [], cores
     else:
         selection = ["-m", "not slow" if any(map(_is_test_path, given)) else "quick"]
-        processes = 2 * cores  # quick tests wait for timers about half of their time
+        processes = 3 * cores  # the tests of the clients wait for timers two thirds of their time
     # Use xdist even on one CPU: it continues after a hanging test's process is killed.
     return [*selection, *(given or ["-n", str(processes), "--dist", "worksteal"])]
 

@@ -139,6 +139,7 @@ def test_killed_at_every_operation(scenario: str) -> None:
                 world.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["votes", "rolls", "snapshots", "installs"])
 def test_killed_again_at_every_operation_of_the_open(scenario: str) -> None:
     first, last = operations(SCENARIOS[scenario])
@@ -201,6 +202,7 @@ LIVES = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(lives=LIVES, segment_bytes=st.sampled_from([700, 1024, 4096]))
 def test_random_steps_with_random_crashes(

@@ -174,6 +174,7 @@ def test_a_snapshot_on_a_real_disk(tmp_path: Path) -> None:
     assert (tmp_path / "a" / "snapshots" / marker.name).stat().st_size == marker.size
 
 
+@pytest.mark.slow
 def test_killed_while_it_writes(tmp_path: Path) -> None:
     """Send SIGKILL at random moments, repeatedly on the same files."""
     rng = Random(9)

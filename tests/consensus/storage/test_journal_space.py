@@ -317,6 +317,7 @@ def test_a_new_journal_is_durable_without_a_file_ahead() -> None:
     world.check()
 
 
+@pytest.mark.slow
 def test_half_a_million_forgotten_entries_are_freed_bit_by_bit() -> None:
     world = new_world(1 << 20)
     world.run([("add", 10_000, 1), ("commit",), ("sync",), ("mark",), ("sync",)])

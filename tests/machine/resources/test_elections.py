@@ -196,7 +196,7 @@ class ElectionsAgainstModel(RuleBasedStateMachine):
 ElectionsAgainstModel.TestCase.settings = settings(
     max_examples=60, stateful_step_count=40, deadline=None
 )
-TestElections = ElectionsAgainstModel.TestCase
+TestElections = pytest.mark.slow(ElectionsAgainstModel.TestCase)
 
 
 def test_longest_vacant_election_is_evicted_first(

@@ -10,6 +10,7 @@ import gc
 from dataclasses import dataclass, field
 from typing import Any
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -274,7 +275,7 @@ class Handover(RuleBasedStateMachine):
             assert self.machine.rings.settled("r", key) == expected
 
 
-TestHandover = Handover.TestCase
+TestHandover = pytest.mark.slow(Handover.TestCase)
 TestHandover.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
 
 

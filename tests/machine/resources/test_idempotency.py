@@ -300,7 +300,7 @@ class _Replay:
 KeysAgainstModel.TestCase.settings = settings(
     max_examples=40, stateful_step_count=40, deadline=None
 )
-test_keys_against_a_plain_model = KeysAgainstModel.TestCase
+test_keys_against_a_plain_model = pytest.mark.slow(KeysAgainstModel.TestCase)
 
 
 def test_the_model_knows_a_grant_that_outlives_its_key() -> None:

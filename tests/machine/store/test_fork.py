@@ -33,6 +33,7 @@ def run_random(random: Random, length: int, machine: Machine) -> Machine:
     return machine
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(random=st.randoms(use_true_random=True), length=st.integers(0, 150))
 def test_fork_of_a_random_state(random: Random, length: int) -> None:
