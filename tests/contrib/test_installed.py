@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +16,14 @@ from tests.project.runner import ROOT
 pytestmark = pytest.mark.slow
 TOOZ = ("tooz[etcd3gw,redis,memcached,ipc]", "testtools", "fixtures", "pytest")
 """The tests of tooz import its other drivers, so they need those extras."""
-PASSED = 97
+PASSED = 96
+START = """
+import sys, pytest
+from tooz import coordination
+
+with pytest.raises(coordination.ToozConnectionError):
+    coordination.get_coordinator(sys.argv[1], b"worker-1").start()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -51,6 +59,14 @@ def test_tooz_works_behind_a_proxy_that_loses_responses(
     environment.run("-m", "tests.contrib.behind_proxy", PYTHONPATH=str(ROOT))
 
 
+def test_tooz_reports_a_refused_connection(environment: Environment) -> None:
+    environment.pip("install", *TOOZ)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"raftcoord://127.0.0.1:{closed.getsockname()[1]}?retry_timeout=1"
+        environment.run("-c", START, url)
+
+
 @pytest.mark.parametrize("kills", [False, True], ids=["without faults", "while the leader dies"])
 def test_the_tests_of_tooz_pass(
     environment: Environment, cluster: LocalCluster, *, kills: bool
@@ -63,6 +79,7 @@ def test_the_tests_of_tooz_pass(
     output = environment.run(
         *("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs"),
         *("tooz.tests.test_coordination", "tooz.tests.test_partitioner"),
+        *("-k", "not bad_host"),  # it would connect to a port that is not ours
         TOOZ_TEST_URL=f"raftcoord://{nodes}",
     )
     if kills:
