@@ -33,7 +33,7 @@ TESTS = (
     *("tests/contrib/sagas", "tests/contrib/test_postgres.py"),
 )
 RUNS = (
-    ("-m", "not slow", "-n", "4", "--dist", "worksteal", *TESTS),
+    ("-m", "not slow", "-n", "6", "--dist", "worksteal", *TESTS),
     ("tests/contrib/test_tooz.py",),
 )
 """Arguments for pytest. The tests of the tooz driver are all marked `slow`."""

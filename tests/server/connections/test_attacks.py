@@ -153,6 +153,7 @@ def test_frames_are_not_kept(victim: Victim, first: bytes, kind: int, data: byte
         assert request(victim.port, "/livez")[0] == 200
 
 
+@pytest.mark.slow
 def test_slow_watchers_use_bounded_memory(victim: Victim) -> None:
     with victim.unharmed():
         watching = [victim.connect() for _ in range(100)]

@@ -379,6 +379,7 @@ async def test_odd_requests(data: bytes) -> None:
     await compare_paths([ACQUIRE + data + RELEASE])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body_wait", [0.0, 60.0])
 @pytest.mark.parametrize("name", ["a", "b%2F1", "%FF"])
 @in_loop
@@ -407,6 +408,7 @@ async def test_one_byte_after_the_other(monkeypatch: pytest.MonkeyPatch, body_wa
     )
 
 
+@pytest.mark.slow
 @in_loop
 async def test_truncated_requests() -> None:
     whole = (ACQUIRE, SESSION, UNUSUAL["chunks"], UNUSUAL["a request in a body"])
