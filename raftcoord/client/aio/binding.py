@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
+from weakref import finalize
 
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.locker import Locker
+from raftcoord.client.runtime.background import keep
 from raftcoord.client.transport.cluster import ClusterConnection
 
 
 class LoopBinding:
-    """A client's connections in the user's event loop. The background thread renews sessions."""
+    """A client's connections in the user's event loop. The background thread renews sessions.
+
+    The connections close when the binding is garbage-collected, so each user must refer to it.
+    """
 
     def __init__(self, core: Core) -> None:
         self._original_core = core
@@ -50,7 +56,9 @@ class LoopBinding:
         core = self._entered
         assert core is not None
         if core not in self._lockers:
-            self._lockers[core] = core.locker_for(core.new_connection())
+            connection, loop = core.new_connection(), asyncio.get_running_loop()
+            self._lockers[core] = core.locker_for(connection)
+            finalize(self, _close_dropped, connection, loop, os.getpid()).atexit = False
         return self._lockers[core]
 
     @property
@@ -107,3 +115,12 @@ class LoopBinding:
         if core in self._lockers and core.background.is_own_process:
             await self._lockers[core].connection.close()
         await asyncio.get_running_loop().run_in_executor(None, core.close)
+
+
+def _close_dropped(
+    connection: ClusterConnection, loop: asyncio.AbstractEventLoop, process: int
+) -> None:
+    """Close a connection without blocking: the garbage collector runs in any thread."""
+    if os.getpid() == process and not connection.is_closed:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(lambda: keep(loop.create_task(connection.close())))

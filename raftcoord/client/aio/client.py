@@ -268,7 +268,7 @@ class AsyncClient(Handle):
             TransactionExists: the key names a different request.
         """
         begin = begin_tracked(self._binding.connection, urls, options, "in_order", timeout)
-        return AsyncTrackedTransaction(self._binding.connection, await begin)
+        return AsyncTrackedTransaction(self._binding, await begin)
 
     async def tcc(
         self,
@@ -279,14 +279,14 @@ class AsyncClient(Handle):
     ) -> AsyncTrackedTransaction:
         """Make all participants reserve at once, then confirm or cancel. Arguments as in `saga`."""
         begin = begin_tracked(self._binding.connection, urls, options, "at_once", timeout)
-        return AsyncTrackedTransaction(self._binding.connection, await begin)
+        return AsyncTrackedTransaction(self._binding, await begin)
 
     async def send(
         self, urls: Mapping[str, str | None], **options: Unpack[TrackedOptions]
     ) -> AsyncTrackedTransaction:
         """Store a message that the leader delivers at least once. Arguments as in `saga`."""
         begin = begin_tracked(self._binding.connection, urls, options)
-        return AsyncTrackedTransaction(self._binding.connection, await begin)
+        return AsyncTrackedTransaction(self._binding, await begin)
 
     def attach(self, number: int) -> AsyncTrackedTransaction:
         """Return the transaction with this id, without sending a request.
@@ -294,7 +294,7 @@ class AsyncClient(Handle):
         Example:
             await client.attach(message.transaction).vote(message.participant, result=receipt)
         """
-        return AsyncTrackedTransaction(self._binding.connection, {"id": number})
+        return AsyncTrackedTransaction(self._binding, {"id": number})
 
     def ring(self, name: str) -> AsyncRing:
         """Return the consistent-hash ring with this name; see `AsyncRing`."""
@@ -311,7 +311,9 @@ class AsyncClient(Handle):
             timeout: seconds that each read may wait before it raises TimeoutError; None for no
                 limit. The watch stays open.
         """
-        return AsyncWatch(WatchStream(self._binding.connection, prefix, since), timeout)
+        return AsyncWatch(
+            self._binding, WatchStream(self._binding.connection, prefix, since), timeout
+        )
 
     async def close(self) -> None:
         """Release everything the client holds, and close its connections.

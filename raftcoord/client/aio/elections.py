@@ -99,4 +99,4 @@ class AsyncElection(Handle):
                 limit. The watch stays open.
         """
         stream = WatchStream(self._binding.connection, f"elections/{self._name}", None, exact=True)
-        return AsyncWatch(stream, timeout)
+        return AsyncWatch(self._binding, stream, timeout)

@@ -326,7 +326,9 @@ class AsyncKeys(Handle):
             timeout: seconds that each read may wait before it raises TimeoutError; None for no
                 limit. The watch stays open.
         """
-        return AsyncKeyWatch(KeyChanges(self._binding.connection, prefix, since), timeout)
+        return AsyncKeyWatch(
+            self._binding, KeyChanges(self._binding.connection, prefix, since), timeout
+        )
 
     def mirror(self, prefix: str = "", *, on_change: OnChange | None = None) -> AsyncMirror:
         """Return a mapping of the keys with a prefix, which stays current until it is closed.

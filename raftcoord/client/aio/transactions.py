@@ -104,6 +104,10 @@ class AsyncTrackedTransaction(BaseTracked):
     The properties are as of the latest method call; `wait(0)` refreshes them.
     """
 
+    def __init__(self, binding: LoopBinding, view: dict[str, Any]) -> None:
+        super().__init__(binding.connection, view)
+        self._binding = binding
+
     async def wait(
         self, seconds: Duration | None = None, *, until: Until = "decided"
     ) -> str | None:

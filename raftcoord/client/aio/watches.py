@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Generic, Self, TypeVar
 
+from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.watches import Change, EventSource, parse_timeout
@@ -15,7 +16,10 @@ T = TypeVar("T")
 class BaseAsyncWatch(Handle, Generic[T]):
     """Asynchronous iterator over the changes of a source that runs in the caller's event loop."""
 
-    def __init__(self, stream: EventSource[T], timeout: Duration | None) -> None:
+    def __init__(
+        self, binding: LoopBinding, stream: EventSource[T], timeout: Duration | None
+    ) -> None:
+        self._binding = binding
         self._stream = stream
         self._timeout = parse_timeout(timeout)
         self._cancel_when_dropped(stream.open_task)

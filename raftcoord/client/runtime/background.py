@@ -114,7 +114,7 @@ class Job(Generic[T]):
         elif not self._is_over:
             loop.call_soon(self._task.cancel)  # after its first step: it may have to clean up
         elif self.error is None and self._undo is not None:
-            _keep(loop.create_task(_ignore_errors(self._undo(self._value))))
+            keep(loop.create_task(_ignore_errors(self._undo(self._value))))
 
 
 class _CoroutineJob(Job[T]):
@@ -159,7 +159,8 @@ _tasks: set[asyncio.Task[None]] = set()
 """Strong references to unawaited tasks; the event loop keeps only weak ones."""
 
 
-def _keep(task: asyncio.Task[None]) -> None:
+def keep(task: asyncio.Task[None]) -> None:
+    """Keep a task that nothing awaits from being garbage-collected until it ends."""
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
 

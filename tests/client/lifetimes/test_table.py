@@ -16,7 +16,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.client.harness import AsyncDriver, Driver, SyncDriver, drive
+from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver, drive
 from tests.client.lifetimes import rows
 from tests.client.lifetimes.rows import Loop, Row
 from tests.client.lifetimes.world import World
@@ -193,3 +193,20 @@ async def check(row: Row, outcome: str) -> None:
         await row.listen()
         await row.driver.pause()
     await row.driver.until(lambda: not row.is_at_node())
+    if row.world.client is None:
+        await row.driver.until(lambda: row.world.connections() <= 1)  # the operator's
+
+
+def test_a_tracked_transaction_outlives_its_dropped_client(cluster: InspectedCluster) -> None:
+    async def main() -> None:
+        saga = await cluster.async_client().saga({"step": None})
+        gc.collect()
+        await saga.vote("step")
+        assert await saga.wait(0) == "commit"
+        del saga
+        gc.collect()
+        await AsyncDriver(cluster).until(
+            lambda: not cluster.do(lambda server: len(server.http_server.connections))
+        )
+
+    asyncio.run(main())

@@ -109,6 +109,10 @@ class World(ExitStack):
         """Return the number of watches at the node."""
         return self.cluster.do(lambda server: len(server.gateway.watches))
 
+    def connections(self) -> int:
+        """Return the number of connections to the node."""
+        return self.cluster.do(lambda server: len(server.http_server.connections))
+
     def outlast_leases(self) -> None:
         """Let more than a TTL pass, in steps after which a running client renews."""
         for _ in range(3):
