@@ -202,7 +202,7 @@ async def test_a_disconnect_before_an_unknown_outcome_cancels_the_acquire() -> N
         connection.close()
         await until(lambda: server.open_connections == 0)
         server.node.resume()
-        await until(lambda: len(cancels(server)) == 1)
+        await until(lambda: bool(cancels(server)))  # its answer is lost too, so it is repeated
         assert (await server.get("/v1/locks/a")).json()["holders"] == []
 
 
