@@ -190,6 +190,7 @@ class Containers:
         return done.returncode == 0
 
 
+@pytest.mark.slow
 def test_compose_services_form_a_cluster(tmp_path: Path) -> None:
     nodes = Containers(tmp_path)
     members = Members({name: f"127.0.0.1:{nodes.port_of(name)}" for name in nodes.services})

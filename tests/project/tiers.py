@@ -19,11 +19,14 @@ NEED_PROGRAMS = ("tests/console/", "tests/contrib/")
 """Their tests install a browser, databases and proxies."""
 FULL_ONLY = (
     *NEED_PROGRAMS,
-    # They start real nodes for most of their time.
+    # They spend most of their time on starting nodes and other processes.
     "tests/bench/",
     "tests/chaos/",
     "tests/cluster/",
+    "tests/project/test_examples.py",
     "tests/project/test_operator_pages.py",
+    "tests/server/process/test_lost_files.py",
+    "tests/server/process/test_process.py",
 )
 QUICK_EXCEPTIONS = (
     "tests/console/test_serving.py",
