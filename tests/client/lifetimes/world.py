@@ -18,7 +18,7 @@ from raftcoord.client.rings import membership, subscription
 from raftcoord.client.runtime import clock
 from raftcoord.client.sagas import worker
 from raftcoord.client.transport import retries
-from raftcoord.server.gateway import key_watches
+from raftcoord.server.gateway import keepalives, key_watches, read_batcher
 from raftcoord.server.operations.leader_duties import founding_payload
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
 from tests.client.transport.test_successor import backup_of, fork_cluster
@@ -54,6 +54,7 @@ class World(ExitStack):
         self._skipped = 0.0
         for module, name in SHORT_DELAYS:
             monkeypatch.setattr(module, name, 0.02)
+        monkeypatch.setattr(keepalives, "DELAY", 0)
         jumping = SimpleNamespace(clock_gettime=lambda _: time.monotonic() + self._skipped)
         monkeypatch.setattr(clock, "time", jumping)
         self._socket = self.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -115,8 +116,8 @@ class World(ExitStack):
 
     def outlast_leases(self) -> None:
         """Let more than a TTL pass, in steps after which a running client renews."""
-        for _ in range(3):
-            self.cluster.advance(TTL / 2)
+        for _ in range(2):
+            self.cluster.advance(TTL * 0.6)
 
     def let_renewal_come(self) -> None:
         """Move the client's clock past its next renewal."""
@@ -140,11 +141,13 @@ class World(ExitStack):
         """Leave the cluster without a leader for longer than the TTL. Its time stands still."""
         for connection in self._connections:
             usual, connection.retry_timeout = connection.retry_timeout, 0.1
-        self.cluster.stop_leading()
-        self.cluster.hang_up()
-        self._skipped += TTL + 1
-        with pytest.raises(Unavailable):
-            await self.driver.call(self.client.keys.get("any"))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(read_batcher, "READ_TIMEOUT", 0.02)
+            self.cluster.stop_leading()
+            self.cluster.hang_up()
+            self._skipped += TTL + 1
+            with pytest.raises(Unavailable):
+                await self.driver.call(self.client.keys.get("any"))
         for connection in self._connections:
             connection.retry_timeout = usual
         self.cluster.lead_again()
