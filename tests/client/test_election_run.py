@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
 
-from raftcoord.client import Client, GuardFailed, LockLost, Unavailable, leases
+from raftcoord.client import AsyncClient, Client, GuardFailed, LockLost, Unavailable, leases
+from raftcoord.client.transport import cluster as transport
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster, drive
 from tests.client.proxy import FaultyProxy
 
@@ -136,10 +138,37 @@ def test_the_only_candidate_does_not_wait_behind_its_lost_term(
 def test_a_block_reports_its_expired_term_rather_than_the_outage(
     cluster: InspectedCluster,
 ) -> None:
-    with cluster.client() as client:
+    with FaultyProxy(cluster.address) as proxy, Client(proxy.address) as client:
         term = client.election("e").lead(ttl=600).acquire()
         client._core.connection.retry_timeout = 0.05
-        cluster.stop_leading()
+        proxy.fail_writes("unsent")
         with pytest.raises(LockLost), term:
             term._held.lease.deadline = 0.0  # the background thread has not noticed it yet
-        cluster.lead_again()
+        proxy.work()
+
+
+def test_a_candidate_that_outlasts_an_outage_delays_no_other_call(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main(cluster: InspectedCluster, rival: Client) -> None:
+        async with AsyncClient(cluster.address) as client:
+            with rival.election("e").lead():
+                candidate = asyncio.ensure_future(client.election("e").lead(ttl=600).acquire())
+                await AsyncDriver(cluster).until(lambda: rival.election("e").state()["queue"])
+                connection = client._binding.connection
+                monkeypatch.setattr(connection, "_open", refuse)
+                monkeypatch.setattr(connection, "retry_timeout", 0.05)
+                monkeypatch.setattr(transport, "CONNECT_TIMEOUT", 0.05)
+                cluster.hang_up()
+                await AsyncDriver(cluster).until(connection._connecting.locked)
+                with pytest.raises(Unavailable):
+                    await asyncio.wait_for(client.keys.get("a"), WAIT_TIMEOUT)
+                monkeypatch.undo()
+                candidate.cancel()
+                await asyncio.wait([candidate])
+
+    async def refuse(url: str) -> None:
+        raise ConnectionRefusedError
+
+    with InspectedCluster() as cluster, cluster.client() as rival:
+        asyncio.run(main(cluster, rival))

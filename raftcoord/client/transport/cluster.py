@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -298,36 +299,51 @@ class ClusterConnection:
             Unavailable: no node was reachable before `until`.
             RaftcoordError: the nodes rejected the connection with this error.
         """
-        async with self._connecting:
-            backoff = Backoff()
-            while True:
-                if self._closed:
-                    raise Misused("the client is closed", reason="closed")
-                free = self._available()
-                if free is not None:
-                    return free
-                if now() >= until:  # other requests have tried while this one waited for the lock
-                    raise copy(self._connect_error) or self.unavailable(
-                        "there was no time to connect"
-                    )
-                for connection in self._connections:
-                    if not connection.is_open:
-                        self._avoid(connection.url)
-                self._connections = [
-                    connection for connection in self._connections if connection.is_open
-                ]
-                # If all connections are full, prefer another one to the same node.
-                urls = [connection.url for connection in self._connections[:1]] + self._in_order()
-                failures = await self._connect_any(list(dict.fromkeys(urls)), until)
-                if not failures:
-                    self._connect_error = None
-                    continue
-                # Keep the earlier error if the last attempt merely ran out of time.
-                if self._connect_error is None or not all(map(is_timeout, failures.values())):
-                    self._connect_error = self._summary(failures)
-                if now() >= until:
-                    raise copy(self._connect_error)  # copied: each raise extends the traceback
-                await backoff.sleep(until, max(map(requested_delay, failures.values())))
+        # The request that is connecting may retry for much longer, as an unlimited wait does.
+        seconds = max(until - now(), CONNECT_TIMEOUT)
+        try:
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
+                await self._connecting.acquire()
+        except TimeoutError:
+            raise self._too_late() from None
+        try:
+            return await self._keep_connecting(until)
+        finally:
+            self._connecting.release()
+
+    def _too_late(self) -> RaftcoordError:
+        """Return the error of a request whose time ran out while other requests were connecting."""
+        return copy(self._connect_error) or self.unavailable("there was no time to connect")
+
+    async def _keep_connecting(self, until: float) -> NodeConnection:
+        """See `_connect`. One request at a time runs this."""
+        backoff = Backoff()
+        while True:
+            if self._closed:
+                raise Misused("the client is closed", reason="closed")
+            free = self._available()
+            if free is not None:
+                return free
+            if now() >= until:  # other requests have tried while this one waited for the lock
+                raise self._too_late()
+            for connection in self._connections:
+                if not connection.is_open:
+                    self._avoid(connection.url)
+            self._connections = [
+                connection for connection in self._connections if connection.is_open
+            ]
+            # If all connections are full, prefer another one to the same node.
+            urls = [connection.url for connection in self._connections[:1]] + self._in_order()
+            failures = await self._connect_any(list(dict.fromkeys(urls)), until)
+            if not failures:
+                self._connect_error = None
+                continue
+            # Keep the earlier error if the last attempt merely ran out of time.
+            if self._connect_error is None or not all(map(is_timeout, failures.values())):
+                self._connect_error = self._summary(failures)
+            if now() >= until:
+                raise copy(self._connect_error)  # copied: each raise extends the traceback
+            await backoff.sleep(until, max(map(requested_delay, failures.values())))
 
     async def _connect_any(self, urls: list[str], until: float) -> dict[str, Exception]:
         """Connect to the first node that accepts; otherwise return each node's failure.
