@@ -59,6 +59,29 @@ with Client(sys.argv[1]) as client:
     getattr(greenlet, result)()
 print(finished)
 """
+FORK = """
+import os, sys
+from raftcoord.client import Client
+
+def write_and_read():
+    for _ in range(20):
+        mirror.wait_for(client.keys.put(str(os.getpid()), "written"))
+
+client = Client(sys.argv[1])
+mirror = client.keys.mirror()
+with client.lock("a", ttl=60):
+    reading, writing = os.pipe()
+    if not os.fork():
+        write_and_read()
+        os.write(writing, b"ready")
+        while "the parent is done" not in mirror:
+            sleep(0.01)
+        os._exit(0)
+    os.read(reading, 5)
+    write_and_read()
+    client.keys.put("the parent is done", True)
+    print(os.wait()[1], list(mirror.values()).count("written"))
+"""
 HOLD = """
 import sys
 from raftcoord.client import Client
@@ -93,6 +116,14 @@ def test_locks_are_acquired_without_a_block(
     program = PATCH[library] + WITHOUT_BLOCK
     output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
     assert output == "[False, False, False]\n"
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_a_forked_child_leaves_its_parents_connection_alone(
+    environment: Environment, raftcoord_cluster: MemoryCluster, library: str
+) -> None:
+    program = PATCH[library] + FORK
+    assert environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address) == "0 2\n"
 
 
 @pytest.mark.parametrize("library", PATCH)

@@ -185,6 +185,9 @@ class _RunningLoop:
     gevent and eventlet run all "threads" as greenlets in one thread, but asyncio allows one running
     loop per thread. Greenlets switch while a loop waits for its sockets, so the client's loop
     restores the previous value for the duration of each `select`.
+
+    Unlike a thread, a greenlet also survives a fork. In the child it would read the parent's
+    responses from the shared sockets, so it stops for good at the end of its `select`.
     """
 
     def __init__(self) -> None:
@@ -197,7 +200,7 @@ class _RunningLoop:
 
     def new_loop(self) -> asyncio.AbstractEventLoop:
         """Create a loop that can share its thread with other loops."""
-        swap = self.swap
+        swap, process = self.swap, os.getpid()
 
         class Selector(selectors.DefaultSelector):  # defined late: the base may be patched
             def select(
@@ -207,6 +210,8 @@ class _RunningLoop:
                 try:
                     return super().select(timeout)
                 finally:
+                    if os.getpid() != process:
+                        threading.Event().wait()
                     swap()
 
         return asyncio.SelectorEventLoop(Selector())
