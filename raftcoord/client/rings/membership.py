@@ -192,6 +192,12 @@ class Membership:
             self._lose("it was removed from the ring or replaced")
             return False
         self._record.adopt_cached()
+        if self.served.view.handoff and not assignment.handoff:
+            _log.warning(
+                "ring %s has lost its handoff, as in a newly founded cluster, so member %s may"
+                " share keys with others; stop all members and configure the ring again",
+                *(self._cache.name, self._member),
+            )
         if not await self._handover.revoke(kept=assignment.ranges):
             return False
         if assignment.awaited and assignment.version > self._acknowledged:

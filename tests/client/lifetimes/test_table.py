@@ -19,7 +19,7 @@ import pytest
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver, drive
 from tests.client.lifetimes import rows
 from tests.client.lifetimes.rows import Loop, Row
-from tests.client.lifetimes.world import World
+from tests.client.lifetimes.world import TTL, World
 from tests.client.runtime.test_forks import in_child
 from tests.cluster.harness import wait_for
 
@@ -210,3 +210,15 @@ def test_a_tracked_transaction_outlives_its_dropped_client(cluster: InspectedClu
         )
 
     asyncio.run(main())
+
+
+def test_a_member_warns_if_its_ring_comes_back_without_handoff(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with World(SyncDriver, monkeypatch) as world:
+        world.connect()
+        with world.client as client:
+            client.ring("r").configure(handoff=True)
+            with client.ring("r").join("m", ttl=TTL):
+                world.replace_cluster(from_backup=False)
+                wait_for(lambda: "ring r has lost its handoff" in caplog.text, "the warning")
