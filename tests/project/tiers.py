@@ -22,11 +22,26 @@ FULL_ONLY = (
     # They spend most of their time on starting nodes and other processes.
     "tests/bench/",
     "tests/chaos/",
+    "tests/cli/test_lock_run.py",
+    "tests/cli/test_posix.py",
+    "tests/client/members/test_process_end.py",
+    "tests/client/runtime/test_exits.py",
+    "tests/client/runtime/test_imports.py",
+    "tests/client/transport/test_failover.py",
     "tests/cluster/",
     "tests/project/test_examples.py",
     "tests/project/test_operator_pages.py",
+    "tests/server/operations/test_traces.py",
     "tests/server/process/test_lost_files.py",
     "tests/server/process/test_process.py",
+    # They run the released builds.
+    "tests/client/test_public_api.py",
+    "tests/machine/compatibility/test_released.py",
+    "tests/server/test_released_interfaces.py",
+    # Each takes about 8 s of processor time.
+    "tests/consensus/storage/test_journal_crashes.py::test_killed_at_every_operation",
+    "tests/server/connections/test_attacks.py::test_frames_are_not_kept",
+    "tests/server/connections/test_parsers_agree.py::test_odd_requests",
 )
 QUICK_EXCEPTIONS = (
     "tests/console/test_serving.py",
