@@ -4,6 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from raftcoord.client.core import Core
+from raftcoord.client.runtime import exits
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver
 
 
@@ -19,3 +21,13 @@ def cluster() -> Iterator[InspectedCluster]:
     """Provide an in-memory cluster."""
     with InspectedCluster() as opened:
         yield opened
+
+
+@pytest.fixture(autouse=True)
+def _stop_leftover_clients() -> Iterator[None]:
+    """Stop the clients that a test leaves running, whose warnings a later test would capture."""
+    earlier = exits.holders()
+    yield
+    for holder in exits.holders():
+        if isinstance(holder, Core) and holder not in earlier:
+            holder.background.stop()
