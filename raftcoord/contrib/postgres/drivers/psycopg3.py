@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Any, LiteralString
 
 import psycopg
@@ -120,8 +120,22 @@ class AsyncPsycopg(_Common, AsyncDriver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        async with self._discard_if_broken(), self.connection.transaction():
+        connection = self.connection
+        async with self._discard_if_broken(), AsyncExitStack() as stack:
+            depth = self._open_blocks()
+            try:
+                await stack.enter_async_context(connection.transaction())
+            except BaseException:
+                # After a cancelled BEGIN or SAVEPOINT, psycopg 3.2 still counts the block as open,
+                # and rejects every later commit and rollback.
+                if self._open_blocks() > depth:
+                    await connection.close()
+                raise
             yield
+
+    def _open_blocks(self) -> int:
+        """Return psycopg's count of open blocks. It is private, so a later version may lack it."""
+        return getattr(self.connection, "_num_transactions", 0)
 
     def _is_broken(self, error: BaseException) -> bool:
         return self.connection.closed  # psycopg closes it if it cannot cancel a statement
