@@ -29,7 +29,9 @@ TESTS = (
     *("tests/machine/compatibility", "tests/machine/resources/test_hashring.py"),
     *("tests/machine/store/test_snapshot.py", "tests/machine/test_stories.py"),
     *("tests/consensus/bootstrap", "tests/consensus/node", "tests/consensus/transport"),
-    *(f"tests/{name}" for name in ("server", "client", "simple", "cli", "testing", "fuzz")),
+    # Of the clients, only the parts that connect, encode values and hash.
+    *("tests/client/transport", "tests/client/keys", "tests/client/test_rings.py"),
+    *(f"tests/{name}" for name in ("server", "simple", "cli", "testing", "fuzz")),
     *("tests/contrib/sagas", "tests/contrib/test_postgres.py"),
 )
 RUNS = (
