@@ -15,10 +15,12 @@ CONSENT = "--yes-break-this-cluster"
 SMALL = ("--workloads", "locks", "--clients", "1", "--rate", "50", "--seed", "5")
 
 
-def schedule(folder: Path, *faults: str, lasts: float = 0.1) -> tuple[str, str]:
+def schedule(
+    folder: Path, *faults: str, before: float = 0.1, lasts: float = 0.1
+) -> tuple[str, str]:
     """Write a schedule and return the option that selects it. "+NAME" overlaps its predecessor."""
     steps = [
-        {"fault": name.lstrip("+"), "before": 0.1, "lasts": lasts, "overlaps": name[0] == "+"}
+        {"fault": name.lstrip("+"), "before": before, "lasts": lasts, "overlaps": name[0] == "+"}
         for name in faults
     ]
     file = folder / "schedule"

@@ -69,7 +69,8 @@ def test_faulty_nodes_cause_a_violation(
 ) -> None:
     node = f'case "$*" in *--init*) ;; *) {at_restart};; esac; exec "$0" -m raftcoord "$@"'
     program = shlex.join(["sh", "-c", node, sys.executable])
-    output = run(tmp_path, VIOLATION, *schedule(tmp_path, fault), program=program)
+    # A new cluster's elections take some revisions, which would hide the loss of a few writes.
+    output = run(tmp_path, VIOLATION, *schedule(tmp_path, fault, before=3), program=program)
     assert evidence in output.partition("VIOLATION")[2]
     assert processes_of(tmp_path) == []
 
