@@ -313,8 +313,9 @@ class Background:
                 raise Misused(text, reason="forked")
             if threading.current_thread() is self._thread:
                 # Avoid the lock: the main thread may hold it while its signal handler closes the
-                # client and waits for this thread.
-                self._ensure_loop().call_soon(self._start, job)
+                # client and waits for this thread. Wake the loop nevertheless: a finalizer, or a
+                # signal handler under gevent or eventlet, may run just before it goes to sleep.
+                self._ensure_loop().call_soon_threadsafe(self._start, job)
                 return
             loop = self._loop
             if loop is None or self._closed:

@@ -112,6 +112,31 @@ def test_stop_cancels_tasks_created_during_shutdown(background: Background) -> N
     assert later[0].cancelled()
 
 
+def test_a_job_is_served_if_its_sender_interrupts_the_loop_before_it_waits(
+    background: Background, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Finalizers run in any thread, and so do signal handlers under gevent and eventlet."""
+    served = threading.Event()
+
+    async def serve() -> None:
+        served.set()
+
+    async def interrupt_the_next_wait() -> None:
+        selector = asyncio.get_running_loop()._selector
+        select = selector.select
+
+        def interrupted(timeout: float | None) -> Any:
+            if timeout is None:
+                monkeypatch.undo()
+                background.submit(serve())
+            return select(timeout)
+
+        monkeypatch.setattr(selector, "select", interrupted)
+
+    background.run(interrupt_the_next_wait())
+    assert served.wait(TIMEOUT)
+
+
 def test_a_signal_handler_is_served_if_it_interrupts_a_wake_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
