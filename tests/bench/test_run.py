@@ -162,6 +162,7 @@ def test_a_manual_run_does_not_start_without_a_system(
 SHORT = [
     *("--quick", "--seconds", "1", "--kills", "1", "--locks", "500"),
     *("--sessions", "60", "--watchers", "9"),
+    *("--minutes", "600"),  # so that a slow machine skips no scenario
 ]
 """Long enough for some responses on a busy machine."""
 
