@@ -77,4 +77,5 @@ def build(
         routes += dtm.ROUTES
     if etcd_protocol:
         routes += etcd.ROUTES
-    return HttpApp(Router(routes), Origins(hosts), context, revision, incident)
+    router = Router(routes)
+    return HttpApp(router, Origins(hosts, router), context, revision, incident)

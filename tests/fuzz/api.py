@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from raftcoord.errors import ERRORS
 from raftcoord.server.app import ALL
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from tests.fuzz.values import WORDS, damaged, like, pieces
 from tests.server.connections.wire import Wire, run_until_idle, seeded_server
 from tests.server.harness import Harness, opened

@@ -9,13 +9,13 @@ from raftcoord.errors import InternalError, RaftcoordError
 from raftcoord.server.connections.origins import Origins
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.request_ids import given_id
-from raftcoord.server.handling.auth import SIMPLE_PATHS, is_public, is_read
 from raftcoord.server.handling.conditions import reject_conditions
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, SAFE_METHODS, Response, Rest, serialize
-from raftcoord.server.handling.router import Route, Router
-from raftcoord.server.operations.quotas import is_vital, network
+from raftcoord.server.handling.route import Route
+from raftcoord.server.handling.router import Router
+from raftcoord.server.operations.quotas import network
 from raftcoord.server.operations.request_log import RequestLog
 
 _log = logging.getLogger("raftcoord.door")
@@ -117,8 +117,8 @@ class HttpApp:
         context.requests.answered(request, response)
         if traces is not None and span is not None:
             traces.end(span, request, route, response)
-        if response.problem and route is not None and route.translate is not None:
-            return route.translate(response)
+        if response.problem and route is not None and route.protocol.translate is not None:
+            return route.protocol.translate(response)
         return response
 
     def serialize(
@@ -137,21 +137,20 @@ class HttpApp:
         quotas = self.context.quotas
         if quotas is not None:
             identity = "" if request.anonymous else request.caller.identity
-            vital = is_vital(request.method, request.target)
-            quotas.take(identity or network(request.address), vital=vital)
+            priority = request.route is not None and request.route.has_priority(request)
+            quotas.take(identity or network(request.address), priority=priority)
 
     def _audit(self, route: Route | None, request: Request, response: Response) -> None:
         audit = self.context.audit
         if audit is not None and route is not None:
-            read = is_read(route) and not is_public(route)
-            audit.answered(route, request, response, self.request_log.name, read=read)
+            audit.answered(route, request, response, self.request_log.name)
 
     def error_response(self, error: Exception, request: Request) -> Response:
         """Build the response for an error. An unexpected one is logged as an incident."""
         if isinstance(error, RaftcoordError):
-            # The simple protocol must not be cached, even if its handler was never reached.
-            simple = request.target.partition("?")[0].endswith(SIMPLE_PATHS)
-            return problem(error, headers=NO_STORE if simple else b"")
+            route = request.route or self._router.route_at(request.target)
+            is_uncacheable = route is not None and route.protocol.writes_with_get
+            return problem(error, headers=NO_STORE if is_uncacheable else b"")
         incident = self._incident()
         _log.error(
             "incident %s: %s %.200s", incident, request.method, request.target, exc_info=error

@@ -11,17 +11,14 @@ leaves Referer, which a page can suppress. It is checked for the simple protocol
 
 from collections.abc import Iterable
 
-from aiohttp.web import BaseRequest
-
 from raftcoord.consensus.transport.peers import is_ip
 from raftcoord.errors import Forbidden
 from raftcoord.server.addresses import host_of
-from raftcoord.server.handling.auth import SIMPLE_PATHS
+from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.router import Router
 
 _CACHE_SIZE = 1_000
 _TRUSTED_SITES = ("same-origin", "none")
-_PAGES = ("/", "/docs")
-"""Pages that any site may link to: they hold no data and change nothing."""
 
 
 class Origins:
@@ -31,11 +28,12 @@ class Origins:
         hosts: host names of this node besides localhost, without ports.
     """
 
-    def __init__(self, hosts: Iterable[str]) -> None:
+    def __init__(self, hosts: Iterable[str], router: Router) -> None:
+        self._router = router
         self._hosts = {host_of(host) for host in hosts} | {"localhost"}
         self._known: set[str] = set()
 
-    def check(self, request: BaseRequest) -> None:
+    def check(self, request: Request) -> None:
         """Raise Forbidden if the Host is unknown or the request is cross-site."""
         headers = request.headers
         host = headers.get("Host")
@@ -45,7 +43,7 @@ class Origins:
                 reason="unknown-host",
             )
         site = headers.get("Sec-Fetch-Site")
-        if site is not None and site not in _TRUSTED_SITES and not _follows_link(request):
+        if site is not None and site not in _TRUSTED_SITES and not self._follows_link(request):
             raise Forbidden("cross-site requests are not allowed", reason="cross-site")
         origin = headers.get("Origin")
         if origin is not None and origin not in (f"http://{host}", f"https://{host}"):
@@ -53,9 +51,10 @@ class Origins:
             text += "; a proxy between them has to forward the Host header"
             raise Forbidden(text, reason="cross-site")
         page = headers.get("Referer")
-        ours = (f"http://{host}/", f"https://{host}/")
-        if page is not None and request.path in SIMPLE_PATHS and not page.startswith(ours):
-            raise Forbidden("cross-site requests are not allowed", reason="cross-site")
+        if page is not None and not page.startswith((f"http://{host}/", f"https://{host}/")):
+            route = self._router.route_at(request.target)
+            if route is not None and route.protocol.writes_with_get:
+                raise Forbidden("cross-site requests are not allowed", reason="cross-site")
 
     def is_known_host(self, authority: str) -> bool:
         """Return whether a Host header is an IP address or a name of this node."""
@@ -67,13 +66,13 @@ class Origins:
             self._known.add(authority)
         return is_known
 
-
-def _follows_link(request: BaseRequest) -> bool:
-    """Return whether the request navigates a window, not a frame, to one of our pages."""
-    headers = request.headers
-    return (
-        request.method == "GET"
-        and request.raw_path in _PAGES
-        and headers.get("Sec-Fetch-Mode") == "navigate"
-        and headers.get("Sec-Fetch-Dest") == "document"
-    )
+    def _follows_link(self, request: Request) -> bool:
+        """Return whether the request navigates a window, not a frame, to one of our pages."""
+        route = self._router.route_at(request.target)
+        return (
+            route is not None
+            and route.is_page
+            and request.method == "GET"
+            and request.headers.get("Sec-Fetch-Mode") == "navigate"
+            and request.headers.get("Sec-Fetch-Dest") == "document"
+        )

@@ -98,7 +98,7 @@ class HttpServer(Server):
         app = self.app
         request = Request(http.method, _target(http), http.headers, http.transport, None, http)
         try:
-            app.origins.check(http)
+            app.origins.check(request)
         except RaftcoordError as error:
             request.id = given_id(request.headers)
             response = app.error_response(error, request)

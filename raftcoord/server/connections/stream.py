@@ -29,7 +29,6 @@ from raftcoord.server.handling.large import encode_ahead, is_large
 from raftcoord.server.handling.media import JSON, MSGPACK
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response, date
-from raftcoord.server.operations.quotas import is_vital
 from raftcoord.steps import Steps
 
 MAX_FRAME = 1 << 20
@@ -124,7 +123,7 @@ class Stream:
         )
         self._app.request_started()
         try:
-            self._check_in_flight(frame)
+            self._check_in_flight(request)
             if frame.headers:
                 request.headers = self._with_defaults(frame.headers)
         except (LimitReached, Malformed) as error:
@@ -147,12 +146,18 @@ class Stream:
         headers.setdefault("Accept", JSON)
         return headers
 
-    def _check_in_flight(self, frame: RequestFrame) -> None:
+    def _check_in_flight(self, request: Request) -> None:
         if len(self._open) > MAX_IN_FLIGHT:
-            limit = 2 * MAX_IN_FLIGHT if is_vital(frame.method, frame.target) else MAX_IN_FLIGHT
+            limit = 2 * MAX_IN_FLIGHT if self._has_priority(request) else MAX_IN_FLIGHT
             if len(self._open) > limit:
                 detail = f"{limit} requests are in flight on this connection; wait for a response"
                 raise LimitReached(detail, field="in_flight", limit=limit)
+
+    def _has_priority(self, request: Request) -> bool:
+        try:
+            return self._app.resolve(request).has_priority(request)
+        except RaftcoordError:
+            return False
 
     async def _serve(self, number: int, request: Request) -> None:
         app = self._app

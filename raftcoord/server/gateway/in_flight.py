@@ -212,9 +212,9 @@ class SentEntry:
         submissions = self._detach()
         # Priority commands have reserved capacity, but only in an entry without other commands.
         retries = isinstance(error, Overloaded) and not submissions[-1].priority
-        urgent = [one for one in submissions if retries and one.priority and not one.finished]
+        prioritized = [one for one in submissions if retries and one.priority and not one.finished]
         for submission in submissions:
             if not (retries and submission.priority):
                 self._owner.end(submission, error)
-        if urgent:
-            self._owner.entry_of(urgent).propose()
+        if prioritized:
+            self._owner.entry_of(prioritized).propose()

@@ -248,11 +248,11 @@ class PendingCommands:
         if not any(self._gathered) or self._delays():
             return
         self.before_batch()
-        urgent, others = self._gathered
+        prioritized, others = self._gathered
         self._gathered = ([], [])
         batch: list[Submission] = []
         count = size = 0
-        for submission in (*urgent, *others):
+        for submission in (*prioritized, *others):
             if submission.finished:
                 continue
             more = len(cast(EncodedPart, submission.encoded).data)

@@ -1,6 +1,6 @@
 """The parts that handlers are built from, independent of how a request arrived.
 
-- `router` maps a path to its handler.
+- `route` declares an operation and its policy, and `router` finds it by its path.
 - `request`, `bodies`, `fields`, `media` and `conditions` parse and validate the input.
 - `auth` and `client_certificates` authenticate and authorize the caller.
 - `response`, `problems` and `streaming` produce the output.

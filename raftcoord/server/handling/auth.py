@@ -9,36 +9,23 @@ revocations.
 import hmac
 import secrets
 from collections.abc import Callable
-from functools import cache, partial
+from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
-from raftcoord.commands import Need
 from raftcoord.commands.access import OPERATOR, Caller
-from raftcoord.commands.backups import MAY_BACK_UP
-from raftcoord.errors import Forbidden, Malformed, Unauthenticated
-from raftcoord.machine import COLLECTIONS
+from raftcoord.errors import Forbidden, Unauthenticated
 from raftcoord.machine.access.access import Access
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.handling.client_certificates import identity_in, peer_certificate
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import DTM_PREFIX, ETCD_PREFIXES, Route
+from raftcoord.server.handling.route import NATIVE, Protocol, Route
 from raftcoord.server.handling.streaming import Message, Messages
 
 HEADER: Final = "Authorization"
-_PUBLIC_PATHS: Final = (
-    *("/livez", "/readyz", "/openapi.json", "/v1/status"),
-    *("/", "/docs", "/console/{file}"),
-    *("/version", "/health"),
-    *(f"{prefix}auth/authenticate" for prefix in ETCD_PREFIXES),
-    *(f"{prefix}cluster/member/list" for prefix in ETCD_PREFIXES),
-)
-"""Paths that need no credential: probes, leader discovery, static pages and etcd's login."""
-SIMPLE_PATHS: Final = ("/lock", "/transaction")
 _PERMANENT_REASONS: Final = ("missing", "malformed", "ended")
 """Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
-_EVERYTHING: Final = Need("admin", "*")
 
 
 class Credential(NamedTuple):
@@ -76,8 +63,8 @@ class Auth:
 
     Args:
         secret: shared secret of the cluster members; None disables the operator credential.
-        simple: identity of simple-protocol, dtm and etcd requests without a credential; empty for
-            none.
+        simple: identity of requests without a credential, in protocols that have a
+            `default_identity`; empty for none.
     """
 
     def __init__(self, secret: bytes | None = None, simple: str = "") -> None:
@@ -109,9 +96,9 @@ class Auth:
     def check(self, gateway: Gateway, request: Request, route: Route) -> None:
         """Run the checks of `admit` on the local state. Raises Unauthenticated, Forbidden."""
         access = gateway.machine.access
-        if access.begun and not is_public(route):
+        if access.begun and not route.public:
             self.identify(access, request)
-            need = _required_permission(route, request)
+            need = route.need(request)
             if need is not None:
                 access.require(request.caller.identity, need)
 
@@ -126,7 +113,7 @@ class Auth:
         if response.messages is not None:
             check = partial(self.check, gateway, request, route)
             response.messages = AuthorizedMessages(response.messages, check)
-        elif is_read(route):
+        elif route.is_read:
             try:
                 self.check(gateway, request, route)
             except (Unauthenticated, Forbidden):
@@ -144,9 +131,9 @@ class Auth:
             raise Unauthenticated(f"{HEADER} is given twice", reason="malformed")
         scheme, _, credential = headers[HEADER].partition(" ")
         if scheme.lower() != "bearer":
-            if credential or not request.path.startswith(ETCD_PREFIXES):
+            if credential or not _protocol(request).bare_credential:
                 raise Unauthenticated(f"{HEADER} must use the Bearer scheme", reason="malformed")
-            credential = scheme  # etcd's clients send their token without a scheme
+            credential = scheme
         request.caller = self.from_credential(access, credential.strip())
 
     def from_credential(self, access: Access, credential: str) -> Caller:
@@ -174,11 +161,10 @@ class Auth:
         caller = self._from_certificate(access, certificate)
         if caller is not None:
             return caller
-        if request.path.startswith(ETCD_PREFIXES):
-            # Any identity may open sessions, so the operator must have created this one.
-            has_default = access.identities.get(self._simple) is not None
-        else:
-            has_default = request.path in SIMPLE_PATHS or request.path.startswith(DTM_PREFIX)
+        when = _protocol(request).default_identity
+        has_default = when == "always" or (
+            when == "if it exists" and access.identities.get(self._simple) is not None
+        )
         if self._simple and has_default:
             request.anonymous = True
             return Caller(self._simple)
@@ -188,68 +174,9 @@ class Auth:
         raise Unauthenticated(text, reason="missing")
 
 
-def _required_permission(route: Route, request: Request) -> Need | None:
-    """Return the permission that a request needs.
-
-    Returns None if any identity may send the request, or if its body determines the permission.
-    """
-    kind = _kind(route.path)
-    if kind in ("cluster", "budget", "metrics"):
-        return Need("read" if route.method == "GET" else "admin", "cluster")
-    if kind == "snapshot":
-        return MAY_BACK_UP
-    if kind in ("stream", "lock", "transaction", "v3", "v3beta") or route.path == "/v1/access":
-        return None
-    if kind == "watch":
-        return _watch_permission(request)
-    collection = COLLECTIONS.get(kind)
-    if collection is None:
-        return _EVERYTHING
-    if route.method != "GET" and not route.is_query:
-        return None
-    if not collection.has_names:
-        return Need("read", collection.name)
-    name = request.names[0] if request.names else _prefix(route, request)
-    return Need("read", collection.name, name)
-
-
-@cache
-def _kind(path: str) -> str:
-    """Return the collection that the path of a route belongs to."""
-    if path.startswith(DTM_PREFIX):
-        return "transactions"
-    return path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
-
-
-def _prefix(route: Route, request: Request) -> str:
-    """Return the name prefix that a list request is limited to; empty if there is none."""
-    if "prefix" not in route.query:
-        return ""
-    try:
-        return request.query(*route.query).get("prefix", "")
-    except Malformed:
-        return ""  # the handler rejects the request
-
-
-def _watch_permission(request: Request) -> Need:
-    try:
-        kind, slash, name = request.query("prefix", "since").get("prefix", "").partition("/")
-    except Malformed:
-        return _EVERYTHING
-    collection = COLLECTIONS.get(kind)
-    if not slash or collection is None:
-        return Need("read", "*")
-    return Need("read", collection.name, name if collection.has_names else "")
-
-
-def is_public(route: Route) -> bool:
-    """Return whether the route exposes no data and therefore needs no credential."""
-    return route.path in _PUBLIC_PATHS
-
-
-def is_read(route: Route) -> bool:
-    """Return whether the route is read-only."""
-    return (route.method == "GET" and route.path not in SIMPLE_PATHS) or route.is_query
+def _protocol(request: Request) -> Protocol:
+    route: Route | None = request.route
+    return NATIVE if route is None else route.protocol
 
 
 class AuthorizedMessages:

@@ -37,7 +37,7 @@ class Request(msgspec.Struct, eq=False):
         http: aiohttp's request, if aiohttp has parsed it.
         drain: on a stream, waits until the client has read the earlier responses.
         path: the path as sent, still percent-encoded.
-        route: its `router.Route`; None until that is known.
+        route: its `route.Route`; None until that is known.
         names: the decoded path parameters, in order.
         id: the request id; "" until one is assigned.
         mark: request id and trace context that accompany the command to the leader.

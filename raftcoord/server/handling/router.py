@@ -5,19 +5,12 @@ before it is decoded (RFC 3986 §2.4). The segments in `TAILS` match the rest of
 its slashes, if no other route has that path.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import Any
 from urllib.parse import unquote
 
-from msgspec import Struct
-
 from raftcoord.errors import Malformed, MethodNotAllowed, NotFound
-from raftcoord.server.handling.bodies import Body
-from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import Response
-
-Handler = Callable[[Any, Request], Awaitable[Response]]
+from raftcoord.server.handling.route import Route
 
 DTM_PREFIX = "/api/dtmsvr/"
 ETCD_PREFIXES = ("/v3/", "/v3beta/")
@@ -29,38 +22,6 @@ _CACHED_LENGTH = 256
 """Number and length of the paths whose routes are cached. Decoding a name takes a tenth of the time
 of a short request.
 """
-
-
-class Route(Struct, frozen=True, eq=False):
-    """One operation of the API.
-
-    Attributes:
-        path: a pattern such as "/v1/locks/{name}/acquire".
-        handler: its docstring describes the operation in /openapi.json; see `meanings`.
-        response: type of the response body; None for a stream or file.
-        body: decoder of the request body, for /openapi.json; the handler applies it.
-        query: the query parameters, for /openapi.json; the handler parses them.
-        head: whether a GET route also serves HEAD.
-        conditional: whether the handler checks If-Match and If-None-Match. If not, a write with
-            either header is rejected.
-        id_prefix: first part of the OpenAPI operation id, if it is not the name of the handler's
-            module. Generated clients depend on these ids.
-        is_query: whether the route only reads, and so needs the permission to read. A GET route
-            does in any case; for any other, only the command that it submits is authorized.
-        translate: converts a problem into the error response of another protocol.
-    """
-
-    method: str
-    path: str
-    handler: Handler
-    response: Any = None
-    body: Body[Any] | None = None
-    query: tuple[str, ...] = ()
-    head: bool = True
-    conditional: bool = False
-    id_prefix: str = ""
-    is_query: bool = False
-    translate: Callable[[Response], Response] | None = None
 
 
 class _Node:
@@ -115,17 +76,15 @@ class Router:
         """
         return (self._find if len(path) > _CACHED_LENGTH else self._find_cached)(method, path)
 
+    def route_at(self, target: str) -> Route | None:
+        """Return a route of a target's path, whatever its method; None if there is none."""
+        try:
+            return next(iter(self._locate(target.partition("?")[0])[0].methods.values()))
+        except (Malformed, NotFound):
+            return None
+
     def _find(self, method: str, path: str) -> tuple[Route, tuple[str, ...]]:
-        if len(path) > MAX_PATH:
-            text = f"the path has {len(path)} characters, at most {MAX_PATH} are allowed"
-            raise Malformed(text, field="path", limit=MAX_PATH, allowed="names of 1-256 bytes")
-        segments = path.split("/")
-        if "%" in path:
-            segments = [_unquote(segment) for segment in segments]
-        found = _match(self._root, segments[1:])
-        if found is None:
-            raise _not_found(path)
-        node, names = found
+        node, names = self._locate(path)
         route = node.methods.get(method)
         if route is None:
             allowed = sorted(node.methods)
@@ -135,6 +94,18 @@ class Router:
                 allowed=allowed,
             )
         return route, names
+
+    def _locate(self, path: str) -> tuple[_Node, tuple[str, ...]]:
+        if len(path) > MAX_PATH:
+            text = f"the path has {len(path)} characters, at most {MAX_PATH} are allowed"
+            raise Malformed(text, field="path", limit=MAX_PATH, allowed="names of 1-256 bytes")
+        segments = path.split("/")
+        if "%" in path:
+            segments = [_unquote(segment) for segment in segments]
+        found = _match(self._root, segments[1:])
+        if found is None:
+            raise _not_found(path)
+        return found
 
 
 def _match(node: _Node, segments: list[str]) -> tuple[_Node, tuple[str, ...]] | None:

@@ -22,6 +22,7 @@ from raftcoord.server.handling.response import (
     streaming_head,
 )
 
+EVENTS = "text/event-stream"
 SLOW_READER_TIMEOUT = 15.0
 LINGER = 2.0
 """Seconds that a slow reader has to read the final error message."""
@@ -63,7 +64,7 @@ class EventStream(SerializedResponse):
 
     def __init__(self, response: Response, messages: Messages, revision: int) -> None:
         response.headers += UNBUFFERED
-        super().__init__(streaming_head(response, b"text/event-stream", revision), keep_alive=False)
+        super().__init__(streaming_head(response, EVENTS.encode(), revision), keep_alive=False)
         self._messages = messages
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:

@@ -42,7 +42,7 @@ from raftcoord.machine.machine import Applied
 from raftcoord.server.addresses import normalize
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.operations.audit_file import AuditFile
 
 _NOT_AUDITED: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
@@ -135,22 +135,15 @@ class Audit:
         )
 
     def answered(
-        self,
-        route: Route,
-        request: Request,
-        response: Response,
-        name: Callable[[Request], str],
-        *,
-        read: bool,
+        self, route: Route, request: Request, response: Response, name: Callable[[Request], str]
     ) -> None:
         """Record a response if it must be audited and no log entry covers it.
 
         Args:
             name: returns the request's id.
-            read: whether the request returns data without changing any.
         """
         refused = response.status in _REFUSED and not request.submitted
-        if refused or (self._reads and read) or is_unlogged(route):
+        if refused or route.always_audited or (self._reads and route.is_read and not route.public):
             slug = response.value.get("type") if response.problem else None
             self._record(
                 identity=request.caller.identity or None,
@@ -172,13 +165,6 @@ class Audit:
 
 
 _WAIT_ENDING_EVENTS: Final = ("lock.granted", "lock.all-granted", "lock.wait-ended")
-
-
-def is_unlogged(route: Route) -> bool:
-    """Return whether the route changes the cluster without a command, or exports all data."""
-    return route.path == "/v1/snapshot" or (
-        route.method != "GET" and route.path.startswith("/v1/cluster/")
-    )
 
 
 def _outcome(reply: Reply | RaftcoordError | None) -> str:
@@ -213,12 +199,9 @@ def _request_resources(route: Route, request: Request, response: Response) -> li
     """Return the resource path of a request that produced no command, if it names one."""
     if response.problem and "resource" in response.value:  # set by the simple protocol
         return [_sanitized(unquote(response.value["resource"]).removeprefix(_V1))]
-    kind = route.path.removeprefix(_V1).partition("/")[0]
-    if not request.names:
+    if route.audit_name is None or not request.names:
         return None
-    name = request.names[0]
-    # Drop the secret in case a client sent a whole credential instead of its public part.
-    return [_sanitized(f"{kind}/{name.partition('.')[0] if kind == 'credentials' else name}")]
+    return [_sanitized(route.audit_name(request.names[0]))]
 
 
 def _public_credential(request: Request) -> str | None:

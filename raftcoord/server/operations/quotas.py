@@ -1,8 +1,8 @@
 """Per-caller rate limit: requests per second, plus a burst.
 
 This is the generic cell rate algorithm (ITU-T I.371). It stores one number per caller: the time up
-to which the allowance is used. Idle callers need no entry. "Vital" requests, which renew, release
-or decide something, have a separate allowance of the same size.
+to which the allowance is used. Idle callers need no entry. Requests with priority (see
+`Route.priority`) have a separate allowance of the same size.
 """
 
 import ipaddress
@@ -18,23 +18,8 @@ MAX_CALLERS: Final = 10_000
 """Callers tracked individually; any further callers share one allowance."""
 SWEEP_INTERVAL: Final = 1.0
 """Minimum seconds between sweeps for idle callers."""
-VITAL: Final = (
-    *("/keepalive", "/release", "locks:release", "/refresh", "/resign", "/cancel", "/revoke"),
-    *("/votes", "/commit", "/rollback", "/acks", "/ack"),
-    *("/livez", "/readyz", "/metrics", "/v1/status", "/v1/cluster", "/v1/cluster/transfer"),
-)
-"""Suffixes of the targets of vital requests."""
 _IPV6_NETWORK: Final = 64
 """Prefix length of the IPv6 network assigned to one customer (RFC 6177)."""
-
-
-def is_vital(method: str, target: str) -> bool:
-    """Return whether a request renews, releases or decides something, or manages the node."""
-    return not target.startswith("/v1/keys") and (  # a key may end in any of those words
-        target.endswith(VITAL)
-        or method == "DELETE"
-        or (target.startswith("/lock?") and "expire=0&" in f"{target}&")
-    )
 
 
 @lru_cache(maxsize=4_096)
@@ -69,9 +54,9 @@ class Quotas:
     def __len__(self) -> int:
         return len(self._used)
 
-    def take(self, caller: str, *, vital: bool) -> None:
+    def take(self, caller: str, *, priority: bool) -> None:
         """Charge one request to the caller. Raises RateLimited if the allowance is used up."""
-        now, key = self._now(), (caller, vital)
+        now, key = self._now(), (caller, priority)
         used = self._used.get(key)
         if used is None and len(self._used) >= MAX_CALLERS:
             key = self._key_when_full(key, now)

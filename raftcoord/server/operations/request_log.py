@@ -8,7 +8,7 @@ of n1. Reads are numbered separately: `n1-3-r5`.
 import logging
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import Any
 
 from raftcoord.consensus.slowness import RateLimitedLogger
 from raftcoord.server.gateway.gateway import Gateway, Sent
@@ -16,9 +16,6 @@ from raftcoord.server.gateway.request_ids import HEADER
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.operations.request_metrics import RequestMetrics
-
-_PROBES: Final = ("/readyz", "/health")
-"""Paths for which a 5xx status is a normal response and is not logged."""
 
 StallsSince = Callable[[float], dict[str, float]]
 """Function that returns the durations of this node's slow operations since a given time."""
@@ -81,7 +78,7 @@ class RequestLog:
             self._late.say(logging.WARNING, "slow request", about)
 
     def _log_failed(self, request: Request, response: Response, took: float) -> None:
-        if request.path in _PROBES:
+        if request.route is not None and request.route.is_probe:
             return
         problem = response.value
         problem["request_id"] = self.name(request)

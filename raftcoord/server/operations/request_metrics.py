@@ -9,7 +9,7 @@ from typing import NamedTuple
 from raftcoord.consensus.timing import Timing
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 
 
 class RouteTiming(NamedTuple):

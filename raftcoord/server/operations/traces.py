@@ -17,7 +17,7 @@ from raftcoord.server.config.keys import is_loopback
 from raftcoord.server.gateway.request_ids import TRACE, split_marks
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 
 _log = logging.getLogger("raftcoord.traces")
 

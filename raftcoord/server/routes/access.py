@@ -35,7 +35,7 @@ from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import FULL_ADMIN, Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 
@@ -208,24 +208,46 @@ def _role(context: AppContext, found: RoleView) -> schemas.Role:
     return {"name": found.name, "rules": list(found.rules)}
 
 
-_ONE_IDENTITY, _ONE_ROLE = "/v1/identities/{name}", "/v1/roles/{name}"
-_change = partial(declare.write, schema=schemas.AccessChanged, render=_changed)
+def _audited_credential(given: str) -> str:
+    """Drop the secret, in case a client sent a whole credential instead of its public part."""
+    return f"credentials/{given.partition('.')[0]}"
 
-ROUTES = (
-    Route("GET", "/v1/access", get_access, schemas.Access, query=READ_PARAMS),
-    Route("POST", "/v1/access:begin", begin, schemas.CredentialGiven, _BEGIN),
-    Route("GET", "/v1/identities", list_identities, schemas.Identities, query=LIST_PARAMS),
-    _change("PUT", _ONE_IDENTITY, put_identity, conditional=True),
-    _change("DELETE", _ONE_IDENTITY, delete_identity),
-    Route(
-        "POST",
-        "/v1/identities/{name}/credentials",
-        add_credential,
-        schemas.CredentialGiven,
-        _EMPTY,
+
+_ONE_IDENTITY, _ONE_ROLE = "/v1/identities/{name}", "/v1/roles/{name}"
+_change = partial(declare.write, schema=schemas.AccessChanged, render=_changed, needs=FULL_ADMIN)
+
+ROUTES = declare.group(
+    Route("GET", "/v1/access", get_access, schemas.Access, query=READ_PARAMS, needs=None),
+    Route("POST", "/v1/access:begin", begin, schemas.CredentialGiven, _BEGIN, keyed=False),
+    *declare.group(
+        Route("GET", "/v1/identities", list_identities, schemas.Identities, query=LIST_PARAMS),
+        _change("PUT", _ONE_IDENTITY, put_identity, conditional=True),
+        _change("DELETE", _ONE_IDENTITY, delete_identity, priority=True),
+        Route(
+            "POST",
+            f"{_ONE_IDENTITY}/credentials",
+            add_credential,
+            schemas.CredentialGiven,
+            _EMPTY,
+            keyed=False,
+        ),
+        audit_name="identities/{}".format,
+        parameters={"name": "The name of the identity."},
     ),
-    _change("DELETE", "/v1/credentials/{id}", delete_credential),
-    Route("GET", "/v1/roles", list_roles, schemas.Roles, query=LIST_PARAMS),
-    _change("PUT", _ONE_ROLE, put_role, conditional=True),
-    _change("DELETE", _ONE_ROLE, delete_role),
+    _change(
+        "DELETE",
+        "/v1/credentials/{id}",
+        delete_credential,
+        priority=True,
+        audit_name=_audited_credential,
+        parameters={"id": "The public part of the credential: the text before the dot."},
+    ),
+    *declare.group(
+        Route("GET", "/v1/roles", list_roles, schemas.Roles, query=LIST_PARAMS),
+        _change("PUT", _ONE_ROLE, put_role, conditional=True),
+        _change("DELETE", _ONE_ROLE, delete_role, priority=True),
+        audit_name="roles/{}".format,
+        parameters={"name": "The name of the role."},
+    ),
+    tag="access",
 )

@@ -15,7 +15,7 @@ from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.operations.capacity import Outlook
 from raftcoord.server.operations.health import memory_problems, warnings_of
 from raftcoord.server.routes import declare
@@ -153,7 +153,22 @@ def _changed(
     return to_response(result, render)
 
 
-ROUTES = (
-    Route("GET", "/v1/budget", get_budget, schemas.Budget, query=READ_PARAMS),
-    declare.write("POST", "/v1/budget", set_budget, schemas.BudgetChanged, respond=_changed),
+ROUTES = declare.group(
+    Route(
+        "GET",
+        "/v1/budget",
+        get_budget,
+        schemas.Budget,
+        query=READ_PARAMS,
+        needs=Need("read", "cluster"),
+    ),
+    declare.write(
+        "POST",
+        "/v1/budget",
+        set_budget,
+        schemas.BudgetChanged,
+        respond=_changed,
+        needs=Need("admin", "cluster"),
+    ),
+    tag="budget",
 )

@@ -1,9 +1,11 @@
 """/v1/cluster and /v1/snapshot: membership, leadership transfer and backups."""
 
 import time
+from functools import partial
 from typing import Annotated
 
 from raftcoord.commands import BackupRecorded, Kind, Need, RecordBackup
+from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds
@@ -12,7 +14,7 @@ from raftcoord.server.handling.bodies import Body, Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route, Untyped
 from raftcoord.server.operations.health import (
     is_cut_off,
     problems_of,
@@ -155,10 +157,36 @@ def _recorded(reply: BackupRecorded) -> schemas.BackupRecorded:
     return {"time": seconds(reply.time)}
 
 
+_administer = partial(Route, needs=Need("admin", "cluster"), always_audited=True, keyed=False)
+
 ROUTES = (
-    Route("GET", "/v1/cluster", get_cluster, schemas.Cluster),
-    Route("DELETE", "/v1/cluster/members/{id}", remove_member, schemas.MemberRemoved),
-    Route("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
-    Route("GET", "/v1/snapshot", get_snapshot, id_prefix="snapshot"),
-    declare.write("POST", "/v1/snapshot/saved", record_backup, schemas.BackupRecorded, _recorded),
+    *declare.group(
+        Route("GET", "/v1/cluster", get_cluster, schemas.Cluster, needs=Need("read", "cluster")),
+        _administer(
+            "DELETE",
+            "/v1/cluster/members/{id}",
+            remove_member,
+            schemas.MemberRemoved,
+            audit_name="cluster/{}".format,
+            parameters={"id": "The id of the member."},
+        ),
+        _administer("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
+        priority=True,
+        tag="cluster",
+    ),
+    *declare.group(
+        Route(
+            "GET",
+            "/v1/snapshot",
+            get_snapshot,
+            always_audited=True,
+            id_prefix="snapshot",
+            untyped=Untyped("application/octet-stream", "A backup of the whole state."),
+        ),
+        declare.write(
+            "POST", "/v1/snapshot/saved", record_backup, schemas.BackupRecorded, _recorded
+        ),
+        needs=MAY_BACK_UP,
+        tag="node",
+    ),
 )

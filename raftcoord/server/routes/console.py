@@ -15,8 +15,9 @@ from raftcoord.server.handling.conditions import is_cached
 from raftcoord.server.handling.media import accepts_html
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route, Untyped
 from raftcoord.server.operations.members import members_of
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 
 _POLICY: Final = (
@@ -92,8 +93,22 @@ def _file_response(request: Request, asset: File, security: bytes) -> Response:
     return Response(asset.data, headers=headers, media=asset.media)
 
 
-ROUTES = (
-    Route("GET", "/", welcome, schemas.Welcome),
-    Route("GET", "/docs", docs),
-    Route("GET", "/console/{file}", file),
+ROUTES = declare.group(
+    Route("GET", "/", welcome, schemas.Welcome, is_page=True),
+    Route(
+        "GET",
+        "/docs",
+        docs,
+        is_page=True,
+        untyped=Untyped("text/html", "The interactive API reference."),
+    ),
+    Route(
+        "GET",
+        "/console/{file}",
+        file,
+        parameters={"file": "The name of the file."},
+        untyped=Untyped("text/javascript", "A static file of / and /docs."),
+    ),
+    public=True,
+    tag="pages",
 )

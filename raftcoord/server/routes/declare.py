@@ -10,6 +10,12 @@ from functools import update_wrapper
 from inspect import iscoroutinefunction
 from typing import Any, get_type_hints
 
+from msgspec import structs
+
+from raftcoord.commands import Need
+from raftcoord.commands.base import Kind
+from raftcoord.errors import Malformed
+from raftcoord.machine import COLLECTIONS
 from raftcoord.server.context import READ_PARAMS, AppContext, read, submit, to_response
 from raftcoord.server.gateway.outcomes import CommandResult, too_many
 from raftcoord.server.handling import fields
@@ -17,7 +23,7 @@ from raftcoord.server.handling.bodies import Body, body_of
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Handler, Route
+from raftcoord.server.handling.route import Handler, Route
 
 Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
 Respond = Callable[[AppContext, Request, Any, CommandResult], Response]
@@ -48,7 +54,8 @@ def write(
         render: converts a successful reply to the response body.
         respond: builds the response to a command, if `render` is not enough.
         execute: replaces `submit`, which it must call for any change of the state.
-        options: further fields of `Route`.
+        options: further fields of `Route`. By default, the route has the command's priority, and
+            needs only the command's permissions.
     """
     body, names, query = _body(to_command), _names(path), options.get("query", ())
     is_priority = get_type_hints(to_command)["return"].priority
@@ -70,6 +77,7 @@ def write(
             return to_response(result, render)
         return respond(context, request, command, result)
 
+    options = {"priority": is_priority, "needs": None, **options}
     return Route(method, path, update_wrapper(handler, to_command), schema, body, **options)
 
 
@@ -94,6 +102,48 @@ def query(method: str, path: str, to_query: Callable[..., Callable[[], Any]], sc
 
     update_wrapper(handler, to_query)
     return Route(method, path, handler, schema, body, READ_PARAMS, is_query=True)
+
+
+def group(*routes: Route, **options: Any) -> tuple[Route, ...]:
+    """Give all of these routes the same further fields of `Route`."""
+    return tuple(structs.replace(route, **options) for route in routes)
+
+
+def collection(kind: Kind, **parameters: str) -> Callable[..., tuple[Route, ...]]:
+    """Return a function that declares its arguments as the routes of an `events.Collection`.
+
+    A read needs the permission for the name in its path, or else for the `prefix` in its query. A
+    write needs the permissions of its command.
+
+    Args:
+        parameters: path parameter → its meaning.
+    """
+    has_names = COLLECTIONS[kind].has_names
+
+    def to_read(request: Request) -> Need:
+        return Need("read", kind, request.names[0] if request.names else _prefix(request))
+
+    reads = to_read if has_names else Need("read", kind)
+
+    def declare(route: Route) -> Route:
+        return structs.replace(
+            route,
+            needs=reads if route.is_read else None,
+            audit_name=f"{kind}/{{}}".format,
+            tag=kind,
+            parameters=parameters,
+            numbered=not has_names,
+        )
+
+    return lambda *routes: tuple(map(declare, routes))
+
+
+def _prefix(request: Request) -> str:
+    """Return the name prefix that a list request is limited to; empty if there is none."""
+    try:
+        return request.query(*request.route.query).get("prefix", "")
+    except Malformed:
+        return ""  # the handler rejects the request
 
 
 def lists(collection: str, *, by_prefix: bool) -> Callable[[Handler], Handler]:

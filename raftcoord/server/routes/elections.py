@@ -35,7 +35,7 @@ from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.meanings import means
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.locks import (
     Cancel,
@@ -222,7 +222,9 @@ def _term(context: AppContext, term: TermView) -> schemas.Term:
 
 _ELECTION = "/v1/elections/{name}"
 
-ROUTES = (
+_of_elections = declare.collection("elections", name="The name of the election. It needs no setup.")
+
+ROUTES = _of_elections(
     Route("GET", "/v1/elections", list_elections, schemas.Elections, query=LIST_PARAMS),
     declare.query("GET", _ELECTION, get_election, schemas.Election),
     declare.write("DELETE", _ELECTION, depose, schemas.Deposed, _deposed, query=("token",)),

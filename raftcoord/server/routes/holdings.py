@@ -9,9 +9,9 @@ from raftcoord.machine import Machine
 from raftcoord.server.context import READ_PARAMS, AppContext, read_paced
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes.keys.values import as_text
-from raftcoord.server.routes.sessions import session_id
+from raftcoord.server.routes.sessions import of_sessions, session_id
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.steps import Steps
 
@@ -83,7 +83,7 @@ def _readable(context: AppContext, identity: str, held: list[_Holding]) -> Steps
     return {**lists, "hidden": len(held) - sum(map(len, lists.values()))}
 
 
-ROUTES = (
+ROUTES = of_sessions(
     Route(
         "GET",
         "/v1/sessions/{id}/holdings",

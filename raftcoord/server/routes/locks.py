@@ -39,7 +39,7 @@ from raftcoord.server.handling.fields import Allowed, Milliseconds
 from raftcoord.server.handling.meanings import means
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.steps import Steps, finish
@@ -341,7 +341,9 @@ def _holder(context: AppContext, holder: HolderView) -> schemas.Holder:
 
 _LOCK = "/v1/locks/{name}"
 
-ROUTES = (
+of_locks = declare.collection("locks", name="The name of the lock. It needs no setup.")
+
+ROUTES = of_locks(
     Route("GET", "/v1/locks", list_locks, schemas.Locks, query=LIST_PARAMS),
     Route("GET", _LOCK, get_lock, schemas.Lock, query=READ_PARAMS),
     declare.write("POST", f"{_LOCK}/acquire", acquire, schemas.Granted, _granted),

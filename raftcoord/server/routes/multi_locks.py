@@ -96,7 +96,7 @@ def _released(reply: AllReleased) -> schemas.AllReleased:
     return {"tokens": reply.tokens}
 
 
-ROUTES = (
+ROUTES = locks.of_locks(
     declare.write(
         "POST", "/v1/locks:acquire", acquire, schemas.AllGranted, _granted, id_prefix="bundles"
     ),

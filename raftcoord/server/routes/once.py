@@ -28,7 +28,7 @@ from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 
@@ -143,7 +143,11 @@ def _claimant(context: AppContext, slot: SlotView) -> schemas.Claimant:
 
 _SLOT = "/v1/once/{name}/{slot}"
 
-ROUTES = (
+_of_slots = declare.collection(
+    "once", name="The name of the job.", slot="One run of the job, such as its scheduled time."
+)
+
+ROUTES = _of_slots(
     Route(
         "GET", "/v1/once/{name}", list_slots, schemas.Slots, query=("limit", "after", *READ_PARAMS)
     ),

@@ -6,7 +6,6 @@ checked against, and the docstrings of both and of the handlers.
 
 from collections.abc import Iterable
 from functools import cache
-from itertools import pairwise
 from typing import Any, Final, get_args, get_type_hints, is_typeddict
 
 import msgspec
@@ -21,33 +20,15 @@ from raftcoord.server.handling.media import JSON, MSGPACK
 from raftcoord.server.handling.problems import Problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route, Untyped
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
 from raftcoord.steps import Steps, finish
 
 _REFERENCE: Final = "#/components/schemas/{name}"
-_NUMBERED: Final = ("sessions", "transactions")
-"""Collections with numeric ids."""
 _INTEGER: Final = {"type": "integer", "minimum": 0}
 _TEXT: Final = {"type": "string"}
 _KEY: Final = {**_TEXT, "minLength": 1, "maxLength": bounds.KEY_BYTES}
 _NAME: Final = {**_TEXT, "minLength": 1, "maxLength": 256}
-_PATH_MEANINGS: Final = {
-    "console/{file}": "The name of the file.",
-    "credentials/{id}": "The public part of the credential: the text before the dot.",
-    "elections/{name}": "The name of the election. It needs no setup.",
-    "identities/{name}": "The name of the identity.",
-    "keys/{key}": "The key. Its slashes need no escape.",
-    "locks/{name}": "The name of the lock. It needs no setup.",
-    "members/{id}": "The id of the member.",
-    "once/{name}": "The name of the job.",
-    "{name}/{slot}": "One run of the job, such as its scheduled time.",
-    "rings/{name}": "The name of the ring.",
-    "roles/{name}": "The name of the role.",
-    "sessions/{id}": "The id that opening the session returned.",
-    "transactions/{id}": "The id that beginning the transaction returned.",
-}
-"""Meanings of the path parameters, each with the segment before it."""
 _QUERY_MEANINGS: Final = {
     "after": "The `next` of the previous page. Default: the first page.",
     "consistency": "`stale` reads this node's state, however old, even without a leader."
@@ -78,8 +59,6 @@ _CONDITIONS: Final = {
     "If-Match": 'Run only if the resource has this version, such as "7"; with *, if it exists.',
     "If-None-Match": 'A PUT with * only creates. A GET with the current version, "7", gets 304.',
 }
-_UNKEYED: Final = ("/v1/access:begin", "/v1/cluster/", "/v1/identities/{name}/credentials")
-"""Starts of the paths whose writes reject an idempotency key."""
 _REQUIRED: Final = {
     "/lock": ("key", "expire", "value"),
     "/v1/rings/{name}/lookup": ("key",),
@@ -87,26 +66,6 @@ _REQUIRED: Final = {
     "/v1/rings/{name}/ranges": ("member",),
 }
 """Required query parameters, by path."""
-_TAGS: Final = {
-    **dict.fromkeys(("identities", "credentials", "roles"), "access"),
-    **dict.fromkeys(("status", "livez", "readyz", "metrics", "snapshot"), "node"),
-    **dict.fromkeys(("watch", "stream"), "changes"),
-    **dict.fromkeys(("lock", "transaction"), "simple protocol"),
-    **dict.fromkeys(("", "docs", "console", "openapi.json"), "pages"),
-}
-"""Tags of the routes that are not tagged with their first path segment."""
-_UNTYPED: Final = {
-    "/console/{file}": ("200", "text/javascript", "A static file of / and /docs."),
-    "/docs": ("200", "text/html", "The interactive API reference."),
-    "/v1/keys:watch": ("200", "text/event-stream", "Every change of the keys, in order and once."),
-    "/metrics": ("200", "text/plain", "This node's Prometheus metrics."),
-    "/v1/rings/{name}/members/{id}/watch": ("200", "text/event-stream", "The member's ranges."),
-    "/v1/rings/{name}/watch": ("200", "text/event-stream", "The ring, then its changes."),
-    "/v1/snapshot": ("200", "application/octet-stream", "A backup of the whole state."),
-    "/v1/stream": ("101", None, "A WebSocket; the API manual describes its frames."),
-    "/v1/watch": ("200", "text/event-stream", "Every change, in order and once."),
-}
-"""Status, media type and description of the responses that have no schema."""
 
 
 def with_openapi(*others: Route) -> tuple[Route, ...]:
@@ -120,7 +79,9 @@ def with_openapi(*others: Route) -> tuple[Route, ...]:
             built.update(await context.pacer.run(_build(routes)))
         return Response(built)
 
-    routes = (*others, Route("GET", "/openapi.json", describe))
+    untyped = Untyped(JSON, "This document.")
+    own = Route("GET", "/openapi.json", describe, public=True, tag="pages", untyped=untyped)
+    routes = (*others, own)
     return routes
 
 
@@ -156,13 +117,12 @@ def _build(routes: tuple[Route, ...]) -> Steps[dict[str, Any]]:
 
 
 def _operation(route: Route) -> dict[str, Any]:
-    first, _, _ = route.path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")
     prefix = route.id_prefix or route.handler.__module__.rpartition(".")[2]
     summary, details, _ = meanings.parse(route.handler.__doc__)
     operation: dict[str, Any] = {
         "operationId": f"{prefix}.{route.handler.__name__}",
         "summary": summary,
-        "tags": [_TAGS.get(first, first)],
+        "tags": [route.tag],
         "parameters": [*_path_parameters(route), *_query_parameters(route), *_headers(route)],
         "responses": {**_responses(route), "default": _PROBLEM},
     }
@@ -176,17 +136,16 @@ def _operation(route: Route) -> dict[str, Any]:
 
 
 def _path_parameters(route: Route) -> Iterable[dict[str, Any]]:
-    number = route.path.split("/")[2:3] in [[kind] for kind in _NUMBERED]
-    for before, part in pairwise(route.path.split("/")):
+    for part in route.path.split("/"):
         if part.startswith("{"):
             schema, text = (_KEY, KEY_ALLOWED) if part == "{key}" else (_NAME, fields.NAME_ALLOWED)
-            meaning = _PATH_MEANINGS.get(f"{before}/{part}", "")
+            meaning = route.parameters[part[1:-1]]
             yield {
                 "name": part[1:-1],
                 "in": "path",
                 "required": True,
-                "schema": _INTEGER if number else schema,
-                "description": meaning if number else meaning + _allowed(text),
+                "schema": _INTEGER if route.numbered else schema,
+                "description": meaning if route.numbered else meaning + _allowed(text),
             }
 
 
@@ -204,7 +163,7 @@ def _query_parameters(route: Route) -> Iterable[dict[str, Any]]:
 
 
 def _headers(route: Route) -> Iterable[dict[str, Any]]:
-    if route.method != "GET" and not route.is_query and not route.path.startswith(_UNKEYED):
+    if route.method != "GET" and not route.is_query and route.keyed:
         description = "A unique text, such as a UUID. A retry with it gets the first response."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "schema": _TEXT, "description": description}
     if route.conditional:
@@ -266,12 +225,10 @@ def _inlined(schema: Any, parts: dict[str, Any]) -> Any:
 
 
 def _responses(route: Route) -> dict[str, Any]:
-    if route.response is None:
-        status, media, description = _UNTYPED.get(
-            route.path, ("200", "application/json", "This document.")
-        )
+    if route.untyped is not None:
+        media, description, status = route.untyped
         content: dict[str, Any] = {} if media is None else {"content": {media: {}}}
-        return {status: {"description": description, **content}}
+        return {str(status): {"description": description, **content}}
     schema = {"$ref": _REFERENCE.format(name=route.response.__name__)}
     description = meanings.parse(route.response.__doc__).summary
     responses: dict[str, Any] = {

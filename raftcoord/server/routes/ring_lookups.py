@@ -27,7 +27,7 @@ from raftcoord.server.handling.bodies import Body, Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import ring_handoffs
 from raftcoord.server.schemas import rings as schemas
 from raftcoord.steps import Steps

@@ -4,6 +4,7 @@ All watches of one ring at this node share their work; see `gateway.publishers`.
 """
 
 from collections.abc import Collection
+from functools import partial
 from typing import Any, Final
 
 from raftcoord.machine.rings.ownership import Difference, Ownership, Piece, ownership
@@ -14,9 +15,9 @@ from raftcoord.server.handling import fields
 from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
-from raftcoord.server.handling.streaming import Message
-from raftcoord.server.routes.rings import member_view
+from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.streaming import EVENTS, Message
+from raftcoord.server.routes.rings import member_view, of_rings
 from raftcoord.server.routes.watch import HEARTBEAT
 from raftcoord.steps import Steps, batches
 
@@ -211,9 +212,15 @@ def _message(
     return Message("", str(version), value)
 
 
-ROUTES = (
-    Route("GET", "/v1/rings/{name}/watch", watch_ring, head=False, id_prefix="rings"),
-    Route(
-        "GET", "/v1/rings/{name}/members/{id}/watch", watch_member, head=False, id_prefix="rings"
+_watch = partial(Route, "GET", head=False, id_prefix="rings")
+
+ROUTES = of_rings(
+    _watch(
+        "/v1/rings/{name}/watch", watch_ring, untyped=Untyped(EVENTS, "The ring, then its changes.")
+    ),
+    _watch(
+        "/v1/rings/{name}/members/{id}/watch",
+        watch_member,
+        untyped=Untyped(EVENTS, "The member's ranges."),
     ),
 )

@@ -47,7 +47,7 @@ from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare, ring_lookups
 from raftcoord.server.schemas import rings as schemas
 
@@ -307,7 +307,9 @@ _RING, _MEMBER = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
 _conditional = partial(declare.write, execute=_submit_if, conditional=True)
 _of_member = partial(_conditional, respond=_changed, query=("if_session",))
 
-ROUTES = (
+of_rings = declare.collection("rings", name="The name of the ring.", id="The id of the member.")
+
+ROUTES = of_rings(
     Route("GET", "/v1/rings", list_rings, schemas.Rings, query=("limit", "after", *READ_PARAMS)),
     Route(
         "GET",
@@ -318,9 +320,9 @@ ROUTES = (
         conditional=True,
     ),
     _conditional("PUT", _RING, put_ring, schemas.RingChanged, respond=_changed),
-    _conditional("DELETE", _RING, delete_ring, schemas.RingVersion, _deleted),
+    _conditional("DELETE", _RING, delete_ring, schemas.RingVersion, _deleted, priority=True),
     _of_member("PUT", _MEMBER, put_member, schemas.RingChanged),
-    _of_member("DELETE", _MEMBER, delete_member, schemas.RingChanged),
+    _of_member("DELETE", _MEMBER, delete_member, schemas.RingChanged, priority=True),
     declare.write("POST", f"{_MEMBER}/ack", acknowledge, schemas.RingChanged, respond=_changed),
     *ring_lookups.ROUTES,
 )

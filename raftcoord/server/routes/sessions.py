@@ -34,7 +34,7 @@ from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 
@@ -152,7 +152,9 @@ def _view(context: AppContext, session: Session) -> schemas.Session:
 
 _SESSION = "/v1/sessions/{id}"
 
-ROUTES = (
+of_sessions = declare.collection("sessions", id="The id that opening the session returned.")
+
+ROUTES = of_sessions(
     declare.write("POST", "/v1/sessions", open_session, schemas.SessionOpened, _opened),
     Route(
         "GET",

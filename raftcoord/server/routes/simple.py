@@ -26,7 +26,8 @@ from raftcoord.server.handling.media import media_type
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Protocol, Route
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks, transactions
 
 ROLLBACK = "0"
@@ -192,8 +193,23 @@ def _resource(number: int | None) -> str:
     return "/v1/transactions" if number is None else f"/v1/transactions/{number}"
 
 
-ROUTES = (
+def _releases(request: Request) -> bool:
+    return "expire=0" in request.query_string.split("&", 3)
+
+
+ROUTES = declare.group(
     # No HEAD, because this GET is a write.
-    Route("GET", "/lock", lock, locks.SimpleLock, query=("key", "expire", "value"), head=False),
+    Route(
+        "GET",
+        "/lock",
+        lock,
+        locks.SimpleLock,
+        query=("key", "expire", "value"),
+        head=False,
+        priority=_releases,
+    ),
     Route("POST", "/transaction", transaction, transactions.SimpleTransaction, _TRANSACTION),
+    protocol=Protocol(default_identity="always", writes_with_get=True),
+    needs=None,
+    tag="simple protocol",
 )

@@ -2,14 +2,16 @@
 
 from prometheus_client import CONTENT_TYPE_LATEST
 
+from raftcoord.commands import Need
 from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route, Untyped
 from raftcoord.server.operations.health import is_cut_off
 from raftcoord.server.operations.metrics import render
+from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 
 
@@ -107,9 +109,18 @@ async def get_metrics(context: AppContext, request: Request) -> Response:
     return Response(text, headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
 
 
-ROUTES = (
-    Route("GET", "/v1/status", get_status, schemas.Status),
-    Route("GET", "/livez", live, schemas.Alive),
-    Route("GET", "/readyz", ready, schemas.Alive, query=("reached",)),
-    Route("GET", "/metrics", get_metrics, id_prefix="metrics"),
+ROUTES = declare.group(
+    Route("GET", "/v1/status", get_status, schemas.Status, public=True),
+    Route("GET", "/livez", live, schemas.Alive, public=True),
+    Route("GET", "/readyz", ready, schemas.Alive, query=("reached",), public=True, is_probe=True),
+    Route(
+        "GET",
+        "/metrics",
+        get_metrics,
+        needs=Need("read", "cluster"),
+        id_prefix="metrics",
+        untyped=Untyped("text/plain", "This node's Prometheus metrics."),
+    ),
+    priority=True,
+    tag="node",
 )

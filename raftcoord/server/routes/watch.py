@@ -9,6 +9,7 @@ from urllib.parse import quote
 from aiohttp.web import WebSocketResponse
 from multidict import CIMultiDict
 
+from raftcoord.commands import Need
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import Malformed, NotReady, RevisionForgotten
 from raftcoord.machine import COLLECTIONS
@@ -18,8 +19,9 @@ from raftcoord.server.gateway.watches import Watch
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
-from raftcoord.server.handling.streaming import Message
+from raftcoord.server.handling.route import FULL_ADMIN, Route, Untyped
+from raftcoord.server.handling.streaming import EVENTS, Message
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.declare import LISTS
 
 HEARTBEAT = 15.0
@@ -186,7 +188,35 @@ async def stream(context: AppContext, request: Request) -> Response:
     return Response(None, upgrade=True)
 
 
-ROUTES = (
-    Route("GET", "/v1/watch", watch, query=("prefix", "since"), head=False),
-    Route("GET", "/v1/stream", stream, head=False, id_prefix="stream"),
+def _need(request: Request) -> Need:
+    """Return the permission to read everything that a watch's prefix selects."""
+    try:
+        kind, slash, name = request.query("prefix", "since").get("prefix", "").partition("/")
+    except Malformed:
+        return FULL_ADMIN
+    collection = COLLECTIONS.get(kind)
+    if not slash or collection is None:
+        return Need("read", "*")
+    return Need("read", collection.name, name if collection.has_names else "")
+
+
+ROUTES = declare.group(
+    Route(
+        "GET",
+        "/v1/watch",
+        watch,
+        query=("prefix", "since"),
+        needs=_need,
+        untyped=Untyped(EVENTS, "Every change, in order and once."),
+    ),
+    Route(
+        "GET",
+        "/v1/stream",
+        stream,
+        needs=None,
+        id_prefix="stream",
+        untyped=Untyped(None, "A WebSocket; the API manual describes its frames.", 101),
+    ),
+    head=False,
+    tag="changes",
 )

@@ -57,7 +57,7 @@ def test_a_release_waits_for_a_rate_limit(cluster: InspectedCluster) -> None:
     with Client(cluster.address, retry_timeout=0.2) as client:
         grant = client.lock("a").acquire()
         quotas = Quotas(1, 1, time.monotonic)
-        quotas.take("127.0.0.1", vital=True)  # so that no release is accepted for a second
+        quotas.take("127.0.0.1", priority=True)  # so that no release is accepted for a second
         cluster.do(lambda server: object.__setattr__(server.context, "quotas", quotas))
         assert grant.release()
     assert quotas.refused
@@ -75,7 +75,7 @@ def test_a_watch_resumes_after_a_rate_limit(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         watch = await driver.call(driver.client.watch("rings/").ready())
         quotas = Quotas(1, 1, time.monotonic)
-        quotas.take("127.0.0.1", vital=False)  # so that no connection is accepted for a second
+        quotas.take("127.0.0.1", priority=False)  # so that no connection is accepted for a second
         driver.cluster.do(lambda server: object.__setattr__(server.context, "quotas", quotas))
         driver.cluster.hang_up()
         waiting, begun = driver.spawn(lambda: next_change(driver, watch)), time.monotonic()

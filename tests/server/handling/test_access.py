@@ -12,7 +12,7 @@ from raftcoord.commands import AcquireLock
 from raftcoord.commands.access import Caller
 from raftcoord.server.app import ALL
 from raftcoord.server.handling.auth import Auth, operator_credential
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from tests.server.harness import Harness, Reply, in_loop, served, until
 
 SECRET = b"what the members know"

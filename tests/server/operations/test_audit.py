@@ -17,7 +17,6 @@ from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.machine.machine import Applied
 from raftcoord.server.app import ALL
-from raftcoord.server.handling.auth import is_read
 from raftcoord.server.operations import audit_file
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
@@ -157,7 +156,7 @@ async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
                 reply = await asker(route.method, target, body_of(route))
                 if reply.status in (401, 403):
                     refused.append((named(route), reply.json()["type"]))
-            if is_read(route) and route.path not in OPEN and route.path != "/v1/snapshot":
+            if route.is_read and route.path not in OPEN and route.path != "/v1/snapshot":
                 await admin(route.method, target, body_of(route))
     lines = [line for line in log.lines() if " " in line["what"]]
     assert [(line["what"], line["outcome"]) for line in lines] == refused

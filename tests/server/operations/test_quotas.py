@@ -8,7 +8,7 @@ import pytest
 from raftcoord.errors import RateLimited
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations import quotas
-from raftcoord.server.operations.quotas import Quotas, is_vital, network
+from raftcoord.server.operations.quotas import Quotas, network
 from tests.memory import kept_entries
 from tests.server.connections.test_stream import streaming
 from tests.server.handling.test_access import ApiClient, identity, locked_down
@@ -41,11 +41,11 @@ def limited(server: Harness, rate: int, burst: int) -> Clock:
     return clock
 
 
-def exhaust(found: Quotas, caller: str, *, vital: bool = False) -> int:
+def exhaust(found: Quotas, caller: str, *, priority: bool = False) -> int:
     """Use up a caller's allowance and return the number of accepted requests."""
     for count in range(1_000):
         try:
-            found.take(caller, vital=vital)
+            found.take(caller, priority=priority)
         except RateLimited:
             return count
     raise AssertionError("there is no limit")
@@ -56,7 +56,7 @@ def test_a_caller_gets_a_burst_and_then_the_rate() -> None:
     found = Quotas(10, 30, clock)
     assert exhaust(found, "a") == 30
     assert exhaust(found, "b") == 30
-    assert exhaust(found, "a", vital=True) == 30
+    assert exhaust(found, "a", priority=True) == 30
     clock.now += 0.5
     assert exhaust(found, "a") == 5
     clock.now += 60
@@ -69,10 +69,10 @@ def test_a_request_succeeds_after_retry_after() -> None:
     for _ in range(20):
         exhaust(found, "a")
         with pytest.raises(RateLimited) as refused:
-            found.take("a", vital=False)
+            found.take("a", priority=False)
         assert refused.value.fields["limit"] == 3
         clock.now += refused.value.fields["retry_after"] + 0.001
-        found.take("a", vital=False)
+        found.take("a", priority=False)
 
 
 def test_the_table_is_bounded_and_drops_idle_callers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +80,7 @@ def test_the_table_is_bounded_and_drops_idle_callers(monkeypatch: pytest.MonkeyP
     clock = Clock()
     found = Quotas(1, 2, clock)
     for number in range(100):
-        found.take(f"caller {number}", vital=False)
+        found.take(f"caller {number}", priority=False)
     # The table is full, so new callers share one allowance.
     assert sum(exhaust(found, f"newcomer {number}") for number in range(50)) == 2
     assert len(found) == 101
@@ -106,7 +106,7 @@ def test_addresses_map_to_rate_limit_keys(address: str, found: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "target", "vital"),
+    ("method", "target", "priority"),
     [
         ("POST", "/v1/sessions/7/keepalive", True),
         ("POST", "/v1/locks:release", True),
@@ -119,10 +119,25 @@ def test_addresses_map_to_rate_limit_keys(address: str, found: str) -> None:
         ("POST", "/v1/locks/a/acquire", False),
         ("POST", "/v1/sessions", False),
         ("GET", "/v1/watch", False),
+        ("GET", "/readyz?reached=true", True),
+        ("DELETE", "/v1/rings/r/members/m", True),
+        ("DELETE", "/v1/locks/a?token=1", True),
+        ("GET", "/v1/locks?prefix=/commit", False),
+        ("GET", "/v1/locks/release", False),
+        ("POST", "/v1/once/job/commit", False),
+        ("GET", "/v1/keys/app/release", False),
+        ("DELETE", "/v1/keys/app/release", False),
+        ("POST", "/nowhere/keepalive", False),
     ],
 )
-def test_vital_requests_are_recognized(method: str, target: str, vital: bool) -> None:
-    assert is_vital(method, target) is vital
+@in_loop
+async def test_the_route_decides_which_allowance_a_request_spends(
+    method: str, target: str, priority: bool
+) -> None:
+    async with served() as server:
+        limited(server, 1, 1)
+        await server.get("/v1/locks")
+        assert ((await server.request(method, target)).status != 429) is priority
 
 
 async def statuses(ask: Any, *requests: tuple[Any, ...]) -> list[int]:

@@ -10,7 +10,6 @@ import pytest
 from raftcoord import commands as c
 from raftcoord.commands import bounds
 from raftcoord.server.gateway import key_watches, read_batcher
-from raftcoord.server.operations.quotas import is_vital
 from tests.machine.helpers import copy_of
 from tests.server.handling.test_access import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served
@@ -322,11 +321,6 @@ async def test_changes_of_other_keys_do_not_delay_the_heartbeat():
         while not waiting.done():
             await put(server, "ab")
         assert waiting.result() == []
-
-
-@pytest.mark.parametrize("method", ["GET", "DELETE"])
-def test_keys_cannot_use_up_the_quota_of_keepalives(method):
-    assert not is_vital(method, "/v1/keys/app/release")
 
 
 @in_loop

@@ -10,7 +10,7 @@ import pytest
 
 from raftcoord.server.app import ALL
 from raftcoord.server.handling.problems import Problem
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes.openapi import document
 from tests.server.harness import in_loop, served
 

@@ -28,7 +28,9 @@ from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import DTM_PREFIX, Route
+from raftcoord.server.handling.route import Protocol, Route
+from raftcoord.server.handling.router import DTM_PREFIX
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.dtm import bodies
 
 LEADER_TIMEOUT = 30.0
@@ -204,14 +206,17 @@ def _rollback_reason(found: DtmTransaction) -> str:
     return found.plan.reason or _REASONS.get(reason, reason)
 
 
-ROUTES = (
-    Route("GET", f"{DTM_PREFIX}newGid", new_gid),
-    Route("POST", f"{DTM_PREFIX}prepare", prepare),
-    Route("POST", f"{DTM_PREFIX}submit", submit_transaction),
-    Route("POST", f"{DTM_PREFIX}abort", abort),
-    # Metrics and logs name a handler's last route.
-    Route("POST", f"{DTM_PREFIX}registerTccBranch", register_branch),
-    Route("POST", f"{DTM_PREFIX}registerXaBranch", register_branch),
-    Route("POST", f"{DTM_PREFIX}registerBranch", register_branch),
-    Route("GET", f"{DTM_PREFIX}query", query),
+ROUTES = declare.group(
+    *declare.collection("transactions")(
+        Route("GET", f"{DTM_PREFIX}newGid", new_gid),
+        Route("POST", f"{DTM_PREFIX}prepare", prepare),
+        Route("POST", f"{DTM_PREFIX}submit", submit_transaction),
+        Route("POST", f"{DTM_PREFIX}abort", abort),
+        # Metrics and logs name a handler's last route.
+        Route("POST", f"{DTM_PREFIX}registerTccBranch", register_branch),
+        Route("POST", f"{DTM_PREFIX}registerXaBranch", register_branch),
+        Route("POST", f"{DTM_PREFIX}registerBranch", register_branch),
+        Route("GET", f"{DTM_PREFIX}query", query),
+    ),
+    protocol=Protocol(default_identity="always"),
 )

@@ -7,46 +7,48 @@
 Source: etcd's api/etcdserverpb/rpc.proto, and the JSON mapping of Protocol Buffers 3.
 """
 
-from raftcoord.server.handling.router import ETCD_PREFIXES, Handler, Route
+from typing import Any
+
+from raftcoord.server.handling.route import Handler, Protocol, Route
+from raftcoord.server.handling.router import ETCD_PREFIXES
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.etcd import cluster, kv, leases, watch
 from raftcoord.server.routes.etcd.wire import translate
 
-_WRITES: dict[str, Handler] = {
-    "kv/put": kv.put,
-    "kv/deleterange": kv.delete_range,
-    "kv/txn": kv.txn,
-    "kv/compaction": kv.compact,
-    "lease/grant": leases.grant,
-    "lease/keepalive": leases.keep_alive,
-    "kv/lease/revoke": leases.revoke,
-    "lease/revoke": leases.revoke,
-    "auth/authenticate": cluster.authenticate,
-}
-_READS: dict[str, Handler] = {
-    "kv/range": kv.get_range,
-    "kv/lease/timetolive": leases.time_to_live,
-    "lease/timetolive": leases.time_to_live,
-    "kv/lease/leases": leases.list_leases,
-    "lease/leases": leases.list_leases,
-    "cluster/member/list": cluster.list_members,
-    "maintenance/status": cluster.get_status,
-}
+# Any identity may open sessions, so the operator must have created the default one.
+_ETCD = Protocol(default_identity="if it exists", bare_credential=True, translate=translate)
 
 
-def _routes(prefix: str) -> list[Route]:
-    routes = [
-        Route("POST", prefix + path, handler, dict, is_query=path in _READS, translate=translate)
-        for path, handler in (_WRITES | _READS).items()
-    ]
-    return [
-        *routes,
-        Route("POST", prefix + "watch", watch.watch, is_query=True, translate=translate),
-        Route("POST", prefix + "{rest}", cluster.unimplemented, translate=translate),
-    ]
+def _routes(prefix: str) -> tuple[Route, ...]:
+    def post(path: str, handler: Handler, **options: Any) -> Route:
+        return Route("POST", prefix + path, handler, dict, **options)
+
+    return declare.group(
+        post("kv/put", kv.put),
+        post("kv/deleterange", kv.delete_range),
+        post("kv/txn", kv.txn),
+        post("kv/compaction", kv.compact),
+        post("lease/grant", leases.grant),
+        post("lease/keepalive", leases.keep_alive, priority=True),
+        post("kv/lease/revoke", leases.revoke, priority=True),
+        post("lease/revoke", leases.revoke, priority=True),
+        post("auth/authenticate", cluster.authenticate, public=True),
+        post("kv/range", kv.get_range, is_query=True),
+        post("kv/lease/timetolive", leases.time_to_live, is_query=True),
+        post("lease/timetolive", leases.time_to_live, is_query=True),
+        post("kv/lease/leases", leases.list_leases, is_query=True),
+        post("lease/leases", leases.list_leases, is_query=True),
+        post("cluster/member/list", cluster.list_members, is_query=True, public=True),
+        post("maintenance/status", cluster.get_status, is_query=True),
+        Route("POST", prefix + "watch", watch.watch, is_query=True),
+        Route("POST", prefix + "{rest}", cluster.unimplemented),
+        protocol=_ETCD,
+        needs=None,  # the body names the keys, so the handlers authorize
+    )
 
 
 ROUTES = (
-    Route("GET", "/version", cluster.get_version),
-    Route("GET", "/health", cluster.get_health),
+    Route("GET", "/version", cluster.get_version, public=True),
+    Route("GET", "/health", cluster.get_health, public=True, is_probe=True),
     *(route for prefix in ETCD_PREFIXES for route in _routes(prefix)),
 )

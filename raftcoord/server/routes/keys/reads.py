@@ -22,7 +22,7 @@ from raftcoord.server.context import (
 from raftcoord.server.handling import conditions
 from raftcoord.server.handling.request import PACED_BODY, Request, parse_int
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, view
 from raftcoord.server.schemas import keys as schemas
 from raftcoord.steps import Steps

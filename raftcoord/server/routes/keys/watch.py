@@ -20,8 +20,8 @@ from raftcoord.server.gateway.key_watches import KeyWatch
 from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request, parse_int
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.router import Route
-from raftcoord.server.handling.streaming import Message
+from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes.keys.values import StepSize, as_text, parse_prefix, view
 from raftcoord.steps import Steps
 
@@ -119,6 +119,12 @@ class _Messages:
 
 ROUTES = (
     Route(
-        "GET", "/v1/keys:watch", watch_keys, query=("prefix", "since"), head=False, id_prefix="keys"
+        "GET",
+        "/v1/keys:watch",
+        watch_keys,
+        query=("prefix", "since"),
+        head=False,
+        id_prefix="keys",
+        untyped=Untyped(EVENTS, "Every change of the keys, in order and once."),
     ),
 )

@@ -30,7 +30,7 @@ from raftcoord.server.handling.meanings import means
 from raftcoord.server.handling.media import is_msgpack
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.guards import KeyGuards, in_api_terms
 from raftcoord.server.routes.keys.reads import ONE_KEY

@@ -8,11 +8,9 @@
 
 from collections.abc import Callable
 
-from msgspec import structs
-
 from raftcoord.commands import AnyCommand
 from raftcoord.server.context import READ_PARAMS
-from raftcoord.server.handling.router import Route
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.transactions import begin, reads, views, writes
 from raftcoord.server.routes.transactions.begin import check_url
@@ -33,9 +31,12 @@ _ACTIONS: tuple[tuple[str, Callable[..., AnyCommand], declare.Respond], ...] = (
     ("forget", writes.forget, writes.respond),
 )
 
-ROUTES = tuple(
-    structs.replace(route, id_prefix="transactions")
-    for route in (
+_of_transactions = declare.collection(
+    "transactions", id="The id that beginning the transaction returned."
+)
+
+ROUTES = declare.group(
+    *_of_transactions(
         declare.write("POST", _ALL, begin.begin, schemas.Decided, views.decided),
         Route("GET", _ALL, reads.list_transactions, schemas.Transactions, query=_FILTERS),
         Route("GET", _ONE, reads.get_transaction, schemas.Transaction, query=_WAIT),
@@ -43,5 +44,6 @@ ROUTES = tuple(
             declare.write("POST", f"{_ONE}/{word}", to_command, schemas.Decided, respond=respond)
             for word, to_command, respond in _ACTIONS
         ),
-    )
+    ),
+    id_prefix="transactions",
 )
