@@ -27,6 +27,14 @@ RELEASES = (Release("1687404", 1), Release("44adf4c", 3), Release("8c0635a", 4))
 FIRST, V0_1_0B, LATEST = RELEASES[0], RELEASES[1], RELEASES[-1]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 
+RENAMED_BOUNDS = {
+    "KEYS": "IDEMPOTENCY_KEYS",
+    "KEYS_BYTES": "IDEMPOTENCY_BYTES",
+    "KEY_ANSWER_BYTES": "IDEMPOTENCY_REPLY_BYTES",
+    "KEY_MEMORY": "IDEMPOTENCY_RETENTION",
+}
+"""Name of a bound in a release → its name in this build."""
+
 
 @cache
 def released_build(release: Release) -> Path:

@@ -24,7 +24,7 @@ from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.errors import ConfigInvalid, RaftcoordError
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.sources import PREFIX
@@ -84,7 +84,7 @@ def recover(
         require_new_name(settings.cluster, since)
         _check(data, settings, force=force)
         _confirm(data, settings, yes=yes)
-        revision = fork_cluster(data, since)
+        revision = found_cluster(data, since)
     except RaftcoordError as error:
         fail(error)
     except OSError as error:
@@ -168,7 +168,7 @@ def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     click.confirm(f"Create {settings.cluster}?", abort=True)
 
 
-def fork_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
+def found_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
     """Write the new cluster's initial data and return the old cluster's last included revision.
 
     Args:
@@ -182,6 +182,6 @@ def fork_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
     whole.restore(certain.pack())
     data.apply_uncommitted(whole)
     revision = whole.revision
-    first = whole.fork_after((data.cluster, *since), certain)
-    data.fork_cluster(first.chunks, index=first.applied, clock=first.clock)
+    first = whole.found_after((data.cluster, *since), certain)
+    data.found_cluster(first.chunks, index=first.applied, clock=first.clock)
     return revision

@@ -48,9 +48,9 @@ from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.bootstrap.backups import Backup
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.errors import ConfigInvalid, DataMissing, NotFound, RaftcoordError, UpgradeUnfinished
-from raftcoord.machine.fork import Successor
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.snapshot import revision_of
+from raftcoord.machine.successor import Successor
 from raftcoord.server.config.config import Config, development, load
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import node_settings
@@ -156,7 +156,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
-        first = successor.fork_after((former, *since))
+        first = successor.found_after((former, *since))
         backups.make_data(
             RealEnvironment(),
             node_settings(settings, "normal"),

@@ -98,13 +98,13 @@ BATCH: Final = 256
 """Commands per entry."""
 STORED_ANSWERS: Final = 16_384
 STORED_ANSWER_BYTES: Final = 16 << 20
-KEY_MEMORY: Final = 600_000
-KEYS: Final = 100_000
+IDEMPOTENCY_RETENTION: Final = 600_000
+IDEMPOTENCY_KEYS: Final = 100_000
 """Idempotency keys per caller."""
 LANE_PREFIX: Final = "raftcoord-lane:"
 """Start of an idempotency key that replaces its predecessor; see `machine.requests.lanes`."""
-KEY_ANSWER_BYTES: Final = 4_096
-KEYS_BYTES: Final = 256 << 20
+IDEMPOTENCY_REPLY_BYTES: Final = 4_096
+IDEMPOTENCY_BYTES: Final = 256 << 20
 """Memory for the idempotency keys of all callers."""
 GATEWAY_MEMORY: Final = 86_400_000
 MEMORY_LIMITS: Final = {
@@ -114,8 +114,8 @@ MEMORY_LIMITS: Final = {
     "slots": 512 << 20,
     "transactions": 768 << 20,
 }
-"""Default budget and limits of features. They replace `KEYS`, `KEYS_BYTES`, `SLOTS` and
-`TRACKED_BYTES` from level 4 on."""
+"""Default budget and limits of features. They replace `IDEMPOTENCY_KEYS`, `IDEMPOTENCY_BYTES`,
+`SLOTS` and `TRACKED_BYTES` from level 4 on."""
 MEMORY_LIMIT_MIN: Final = 1 << 20
 MEMORY_LIMIT_MAX: Final = 1 << 40
 FEED: Final = 100_000

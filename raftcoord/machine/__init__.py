@@ -9,7 +9,7 @@ Writes go through `Machine.apply`; reads through its components, such as `Machin
 - `sessions`, `locks`, `keys`, `rings`, `transactions`, `simple`, `access`: the resources.
 - `events`: notifications for waiters and watchers.
 - `budget`, `levels`, `backups`: the memory budget, the feature level and the last backup's time.
-- `founding`, `fork`: the initial state of a new cluster, and of one restored from a backup.
+- `founding`, `successor`: the initial state of a new cluster, and of one restored from a backup.
 """
 
 from raftcoord.machine.events import (

@@ -187,6 +187,6 @@ class Budget(Resource):
         limits = {name: limit for name in NAMES if (limit := self.limit(name)) is not None}
         return BudgetSet(limits, self.shrinks)
 
-    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """Remove the budget, which was chosen for the nodes of the original cluster."""
         self._store.counters.pop(_BUDGET, None)

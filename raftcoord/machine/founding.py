@@ -20,8 +20,8 @@ NEW_BASES: Final = range(10**12, 9 * 10**12)
 """Numbers that a new cluster may skip. All ids then have 13 digits, which Lua and spreadsheets
 print exactly."""
 RESTORED_BASES: Final = range(1 << 30)
-"""Further numbers that a restored cluster may skip. They are a quarter of `fork.LEAP`, so that a
-restore with `--after` still starts above this cluster."""
+"""Further numbers that a restored cluster may skip. They are a quarter of `successor.LEAP`, so
+that a restore with `--after` still starts above this cluster."""
 
 _FIRST_REVISION: Final = "first-revision"
 _SKIPPED_AFTER: Final = "skipped-after:"

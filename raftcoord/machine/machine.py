@@ -162,7 +162,7 @@ class Machine:
         self.backups = self.add(Backups(store))
         self.founding = self.add(Founding(store, self.feed))
         self.dedup = self.add(RequestDedup(store, deadlines))
-        self.keys = self.add(IdempotencyKeys(store, deadlines, self.budget))
+        self.idempotency_keys = self.add(IdempotencyKeys(store, deadlines, self.budget))
         self.sessions = sessions = self.add(Sessions(store, deadlines))
         self.locks = locks = self.add(Locks(store, deadlines, sessions, self.dedup))
         self.multi_locks = self.add(MultiLocks(store, sessions, locks))
@@ -177,10 +177,10 @@ class Machine:
         self.access = Access(store, sessions)
         revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
         self.add(AccessChanges(store, self.access, revocation.start_scan))
-        self.add(Replays(self.keys, locks, sessions))
+        self.add(Replays(self.idempotency_keys, locks, sessions))
         self.key_store = self.add(KeyStore(store, deadlines, sessions, guards))
 
-        self.dedup.on_settle = self.keys.settle
+        self.dedup.on_settle = self.idempotency_keys.settle
         self._executor = Executor(
             store,
             deadlines,
@@ -188,7 +188,7 @@ class Machine:
             self.access,
             self.budget,
             self.dedup,
-            self.keys,
+            self.idempotency_keys,
             self.elections,
             self._handlers,
         )

@@ -7,7 +7,7 @@
 | commands | `@handles` on a method; permissions are `Command.needs` and `Command.used_sessions` |
 | events, and the permission to read | an `events.Collection` in its module |
 | indexes | `rebuild` |
-| changes in a restore | `fork` and `public_counters` |
+| changes in a restore | `inherit` and `public_counters` |
 | holdings of a session | `Sessions.on_end` |
 | replies that a replay must update | `IdempotencyKeys.on_replay` |
 """
@@ -32,7 +32,7 @@ class Resource:
     """Part of the state machine, to be passed to `Machine.add`.
 
     Attributes:
-        public_counters: counters of ids, tokens or versions. A restore raises them by `fork.LEAP`.
+        public_counters: counters of ids, tokens or versions, which a restore raises.
     """
 
     public_counters: ClassVar[tuple[str, ...]] = ()
@@ -50,8 +50,8 @@ class Resource:
         """Fill the empty indexes from the tables of a snapshot; in steps if that can take long."""
         return None
 
-    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
-        """Adapt the state of a backup to the new cluster; see `fork`.
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
+        """Adapt the state of a backup to the new cluster; see `successor`.
 
         Args:
             ancestor: the original cluster.

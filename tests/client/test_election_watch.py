@@ -1,7 +1,7 @@
 """The watch of an election, next to elections whose names begin with its name."""
 
 from tests.client.harness import next_change
-from tests.client.transport.test_successor import fork_cluster
+from tests.client.transport.test_successor import found_cluster
 
 OTHERS = ("shard-10", "shard-1/a")
 
@@ -30,7 +30,7 @@ def test_resync_lists_only_its_own_election(driver):
                 pass
         watch = driver.client.election("shard-1").watch()
         await driver.call(watch.ready())
-        driver.cluster.do(lambda server: fork_cluster(server, "test-2"))
+        driver.cluster.do(lambda server: found_cluster(server, "test-2"))
         driver.cluster.hang_up()
         change = await next_change(driver, watch)
         assert (change.kind, change.data["complete"]) == ("resync", True)

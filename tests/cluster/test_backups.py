@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster.environment import ROOT
-from raftcoord.machine.fork import LEAP
+from raftcoord.machine.successor import LEAP
 from tests.cluster.harness import LocalCluster
 from tests.cluster.load import Load, ask, listed
 

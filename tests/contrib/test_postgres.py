@@ -27,7 +27,7 @@ from raftcoord.errors import (
     UnknownParticipant,
     VoteConflict,
 )
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
 from tests.contrib.servers import Server
@@ -252,7 +252,7 @@ def restore(server: InMemoryServer) -> None:
     """Replace the cluster by one that is restored from its backup."""
     successor = Successor()
     successor.restore(server.machine.pack())
-    server.machine.restore(successor.fork_cluster("memory"))
+    server.machine.restore(successor.found_cluster("memory"))
     server.node.applied = server.machine.applied
 
 

@@ -67,8 +67,8 @@ def check_indexes(machine: Machine) -> None:
     sizes = {name: size for name, size in machine.dedup._sizes.items() if size}
     assert copy.dedup._sizes == sizes
     for index in ("_numbers", "_attempts", "_counts"):
-        assert getattr(copy.keys, index) == getattr(machine.keys, index)
-    assert copy.keys._size() == machine.keys._size()
+        assert getattr(copy.idempotency_keys, index) == getattr(machine.idempotency_keys, index)
+    assert copy.idempotency_keys._size() == machine.idempotency_keys._size()
     assert copy.next_deadline() == machine.next_deadline()
     for name, account in machine._store.accounts.items():
         recounted = copy._store.accounts[name]

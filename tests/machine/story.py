@@ -182,7 +182,9 @@ class Story:
                 f"entry {alarm.index}, {alarm.what}: {alarm.error}" for alarm in machine.alarms
             ],
             "answers": lambda: sorted(machine.dedup.replies.rows),
-            "keys": lambda: [key_text(record) for _, record in machine.keys.table.items()],
+            "keys": lambda: [
+                key_text(record) for _, record in machine.idempotency_keys.table.items()
+            ],
         }
         yield from self._read(reads[kind])
 

@@ -24,12 +24,12 @@ from raftcoord.commands.access import OPERATOR, BeginAccess, PutIdentity, PutRol
 from raftcoord.errors import Forbidden
 from raftcoord.machine import COLLECTIONS, Machine, shown
 from raftcoord.machine.events import SHOWN, Collection
-from raftcoord.machine.fork import LEAP, Successor
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.successor import LEAP, Successor
 from tests.machine.helpers import packed, tables_of
 
 TTL = 5_000
@@ -134,14 +134,14 @@ def test_snapshot_has_the_tables_and_rebuilds_the_indexes(machine: ToyMachine) -
 
 
 def test_restore_keeps_the_tables_that_survive(machine: ToyMachine) -> None:
-    restored = loaded(machine.fork_cluster("old"))
+    restored = loaded(machine.found_cluster("old"))
     assert (restored.toys.table.rows, restored.toys.loans.rows) == ({"ball": Toy(1)}, {})
     assert restored.do(PutToy("kite")) == ToyPut(LEAP + 2)
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_timer_expires(machine: ToyMachine, is_restored: bool) -> None:
-    machine = loaded(machine.fork_cluster("old") if is_restored else machine.pack())
+    machine = loaded(machine.found_cluster("old") if is_restored else machine.pack())
     assert machine.next_deadline() == TTL
     machine.do(PutToy("kite"), time=TTL)
     assert list(machine.toys.table.rows) == ["kite"]

@@ -13,7 +13,7 @@ KINDS: Final[tuple[Kind, ...]] = get_args(Kind)
 RATES: Final[dict[Kind, int]] = {"keys": 1_000, "slots": 10, "sagas": 150}
 """Requests per second. The keyed writes are acquires and releases of locks, in equal parts."""
 RETENTIONS: Final[dict[Kind, int]] = {
-    "keys": bounds.KEY_MEMORY,
+    "keys": bounds.IDEMPOTENCY_RETENTION,
     "slots": DEFAULT_SLOT_RETENTION,
     "sagas": bounds.RETENTION,
 }

@@ -159,7 +159,7 @@ def write_data(scale: float, configs: Sequence[str]) -> dict[str, int]:
         settings = node_settings(load(config, {}), "normal")
         make_data(RealEnvironment(), settings, chunks, index=index, clock=clock, birth=1)
     return {
-        "keys": len(machine.keys.table),
+        "keys": len(machine.idempotency_keys.table),
         "slots": len(machine.once.table),
         "sagas": machine.transactions.count()["over"],
     }

@@ -100,7 +100,7 @@ class StoppedNodeData:
         """Apply the entries after the commit index. Raises CannotApply."""
         _apply(machine, (entry for entry in self._entries if entry[1] > self.commit))
 
-    def fork_cluster(self, chunks: Iterator[bytes], *, index: int, clock: int) -> None:
+    def found_cluster(self, chunks: Iterator[bytes], *, index: int, clock: int) -> None:
         """Replace the data with that of a new one-member cluster, named by the settings. Blocks.
 
         Args:

@@ -7,7 +7,7 @@ overwritten: the journal continues in a new file, and the new header records the
 file.
 
 A file without a predecessor starts a journal. Files with lower numbers belong to a replaced journal
-(`StoppedNodeData.fork_cluster`) and are ignored.
+(`StoppedNodeData.found_cluster`) and are ignored.
 """
 
 from dataclasses import dataclass

@@ -163,7 +163,7 @@ class History:
     def _packed(self) -> dict[int, Any]:
         return self.table.rows
 
-    def fork(self, leap: int) -> None:
+    def inherit(self, leap: int) -> None:
         """Start an empty history for a restored cluster, and raise the version by `leap`."""
         counters = self._counters
         if self._store.level < KEY_STORE:

@@ -255,9 +255,9 @@ class KeyStore(Resource):
                     self._sessions.holdings[entry.session][HOLDING, key] = True
             yield
 
-    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """Delete the keys of sessions, which a restore ends, and start a new history."""
         for key in [key for key, entry in self.table.items() if entry.session]:
             self._store.delete(self.table, key)
             self._deadlines.disarm((_TIMER, key.decode("latin-1")))
-        self.history.fork(leap)
+        self.history.inherit(leap)

@@ -190,7 +190,7 @@ class Elections(Resource):
         self._store.delete(self.table, name)
         self._end_vacancy(name, record)
 
-    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """End all current terms, keeping the values."""
         for name, record in list(self.table.rows.items()):
             if record.term.ended is None:

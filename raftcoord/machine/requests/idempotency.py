@@ -59,7 +59,7 @@ ended."""
 
 ACCOUNT = "idempotency"
 OVERHEAD = 1_024
-"""Bytes per key that count against `bounds.KEYS_BYTES`, in addition to its contents."""
+"""Bytes per key that count against `bounds.IDEMPOTENCY_BYTES`, in addition to its contents."""
 BUCKET = 64
 """Keys that share a deadline, which bounds the work of one expiry."""
 ROUNDING = 1_000
@@ -87,7 +87,7 @@ class KeyRecord(Record, frozen=True):
     attempts: tuple[RequestId, ...]
 
     def size(self) -> int:
-        """Return the bytes that count against `bounds.KEYS_BYTES`."""
+        """Return the bytes that count against `bounds.IDEMPOTENCY_BYTES`."""
         return OVERHEAD + len(self.identity) + len(self.name) + len(self.answer)
 
 
@@ -158,17 +158,17 @@ class IdempotencyKeys(Resource):
     ) -> Reply:
         """Store the first reply under its key. If it is too large, roll back to the savepoint."""
         store = self._store
-        answer, ends = b"", store.time + bounds.KEY_MEMORY
+        answer, ends = b"", store.time + bounds.IDEMPOTENCY_RETENTION
         if type(reply) is Queued:
             ends = store.time + reply.ends_in
         else:
             answer = encode_reply(reply)
-        if len(answer) > bounds.KEY_ANSWER_BYTES:
+        if len(answer) > bounds.IDEMPOTENCY_REPLY_BYTES:
             store.rollback(savepoint)
             raise refuse(
                 LimitReached,
                 field="Idempotency-Key",
-                limit=bounds.KEY_ANSWER_BYTES,
+                limit=bounds.IDEMPOTENCY_REPLY_BYTES,
                 reason="answer-size",
                 size=len(answer),
             )
@@ -255,7 +255,7 @@ class IdempotencyKeys(Resource):
                 else:
                     self._forget(number, record)
             elif not record.answer:
-                ends = self._store.time + bounds.KEY_MEMORY
+                ends = self._store.time + bounds.IDEMPOTENCY_RETENTION
                 answered = msgspec.structs.replace(record, answer=encode_reply(reply), ends=ends)
                 self._put(number, answered, record)
                 self._arm(number, ends)
@@ -291,10 +291,10 @@ class IdempotencyKeys(Resource):
     def _check_capacity(self, identity: str) -> None:
         if self._store.level >= BUDGETED:
             return
-        if self._count(identity) >= bounds.KEYS:
-            raise _full("keys", bounds.KEYS)
-        if self._size() >= bounds.KEYS_BYTES:
-            raise _full("key-bytes", bounds.KEYS_BYTES)
+        if self._count(identity) >= bounds.IDEMPOTENCY_KEYS:
+            raise _full("keys", bounds.IDEMPOTENCY_KEYS)
+        if self._size() >= bounds.IDEMPOTENCY_BYTES:
+            raise _full("key-bytes", bounds.IDEMPOTENCY_BYTES)
 
     def _count(self, identity: str) -> int:
         return self._counts.get(identity) or 0

@@ -83,7 +83,7 @@ class Lanes:
 
     def advance(self, identity: str, position: Position) -> None:
         """Record that a key has been executed."""
-        ends = self._store.time + bounds.KEY_MEMORY
+        ends = self._store.time + bounds.IDEMPOTENCY_RETENTION
         self._store.put(self.table, position.lane, Lane(identity, position.number, ends))
         self._deadlines.arm_by(("lane", position.lane), ends)
 

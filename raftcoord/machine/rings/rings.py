@@ -229,10 +229,10 @@ class Rings(RingReads, Resource):
         if self.handoff.former_ended(name, born):
             self._store.emit("ring.settled", name, self.table.rows[name].version)
 
-    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """Drop the members that have a session, and raise each version by `leap`.
 
-        A fork ends all sessions, and clients may have seen versions that the backup lacks.
+        A restore ends all sessions, and clients may have seen versions that the backup lacks.
         """
         store = self._store
         for name, ring in list(self.table.rows.items()):

@@ -45,7 +45,7 @@ ARRAY = b"\xdc"
 """First byte of a MessagePack array with a 2-byte length."""
 
 Survival = bool | Literal["committed"]
-"""Whether a cluster that is restored from a backup keeps a table or timer; see `fork`.
+"""Whether a cluster that is restored from a backup keeps a table or timer; see `successor`.
 
 "committed" keeps it as it was before the log's possibly uncommitted tail.
 """

@@ -289,14 +289,14 @@ class Transactions(TransactionReads, Resource):
             self.on_forget(number, lost.named)
         return TransactionAnswer(number, "finished", None, "outcome-lost")
 
-    def fork(self, ancestor: str, leap: int, certain: Self) -> None:
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """Mark the open transactions, and the ids that the restore skips, as lost."""
         certain.mark_lost(ancestor, self._store.counters.get("transaction", 0) + leap)
 
     def mark_lost(self, cluster: str, last: int) -> None:
         """Mark the open transactions, and all later ids up to `last`, as lost.
 
-        The original `cluster` may have decided them after this state was forked from it.
+        The original `cluster` may have decided them after this state was copied from it.
         """
         for number, record in list(self.table.rows.items()):
             if record.decision is not None:

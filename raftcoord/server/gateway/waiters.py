@@ -211,7 +211,7 @@ class LockWaiters:
     def _refusal(self, wait: AcquireWait) -> RaftcoordError | None:
         if (
             wait.key is not None
-            and self._machine.keys.find(wait.caller.identity, wait.key) is not None
+            and self._machine.idempotency_keys.find(wait.caller.identity, wait.key) is not None
         ):
             return None  # a retry: the lock may be held by this very request
         return refusal(self._machine, wait.command, wait.caller.identity, self._clock_lag())

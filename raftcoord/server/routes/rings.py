@@ -185,7 +185,11 @@ def _check(
     be current when the change is applied.
     """
     key = idempotency_key(request)
-    if key and condition.versions and context.machine.keys.find(request.caller.identity, key):
+    if (
+        key
+        and condition.versions
+        and context.machine.idempotency_keys.find(request.caller.identity, key)
+    ):
         return  # a retry: the first attempt may have made an excluded version current
     try:
         found = context.machine.rings.get(ring)

@@ -2,7 +2,7 @@
 
 The notes let the next leader continue a backoff, and any node show the attempts. Those of one
 second share an entry, and a callback that fails for a whole day costs about 330 notes. A note that
-lets a transaction advance is urgent: it is written at once, and ahead of any backlog.
+lets a transaction advance has priority: it is written at once, and ahead of any backlog.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from raftcoord.server.gateway.outcomes import CommandResult
 CLUSTER_CALLER = Caller(OPERATOR)
 """Caller of the commands that the cluster issues itself, which need no role."""
 NOTE_DELAY = 1.0
-URGENT_DELAY = 0.01
+PRIORITY_DELAY = 0.01
 """Seconds for which notes are collected into one entry."""
 ENTRY_BYTES = 256 << 10
 """Size at which an entry takes no further note. One note has up to 8 KiB."""
@@ -69,12 +69,12 @@ class NoteWriter:
         self._log = log
         self._keeps_reports = keeps_reports
         self._unwritten: dict[_Key, _Unwritten] = {}
-        self._urgent: dict[_Key, None] = {}
+        self._prioritized: dict[_Key, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self._writing: asyncio.Task[None] | None = None
 
-    def add(self, note: CallbackNote, *, urgent: bool = False) -> None:
+    def add(self, note: CallbackNote, *, priority: bool = False) -> None:
         """Queue a note. It replaces an unwritten one of the same request, but keeps its reports."""
         if not self._keeps_reports():
             if not note.attempts:
@@ -84,14 +84,14 @@ class NoteWriter:
         new = _Unwritten(note, now + note.pause / 1000, tuple((now, one) for one in note.reports))
         old = self._unwritten.get(key)
         self._unwritten[key] = new if old is None else new.following(old)
-        if urgent:
-            self._urgent[key] = None
+        if priority:
+            self._prioritized[key] = None
         self._arm()
 
     async def finish(self, number: int, participant: str, *, voting: bool) -> None:
         """Try to write the reports of a request that has succeeded, while its record is kept."""
         key = (number, participant, voting)
-        self._urgent.pop(key, None)
+        self._prioritized.pop(key, None)
         last = self._unwritten.pop(key, None)
         if last is not None and last.reports:
             with suppress(RaftcoordError):
@@ -106,7 +106,7 @@ class NoteWriter:
     def _arm(self) -> None:
         if self._writing is not None or not self._unwritten:
             return
-        when = self._loop.time() + (URGENT_DELAY if self._urgent else NOTE_DELAY)
+        when = self._loop.time() + (PRIORITY_DELAY if self._prioritized else NOTE_DELAY)
         if self._timer is None or when < self._due:
             if self._timer is not None:
                 self._timer.cancel()
@@ -119,17 +119,17 @@ class NoteWriter:
         """Write as many notes as fit into one entry; queue them again if that fails."""
         now, size = self._loop.time(), 0
         taken: dict[_Key, tuple[_Unwritten, CallbackNote]] = {}
-        for key in chain(self._urgent, self._unwritten):
+        for key in chain(self._prioritized, self._unwritten):
             if key not in taken:
                 note = self._unwritten[key].at(now)
                 taken[key] = self._unwritten[key], note
                 size += len(encode(note))
             if len(taken) == bounds.CALLBACK_NOTES or size >= ENTRY_BYTES:
                 break
-        urgent = dict.fromkeys(key for key in taken if key in self._urgent)
+        prioritized = dict.fromkeys(key for key in taken if key in self._prioritized)
         for key in taken:
             del self._unwritten[key]
-            self._urgent.pop(key, None)
+            self._prioritized.pop(key, None)
         try:
             if taken:
                 await self._submit(note for _, note in taken.values())
@@ -140,7 +140,7 @@ class NoteWriter:
                 old = unwritten._replace(reports=()) if maybe_written else unwritten
                 new = self._unwritten.get(key)
                 self._unwritten[key] = old if new is None else new.following(old)
-            self._urgent |= urgent
+            self._prioritized |= prioritized
             await asyncio.sleep(NOTE_DELAY)
         self._writing = None
         self._arm()

@@ -302,7 +302,7 @@ class DecisionNotifier:
         plan.attempts = 1
         problem = f"no answer within {undo.timeout:g} s, including the wait behind other requests"
         note = CallbackNote(*key, 1, 0, problem, reports=(AttemptReport(text=problem),))
-        self._notes.add(note, urgent=True)
+        self._notes.add(note, priority=True)
 
     def _start(self, ticket: _Ticket) -> None:
         task = self._loop.create_task(self._deliver(*ticket.request))
@@ -402,7 +402,7 @@ class DecisionNotifier:
             (outcome.report,),
         )
         unblocks = plan.attempts == 1 and _may_be_overtaken(attempt)
-        self._notes.add(note, urgent=unblocks or _is_exhausted(attempt, plan))
+        self._notes.add(note, priority=unblocks or _is_exhausted(attempt, plan))
 
     async def _record(self, attempt: Attempt, verdict: Verdict, report: AttemptReport) -> str:
         """Write a vote or acknowledgement to the log. Return "", or else the problem."""

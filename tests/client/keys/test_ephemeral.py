@@ -11,7 +11,7 @@ from raftcoord.client import Client, OutcomeUnknown, leases
 from raftcoord.client.keys import ephemeral
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
-from tests.client.transport.test_successor import fork_cluster
+from tests.client.transport.test_successor import found_cluster
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_a_key_is_lost_if_the_nodes_reject_its_client_for_a_whole_ttl(
     lost: queue.Queue[str] = queue.Queue()
     with cluster.client() as client:
         client.keys.put("a", 1, ephemeral=True, ttl=2, on_lost=lost.put)
-        cluster.do(lambda server: fork_cluster(server, "unrelated", ancestor="another"))
+        cluster.do(lambda server: found_cluster(server, "unrelated", ancestor="another"))
         cluster.hang_up()
         assert lost.get(timeout=WAIT_TIMEOUT) == "a"
 

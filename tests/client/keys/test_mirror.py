@@ -16,7 +16,7 @@ from raftcoord.server.gateway import key_watches
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
 from tests.client.runtime.test_forks import in_child
-from tests.client.transport.test_successor import backup_of, fork_cluster
+from tests.client.transport.test_successor import backup_of, found_cluster
 from tests.cluster.harness import wait_for
 
 
@@ -139,7 +139,7 @@ def test_a_mirror_follows_a_restore(cluster: InspectedCluster) -> None:
         backup = cluster.do(backup_of)
         client.keys.commit({"a": "later", "b": "later"})
         with client.keys.mirror() as mirror:
-            cluster.do(lambda server: fork_cluster(server, "test-2", backup=backup))
+            cluster.do(lambda server: found_cluster(server, "test-2", backup=backup))
             cluster.hang_up()
             wait_for(lambda: mirror == {"a": "backup"}, "the mirror shows the backup")
             mirror.wait_for(client.keys.put("c", 1))

@@ -21,7 +21,7 @@ from raftcoord.client.transport import retries
 from raftcoord.server.gateway import keepalives, key_watches, read_batcher
 from raftcoord.server.operations.leader_duties import founding_payload
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
-from tests.client.transport.test_successor import backup_of, fork_cluster
+from tests.client.transport.test_successor import backup_of, found_cluster
 
 TTL = 600
 """Seconds of each lease. Only a jump of the clocks ends it, however slow the machine is."""
@@ -65,7 +65,7 @@ class World(ExitStack):
     def _found_cluster(self, random: int, backup: bytes | None = None) -> None:
         self.cluster = self.enter_context(InspectedCluster())
         if backup is not None:
-            self.cluster.do(lambda server: fork_cluster(server, "restored", backup=backup))
+            self.cluster.do(lambda server: found_cluster(server, "restored", backup=backup))
         self.cluster.do(lambda server: server.node.append(founding_payload(random)))
         self.operator = self.enter_context(self.cluster.client())
 

@@ -6,7 +6,7 @@ from raftcoord.client import Misused
 from raftcoord.client.rings.records import MemberRecord
 from tests.client.members.scenes import SlowCallback, listed, serves_none, sole_owner
 from tests.client.members.test_incarnations import level  # noqa: F401
-from tests.client.transport.test_successor import fork_cluster
+from tests.client.transport.test_successor import found_cluster
 
 CHANGES = {"state": "draining", "weight": 3.0, "meta": {"by": ["operator"]}}
 
@@ -74,7 +74,7 @@ def test_member_keeps_changes_across_a_restore_that_drops_the_history(driver):
         member = await sole_owner(driver, ttl=2)
         record = change_as_operator(driver.cluster, **CHANGES)
         await driver.until(lambda: serves_none(member))
-        driver.cluster.do(lambda server: fork_cluster(server, "test-2"))
+        driver.cluster.do(lambda server: found_cluster(server, "test-2"))
         driver.cluster.hang_up()
         await assert_rejoins_with(driver, record)
 

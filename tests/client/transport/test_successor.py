@@ -6,18 +6,18 @@ import pytest
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres.identity import prefix_of
-from raftcoord.machine.fork import LEAP, Successor
+from raftcoord.machine.successor import LEAP, Successor
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import Driver, InspectedCluster, next_change
 
 
-def fork_cluster(
+def found_cluster(
     server: InMemoryServer, name: str, *, ancestor: str | None = None, backup: bytes | None = None
 ) -> None:
     """Replace the cluster with a successor, as a restore does."""
     made = Successor()
     made.restore([backup_of(server)] if backup is None else [backup])
-    server.machine.restore(made.fork_cluster(ancestor or server.node.cluster))
+    server.machine.restore(made.found_cluster(ancestor or server.node.cluster))
     server.node.applied, server.node.cluster = server.machine.applied, name
 
 
@@ -30,7 +30,7 @@ def test_a_client_switches_to_the_successor(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         former = await driver.call(driver.client.lock("a", ttl=2).acquire())
         async with driver.inside(driver.client.ring("cache").join("cache-1", ttl=2)):
-            driver.cluster.do(lambda server: fork_cluster(server, "test-2"))
+            driver.cluster.do(lambda server: found_cluster(server, "test-2"))
             driver.cluster.hang_up()
             await driver.until(former.lost.is_set)
             async with driver.inside(driver.client.lock("a", ttl=2)) as grant:
@@ -53,7 +53,7 @@ def test_a_client_stays_with_its_cluster_while_that_has_a_leader(
 ) -> None:
     """An operator tested a backup at a known address, or wrongly assumed the majority was lost."""
     with InspectedCluster() as tried:
-        tried.do(lambda server: fork_cluster(server, "test-2"))
+        tried.do(lambda server: found_cluster(server, "test-2"))
         with Client(cluster.address, retry_timeout=10) as client:
             client.once("any", "slot")
             client._core.connection._urls += (f"http://{tried.address}",)
@@ -72,11 +72,11 @@ def test_parts_in_databases_are_named_after_the_cluster_that_decides(
     with cluster.client() as client:
         early = cluster.do(backup_of)
         first = prefix_of(client)
-        cluster.do(lambda server: fork_cluster(server, "test-2"))
+        cluster.do(lambda server: found_cluster(server, "test-2"))
         cluster.hang_up()
         client.once("any", "slot")
         assert prefix_of(client) == first, "the identity is in the backup"
-        cluster.do(lambda server: fork_cluster(server, "test-3", backup=early))
+        cluster.do(lambda server: found_cluster(server, "test-3", backup=early))
         cluster.hang_up()
         client.once("any", "slot")
         assert prefix_of(client).startswith("raftcoord:test-3-")
@@ -86,7 +86,7 @@ def test_a_client_rejects_an_unrelated_cluster(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         async with driver.inside(driver.client.lock("a")):
             pass
-        driver.cluster.do(lambda server: fork_cluster(server, "else", ancestor="another"))
+        driver.cluster.do(lambda server: found_cluster(server, "else", ancestor="another"))
         driver.cluster.hang_up()
         with pytest.raises(Misused, match=r"cluster else.* test"):
             await driver.call(driver.client.lock("a").acquire())
@@ -99,7 +99,7 @@ def test_a_watch_resyncs_with_the_successor(driver: Driver) -> None:
         watch = await driver.call(driver.client.watch("rings/").ready())
         driver.put("/v1/rings/kept")
         assert (await next_change(driver, watch)).path == "rings/kept"
-        driver.cluster.do(lambda server: fork_cluster(server, "test-2"))
+        driver.cluster.do(lambda server: found_cluster(server, "test-2"))
         driver.cluster.hang_up()
         change = await next_change(driver, watch)
         assert change.kind == "resync"
@@ -115,7 +115,7 @@ def test_a_watch_resumes_in_a_successor_with_the_same_name(
     cluster: InspectedCluster,
 ) -> None:
     """A single-node cluster may keep its name."""
-    cluster.do(lambda server: fork_cluster(server, "test"))
+    cluster.do(lambda server: found_cluster(server, "test"))
     with cluster.client() as client:
         watch = client.watch("rings/").ready()
         for name in ("a", "b"):

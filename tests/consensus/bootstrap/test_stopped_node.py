@@ -1,4 +1,4 @@
-"""Forking a new cluster from the last member's data is atomic."""
+"""Founding a new cluster from the last member's data is atomic."""
 
 from copy import copy, deepcopy
 from functools import cache
@@ -72,7 +72,7 @@ def force(world: World) -> None:
     stopped, machine = read_data(world), Log()
     stopped.restore(machine)
     stopped.apply_uncommitted(machine)
-    stopped.fork_cluster(machine.pack(), index=stopped.last + LEAP, clock=machine.clock)
+    stopped.found_cluster(machine.pack(), index=stopped.last + LEAP, clock=machine.clock)
 
 
 @pytest.mark.parametrize("snapshot_bytes", [1 << 20, 1_000], ids=["log", "snapshot"])
@@ -124,7 +124,7 @@ def test_killed_at_each_write_it_is_the_old_cluster_or_the_new_one(
     assert power or outcomes == sorted(outcomes), "once it has begun there is no way back"
 
 
-def test_the_old_cluster_name_is_rejected_after_a_fork() -> None:
+def test_the_old_cluster_name_is_rejected_after_a_recovery() -> None:
     world = lost()
     force(world)
     world.disks["C"].crash()

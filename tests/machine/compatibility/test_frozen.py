@@ -7,7 +7,7 @@ from typing import Any, get_args
 from raftcoord import hashring
 from raftcoord.commands import LEVELS, AnyCommand, bounds
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
-from raftcoord.machine import budget, execution, fork, founding
+from raftcoord.machine import budget, execution, founding, successor
 from raftcoord.machine import machine as state
 from raftcoord.machine.access import revocation
 from raftcoord.machine.keys import history
@@ -16,7 +16,16 @@ from raftcoord.machine.requests import idempotency
 from raftcoord.machine.store import expiries
 from raftcoord.machine.transactions import transactions
 from tests.machine.story import tag_of
-from tests.released import FIRST, LATEST, ROOT, Release, each_release, output_of, released_build
+from tests.released import (
+    FIRST,
+    LATEST,
+    RENAMED_BOUNDS,
+    ROOT,
+    Release,
+    each_release,
+    output_of,
+    released_build,
+)
 
 PRINT_BOUNDS = """
 import json
@@ -67,7 +76,7 @@ def test_limits_match_the_release(release: Release) -> None:
     """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
     was = output_of(released_build(release), "-c", PRINT_BOUNDS)
     assert len(was) > 50
-    assert {name: getattr(bounds, name) for name in was} == was
+    assert {name: getattr(bounds, RENAMED_BOUNDS.get(name, name)) for name in was} == was
 
 
 def test_constants_that_shape_the_state_keep_their_released_values() -> None:
@@ -96,4 +105,4 @@ def test_constants_that_shape_the_state_keep_their_released_values() -> None:
         range(10**12, 9 * 10**12),
         range(1 << 30),
         1 << 32,
-    ) == (founding.NEW_BASES, founding.RESTORED_BASES, fork.LEAP)
+    ) == (founding.NEW_BASES, founding.RESTORED_BASES, successor.LEAP)

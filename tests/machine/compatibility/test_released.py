@@ -51,7 +51,7 @@ from tests.machine.logs import Entry, LogMaker
 from tests.machine.resources.test_tracked import random_command
 from tests.machine.story import Story
 from tests.machine.test_stories import STORIES
-from tests.released import FIRST, RELEASES, Release, released_build
+from tests.released import FIRST, RELEASES, RENAMED_BOUNDS, Release, released_build
 
 REPLAY = Path(__file__).with_name("replay.py")
 SMALL = {
@@ -69,7 +69,13 @@ SMALL = {
 
 
 def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[list[str]]:
-    """Return the states and events that a release and this build get from each log."""
+    """Return the states and events that a release and this build get from each log.
+
+    Args:
+        changed: new values of bounds, by their names in the releases.
+    """
+    renamed = {RENAMED_BOUNDS.get(name, name): value for name, value in changed.items()}
+    assert renamed.keys() <= vars(bounds).keys()
     lines = [
         " ".join(f"{index},{term},{time},{data.hex()}" for index, term, time, data in log)
         for log in logs
@@ -77,14 +83,14 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
     return [
         subprocess.run(
             [sys.executable, REPLAY],
-            input="\n".join([json.dumps(changed), *lines, ""]),
+            input="\n".join([json.dumps(limits), *lines, ""]),
             env={**os.environ, "PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"},
             capture_output=True,
             text=True,
             timeout=60,
             check=True,
         ).stdout.splitlines()
-        for folder in (released_build(release), REPLAY.parents[3])
+        for folder, limits in ((released_build(release), changed), (REPLAY.parents[3], renamed))
     ]
 
 

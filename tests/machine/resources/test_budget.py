@@ -11,7 +11,7 @@ from raftcoord.errors import LimitReached, Malformed, RaftcoordError, Stale
 from raftcoord.machine import Machine
 from raftcoord.machine.budget import SHARE
 from tests.machine.helpers import Driver, check_indexes, copy_of
-from tests.machine.store.test_fork import successor_of
+from tests.machine.store.test_successor import successor_of
 
 MIB = 1 << 20
 HOUR = 3_600_000
@@ -199,7 +199,7 @@ def test_slot_claimed_again_outlives_its_first_expiry() -> None:
 
 
 def test_fixed_limits_end_with_level_4(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "KEYS", 1)
+    monkeypatch.setattr(bounds, "IDEMPOTENCY_KEYS", 1)
     monkeypatch.setattr(bounds, "SLOTS", 1)
     cluster = Cluster()
     assert all(isinstance(cluster.claim("a", key=key), c.SlotClaimed) for key in "xyz")
@@ -237,14 +237,14 @@ def lane(number: int) -> str:
 def test_lane_keeps_its_latest_key_and_rejects_late_duplicates() -> None:
     cluster, command = Cluster(), c.OpenSession(HOUR)
     opened = [cluster.call(command, key=lane(number)) for number in (1, 2, 5)]
-    assert len(cluster.machine.keys.table) == 1
-    cluster.machine, cluster.time = copy_of(cluster.machine), bounds.KEY_MEMORY - 1
+    assert len(cluster.machine.idempotency_keys.table) == 1
+    cluster.machine, cluster.time = copy_of(cluster.machine), bounds.IDEMPOTENCY_RETENTION - 1
     assert c.decode_reply(cluster.call(command, key=lane(5)).answer).id == opened[-1].id
     for number in (1, 2, 4):
         assert isinstance(cluster.call(command, key=lane(number)), Stale)
     assert len(cluster.machine.sessions.table) == 3
     assert isinstance(cluster.call(command, "other", lane(1)), c.SessionOpened)
-    cluster.time = 2 * bounds.KEY_MEMORY + 1_000
+    cluster.time = 2 * bounds.IDEMPOTENCY_RETENTION + 1_000
     cluster.tick()
     assert cluster.machine.budget.free("idempotency") == bounds.MEMORY_LIMITS["idempotency"]
 
@@ -256,7 +256,7 @@ def test_lane_rejects_duplicates_after_its_latest_wait_has_failed() -> None:
     assert isinstance(cluster.call(waiting, key=lane(2)), c.Queued)
     cluster.time = 2_000
     assert isinstance(cluster.call(first, key=lane(1)), Stale)
-    assert not len(cluster.machine.keys.table)
+    assert not len(cluster.machine.idempotency_keys.table)
     assert isinstance(cluster.call(waiting, key=lane(2)), c.Queued)
 
 
@@ -272,4 +272,4 @@ def test_lanes_are_ordinary_keys_below_level_4() -> None:
     cluster.machine = Machine()
     for number in (2, 1):
         assert isinstance(cluster.call(c.OpenSession(HOUR), key=lane(number)), c.SessionOpened)
-    assert len(cluster.machine.keys.table) == 2
+    assert len(cluster.machine.idempotency_keys.table) == 2

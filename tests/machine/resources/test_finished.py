@@ -10,7 +10,7 @@ from raftcoord.commands import bounds
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.errors import Forgotten, LimitReached, TransactionDecided, TransactionExists
 from raftcoord.machine import Applied
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.machine.transactions import listing
 from tests.machine.helpers import Driver
 from tests.machine.resources.test_step_details import UNAVAILABLE, URL, Sagas
@@ -115,7 +115,7 @@ def test_shrunk_transaction_never_runs_twice(changes: dict[str, Any], differs: l
     sagas.do(c.ForgetTransaction(run(sagas)))
     successor = Successor()
     successor.restore(sagas.machine.pack())
-    sagas.machine.restore(successor.fork_cluster("former"))
+    sagas.machine.restore(successor.found_cluster("former"))
     error = sagas.do(replace(ORDER, **changes))
     assert isinstance(error, TransactionExists)
     assert (error.fields["shrunk"], error.fields["decision"]) == (True, "commit")

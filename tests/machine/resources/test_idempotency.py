@@ -84,10 +84,10 @@ class KeysAgainstModel(RuleBasedStateMachine):
         self.sent: list[Sent] = []
         self.time = 0
         self.seqs = {"n1": 0, "n2": 0, "n3": 0}
-        self.original_limit, bounds.KEYS = bounds.KEYS, MAX_KEYS  # type: ignore[misc]
+        self.original_limit, bounds.IDEMPOTENCY_KEYS = bounds.IDEMPOTENCY_KEYS, MAX_KEYS  # type: ignore[misc]
 
     def teardown(self) -> None:
-        bounds.KEYS = self.original_limit  # type: ignore[misc]
+        bounds.IDEMPOTENCY_KEYS = self.original_limit  # type: ignore[misc]
 
     # Both machines.
 
@@ -121,7 +121,10 @@ class KeysAgainstModel(RuleBasedStateMachine):
                     if (request.gateway, request.seq) not in model.attempts or model.reply:
                         continue
                     if kind == "lock.granted":
-                        model.reply, model.until = data.reply, self.time + bounds.KEY_MEMORY
+                        model.reply, model.until = (
+                            data.reply,
+                            self.time + bounds.IDEMPOTENCY_RETENTION,
+                        )
                     else:
                         model.attempts.remove((request.gateway, request.seq))
                         if not model.attempts:
@@ -171,7 +174,9 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     def first(self, envelope: Envelope, key: tuple[str, str], attempt: tuple[str, int]) -> Any:
         uncollected = [
-            kept.identity for _, kept in self.machine.keys.table.items() if kept.ends <= self.time
+            kept.identity
+            for _, kept in self.machine.idempotency_keys.table.items()
+            if kept.ends <= self.time
         ]
         if [*uncollected, *(identity for identity, _ in self.keys)].count(key[0]) >= MAX_KEYS:
             return _Refusal(LimitReached)
@@ -179,7 +184,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
         if isinstance(reply, RaftcoordError):
             return reply
         waits = isinstance(reply, Queued)
-        ends = reply.ends_in if isinstance(reply, Queued) else bounds.KEY_MEMORY
+        ends = reply.ends_in if isinstance(reply, Queued) else bounds.IDEMPOTENCY_RETENTION
         attempts = {attempt} if isinstance(reply, Queued | Granted) else set()
         self.keys[key] = KeyModel(
             envelope.command, None if waits else reply, self.time + ends, attempts
@@ -259,7 +264,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     @invariant()
     def the_keys_are_those_of_the_model(self) -> None:
-        keys = self.machine.keys
+        keys = self.machine.idempotency_keys
         found = {
             (kept.identity, kept.name): bool(kept.answer)
             for _, kept in keys.table.items()
@@ -327,7 +332,7 @@ def apply_at(machine: Machine, time: int, envelope: Envelope | None = None) -> l
     machine.apply(machine.applied + 1, 1, time, b"" if envelope is None else encode(envelope))
     check_indexes(machine)
     assert not machine.alarms
-    return [record.name for _, record in machine.keys.table.items()]
+    return [record.name for _, record in machine.idempotency_keys.table.items()]
 
 
 def with_buckets() -> Machine:
@@ -347,7 +352,7 @@ def test_one_expiry_collects_one_bucket(monkeypatch: pytest.MonkeyPatch) -> None
     for seq in range(1, 3 * BUCKET):
         send_keyed(machine, seq, UNTIMED, f"k{seq}", time=seq)
     machine = copy_of(machine)
-    left = [len(apply_at(machine, bounds.KEY_MEMORY + ROUNDING)) for _ in range(3)]
+    left = [len(apply_at(machine, bounds.IDEMPOTENCY_RETENTION + ROUNDING)) for _ in range(3)]
     assert left == [2 * BUCKET, BUCKET, 0]
     assert machine.next_deadline() > bounds.GATEWAY_MEMORY
 
@@ -356,27 +361,29 @@ def test_keys_of_one_bucket_expire_at_their_own_times() -> None:
     machine = with_buckets()
     send_keyed(machine, 1, LASTING, "early", time=1)
     send_keyed(machine, 2, LASTING, "late", time=5_001)
-    assert apply_at(machine, bounds.KEY_MEMORY + 1_000) == ["late"]
-    assert isinstance(send_keyed(machine, 3, LASTING, "late", bounds.KEY_MEMORY + 5_000), Replayed)
-    assert apply_at(machine, bounds.KEY_MEMORY + 6_000) == []
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION + 1_000) == ["late"]
+    assert isinstance(
+        send_keyed(machine, 3, LASTING, "late", bounds.IDEMPOTENCY_RETENTION + 5_000), Replayed
+    )
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION + 6_000) == []
 
 
 def test_expired_key_is_unused_before_its_bucket_is_collected() -> None:
     machine = with_buckets()
     assert send_keyed(machine, 1, LASTING, "k", time=1).id == 1
-    assert apply_at(machine, bounds.KEY_MEMORY + 1) == ["k"]
-    assert send_keyed(machine, 2, LASTING, "k", bounds.KEY_MEMORY + 1).id == 2
-    assert apply_at(machine, bounds.KEY_MEMORY + ROUNDING) == ["k"]
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION + 1) == ["k"]
+    assert send_keyed(machine, 2, LASTING, "k", bounds.IDEMPOTENCY_RETENTION + 1).id == 2
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION + ROUNDING) == ["k"]
 
 
 def test_waiting_key_outlasts_its_bucket_and_expires_after_its_grant() -> None:
     machine = with_buckets()
     send_keyed(machine, 1, AcquireLock("a", "x", ttl=700_000), "holder")
     send_keyed(machine, 2, AcquireLock("a", "y", ttl=1_000, wait=800_000), "waiter")
-    assert apply_at(machine, bounds.KEY_MEMORY) == ["waiter"]
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION) == ["waiter"]
     apply_at(machine, 700_000)
-    assert apply_at(machine, 700_000 + bounds.KEY_MEMORY - 1) == ["waiter"]
-    assert apply_at(machine, 700_000 + bounds.KEY_MEMORY) == []
+    assert apply_at(machine, 700_000 + bounds.IDEMPOTENCY_RETENTION - 1) == ["waiter"]
+    assert apply_at(machine, 700_000 + bounds.IDEMPOTENCY_RETENTION) == []
 
 
 def test_key_from_a_lower_level_is_replayed_and_expires() -> None:
@@ -384,9 +391,11 @@ def test_key_from_a_lower_level_is_replayed_and_expires() -> None:
     send_keyed(machine, 1, LASTING, "old", time=1)
     apply_at(machine, 2, RAISE_LEVEL)
     send_keyed(machine, 2, LASTING, "new", time=3)
-    assert isinstance(send_keyed(machine, 3, LASTING, "old", bounds.KEY_MEMORY), Replayed)
-    assert apply_at(machine, bounds.KEY_MEMORY + 3) == ["new"]
-    assert apply_at(machine, bounds.KEY_MEMORY + ROUNDING) == []
+    assert isinstance(
+        send_keyed(machine, 3, LASTING, "old", bounds.IDEMPOTENCY_RETENTION), Replayed
+    )
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION + 3) == ["new"]
+    assert apply_at(machine, bounds.IDEMPOTENCY_RETENTION + ROUNDING) == []
 
 
 def test_identity_and_name_do_not_run_together() -> None:
@@ -397,7 +406,7 @@ def test_identity_and_name_do_not_run_together() -> None:
 
 
 def test_oversized_reply_rolls_back_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "KEY_ANSWER_BYTES", 80)
+    monkeypatch.setattr(bounds, "IDEMPOTENCY_REPLY_BYTES", 80)
     machine = Machine()
     assert isinstance(send_keyed(machine, 1, AcquireLock("a", "w", ttl=9), "k"), Granted)
     refused = send_keyed(machine, 2, AcquireLock("b" * 80, "w", ttl=9), "k2")
@@ -409,7 +418,7 @@ def test_oversized_reply_rolls_back_the_command(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_all_keys_together_have_a_bound_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "KEYS_BYTES", 5_000)
+    monkeypatch.setattr(bounds, "IDEMPOTENCY_BYTES", 5_000)
     machine = Machine()
     replies = [send_keyed(machine, seq, OpenSession(2_000), f"k{seq}") for seq in range(1, 9)]
     kinds = [type(reply) for reply in replies]

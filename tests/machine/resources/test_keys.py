@@ -15,13 +15,13 @@ from raftcoord.errors import (
     UnknownKey,
 )
 from raftcoord.machine import execution
-from raftcoord.machine.fork import LEAP
 from raftcoord.machine.keys import history, reads
 from raftcoord.machine.keys.records import unpack
+from raftcoord.machine.successor import LEAP
 from raftcoord.steps import finish
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.resources.test_budget import HOUR, MIB, Cluster
-from tests.machine.store.test_fork import successor_of
+from tests.machine.store.test_successor import successor_of
 from tests.machine.test_slices import entry_of, pauses
 
 ALL = Span.of_prefix(b"")

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from raftcoord import commands as c
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.machine import Applied, Machine, execution
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.machine.transactions import listing
 from raftcoord.machine.transactions.table import Selection
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
@@ -54,7 +54,7 @@ class Replicas(Driver):
     def restore_backup(self) -> None:
         successor = Successor()
         successor.restore(self.machine.pack())
-        self.machine.restore(successor.fork_cluster("former"))
+        self.machine.restore(successor.found_cluster("former"))
         self.restored = copy_of(self.machine)
 
     def advance(self, milliseconds: int) -> None:

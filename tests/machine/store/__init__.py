@@ -1,1 +1,1 @@
-"""Tests of tables, snapshots, the change feed and forks."""
+"""Tests of tables, snapshots, the change feed and restores."""

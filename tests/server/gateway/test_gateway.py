@@ -198,10 +198,10 @@ async def test_pending_commands_are_limited_separately_by_priority() -> None:
     await until(lambda: len(gateway.submissions) == 3)
     with pytest.raises(Overloaded):
         await gateway.submit(OpenSession(2_000))
-    urgent = asyncio.create_task(gateway.submit(KeepAlive(())))
+    keepalive = asyncio.create_task(gateway.submit(KeepAlive(())))
     await until(lambda: len(gateway.submissions) == 4)
     node.resume()
-    await asyncio.gather(urgent, *waiting)
+    await asyncio.gather(keepalive, *waiting)
     assert isinstance(await gateway.submit(OpenSession(2_000)), CommandResult)
 
 

@@ -109,7 +109,7 @@ async def test_two_keys_are_refused() -> None:
 
 @in_loop
 async def test_the_number_of_keys_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "KEYS", 2)
+    monkeypatch.setattr(bounds, "IDEMPOTENCY_KEYS", 2)
     async with served(level=3) as server:
         for name in ("a", "b"):
             assert (await keyed(server, name, "POST", "/v1/sessions", {"ttl": 10})).status == 200
@@ -208,7 +208,7 @@ async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPa
         # This time it does not retry, so both its place and its key are dropped.
         another.close()
         await until(lambda: not server.machine.locks.queues.waiters.rows)
-        assert not server.machine.keys.table.rows
+        assert not server.machine.idempotency_keys.table.rows
 
 
 @in_loop

@@ -12,7 +12,7 @@ from raftcoord.commands import (
     VoteTransaction,
     encode,
 )
-from raftcoord.machine.fork import LEAP, Successor
+from raftcoord.machine.successor import LEAP, Successor
 from raftcoord.testing.server import InMemoryServer
 
 LOST, OPEN, UNDOING = 1, LEAP + 2, LEAP + 3
@@ -45,7 +45,7 @@ def stuck_sagas(server: InMemoryServer) -> None:
     begin(LOST, "order/lost")
     successor = Successor()
     successor.restore(server.machine.pack())
-    server.machine.restore(successor.fork_cluster("old"))
+    server.machine.restore(successor.found_cluster("old"))
     begin(OPEN, "order/open")
     begin(UNDOING, "order/undo")
     apply(server, RollbackTransaction(UNDOING))

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from raftcoord.machine.fork import LEAP, Successor
 from raftcoord.machine.founding import NEW_BASES, RESTORED_BASES
+from raftcoord.machine.successor import LEAP, Successor
 from raftcoord.server.operations.leader_duties import founding_payload
 from tests.server.harness import Harness, in_loop, served
 from tests.server.routes.test_watch import Watcher, cycle, watching
@@ -25,7 +25,7 @@ async def post(server: Harness, target: str, body: Any = None) -> Any:
 def restore(server: Harness, random: int) -> None:
     successor = Successor()
     successor.restore(server.machine.pack())
-    server.machine.restore(successor.fork_cluster("former"))
+    server.machine.restore(successor.found_cluster("former"))
     server.node.append(founding_payload(random))
 
 

@@ -18,7 +18,7 @@ from raftcoord.commands import (
     RollbackTransaction,
 )
 from raftcoord.commands.access import BeginAccess
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.server.saga_callbacks import notifier
 from raftcoord.server.saga_callbacks.sender import (
     AddressPolicy,
@@ -159,7 +159,7 @@ async def test_a_message_is_the_same_from_a_cluster_that_was_made_from_a_backup(
     old.step_down()
     made = Successor()
     made.restore(old.machine.pack())
-    old.machine.restore(made.fork_cluster("test"))
+    old.machine.restore(made.found_cluster("test"))
     old.node.applied = old.machine.applied
     new = Leader(old, cluster="test-2")
     later = await new.decided(a="http://r/a")

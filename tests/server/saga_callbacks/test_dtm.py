@@ -17,7 +17,7 @@ from raftcoord.commands import (
     bounds,
     level_of,
 )
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.server.app import build
 from raftcoord.server.config.config import DtmConfig, HttpConfig
 from raftcoord.server.connections.server import HttpServer
@@ -291,7 +291,7 @@ async def test_restore_stops_open_transactions_and_continues_decided_ones(dtm: D
     await dtm.call("submit", "msg", 1, custom_data='{"delay": 9}')
     successor = Successor()
     successor.restore(dtm.machine.pack())
-    dtm.restart(successor.fork_cluster("old"))
+    dtm.restart(successor.found_cluster("old"))
     assert await dtm.after(60) == "do1 succeed"
     assert await dtm.call("submit", "msg", 1, gid="open") == 410
     await dtm.operate("forget")

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 from yarl import URL
 
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from tests.server.saga_callbacks.test_dtm import CHECK, Dtm, with_dtm
 
 A = {"action": "http://r/a", "compensate": "http://r/undo-a"}
@@ -193,6 +193,6 @@ async def test_csharp_can_read_a_reason_with_the_word_failure(dtm: Dtm) -> None:
 async def test_csharp_can_read_an_id_after_a_restore(dtm: Dtm) -> None:
     successor = Successor()
     successor.restore(dtm.machine.pack())
-    dtm.restart(successor.fork_cluster("old"))
+    dtm.restart(successor.found_cluster("old"))
     await dtm.call("submit", "saga")
     assert (await dtm.query())["transaction"]["id"] < 1 << 31

@@ -94,7 +94,7 @@ def test_an_echoed_header_is_hidden(answer: Any, caplog: pytest.LogCaptureFixtur
 
 
 @in_skipped_time
-async def test_entries_are_bounded_and_an_urgent_note_skips_the_backlog() -> None:
+async def test_entries_are_bounded_and_a_priority_note_skips_the_backlog() -> None:
     leader = SagaLeader()
     leader.sender.responses["http://r/a"] = HttpResponse(500, "🔥".encode() * 200)
     await begin_many(leader, 200, "a", retry_interval=50, max_retry_interval=2_000)

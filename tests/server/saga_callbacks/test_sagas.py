@@ -13,7 +13,7 @@ from raftcoord.commands import (
     RollbackTransaction,
     VoteTransaction,
 )
-from raftcoord.machine.fork import Successor
+from raftcoord.machine.successor import Successor
 from raftcoord.machine.transactions import listing
 from tests.server.saga_callbacks.leader import SagaLeader, in_skipped_time
 
@@ -161,7 +161,7 @@ async def test_a_restored_cluster_lists_open_sagas_and_requests_no_vote() -> Non
     old.step_down()
     restored = Successor()
     restored.restore(old.machine.pack())
-    old.machine.restore(restored.fork_cluster("test"))
+    old.machine.restore(restored.found_cluster("test"))
     old.node.applied = old.machine.applied
     old.sender.received.clear()
     new = SagaLeader(old)

@@ -20,7 +20,7 @@ from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.schedule import Nemesis, draw
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.rules.membership import Configuration, Member
-from raftcoord.machine.fork import LEAP, Successor
+from raftcoord.machine.successor import LEAP, Successor
 
 ALL = replace(PROFILES["three"], seconds=5.0)
 EPHEMERAL = replace(ALL, workloads=("locks", "sessions"))
@@ -78,7 +78,7 @@ def test_new_cluster_satisfies_all_invariants(seed: int, before: Profile) -> Non
             backups.make_data(
                 env,
                 settings,
-                successor.fork_cluster("old"),
+                successor.found_cluster("old"),
                 index=successor.applied,
                 clock=successor.clock,
                 birth=7,

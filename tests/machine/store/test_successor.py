@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from raftcoord.errors import OutcomeLost, RaftcoordError
 from raftcoord.machine import Machine
-from raftcoord.machine.fork import LEAP, Successor
+from raftcoord.machine.successor import LEAP, Successor
 from tests.machine.helpers import check_indexes, counters_of, packed
 from tests.machine.logs import LogMaker
 
@@ -19,7 +19,7 @@ def successor_of(
     successor, before, made = Successor(), Successor(), Machine()
     successor.restore(machine.pack())
     before.restore((certain or machine).pack())
-    made.restore(successor.fork_cluster(name, None if certain is None else before))
+    made.restore(successor.found_cluster(name, None if certain is None else before))
     assert made.applied == successor.applied
     return made
 
@@ -36,7 +36,7 @@ def run_random(random: Random, length: int, machine: Machine) -> Machine:
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(random=st.randoms(use_true_random=True), length=st.integers(0, 150))
-def test_fork_of_a_random_state(random: Random, length: int) -> None:
+def test_successor_of_a_random_state(random: Random, length: int) -> None:
     old = run_random(random, length, Machine())
     new = successor_of(old)
     check_indexes(new)
@@ -64,7 +64,7 @@ def test_fork_of_a_random_state(random: Random, length: int) -> None:
 
 @settings(max_examples=25, deadline=None)
 @given(random=st.randoms(use_true_random=True), length=st.integers(0, 150))
-def test_fork_with_uncommitted_entries(random: Random, length: int) -> None:
+def test_successor_with_uncommitted_entries(random: Random, length: int) -> None:
     """Transactions ignore the uncommitted entries; all other state includes them."""
     certain = run_random(random, length, Machine())
     whole = Machine()
@@ -97,7 +97,7 @@ def decision(machine: Machine, number: int) -> str | None:
         return error.slug.removesuffix("-transaction")
 
 
-def test_fork_of_a_fork() -> None:
+def test_successor_of_a_successor() -> None:
     """Each range of lost ids names the cluster that may have issued them."""
     third = successor_of(successor_of(Machine(), "first"), "second")
     names = []
@@ -110,13 +110,13 @@ def test_fork_of_a_fork() -> None:
     assert third.applied == 2 * LEAP
 
 
-def test_second_fork_of_one_backup() -> None:
+def test_second_successor_of_one_backup() -> None:
     """A second restore of one backup starts above all numbers of the first restore."""
     old = run_random(Random(7), 100, Machine())
     second = run_random(Random(8), 100, successor_of(old, "first"))
     made, third = Successor(), Machine()
     made.restore(old.pack())
-    begun = made.fork_after(("first", "second"))
+    begun = made.found_after(("first", "second"))
     third.restore(begun.chunks)
     check_indexes(third)
     assert (begun.applied, begun.clock) == (third.applied, third.clock)

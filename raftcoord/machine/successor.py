@@ -4,8 +4,8 @@ The original cluster may have continued after the backup, or may still be runnin
 clients compare (tokens, versions, ids, revisions) therefore start `LEAP` higher, far above any that
 clients have seen.
 
-Each table and timer declares whether it `survives_restore`, and `Resource.fork` adapts the records
-that survive.
+Each table and timer declares whether it `survives_restore`, and `Resource.inherit` adapts the
+records that survive.
 
 - Dropped: sessions, locks, waits, keys and ring members with a session, the history of keys, and
   the stored replies to requests of the original nodes.
@@ -40,24 +40,24 @@ class InitialState(NamedTuple):
 class Successor(Machine):
     """State machine that converts a restored backup into the state of a new cluster."""
 
-    def fork_after(
+    def found_after(
         self, clusters: Sequence[str], certain: "Successor | None" = None
     ) -> InitialState:
-        """Return the initial state of a new cluster, allowing for earlier forks of this state.
+        """Return the initial state of a new cluster, allowing for earlier restores of this state.
 
         Args:
             clusters: the original cluster, then each abandoned cluster that was restored from this
                 state. The new cluster issues higher numbers than all of them.
-            certain: as for `fork_cluster`.
+            certain: as for `found_cluster`.
         """
-        first = self.fork_cluster(clusters[0], certain)
+        first = self.found_cluster(clusters[0], certain)
         if len(clusters) == 1:
             return InitialState(first, self.applied, self.clock)
         successor = Successor()
         successor.restore(first)
-        return successor.fork_after(clusters[1:])
+        return successor.found_after(clusters[1:])
 
-    def fork_cluster(self, ancestor: str, certain: "Successor | None" = None) -> Iterator[bytes]:
+    def found_cluster(self, ancestor: str, certain: "Successor | None" = None) -> Iterator[bytes]:
         """Return the new cluster's initial snapshot, for `Machine.restore`.
 
         Afterwards `applied` is the index of that cluster's first entry, and this object must not be
@@ -73,7 +73,7 @@ class Successor(Machine):
         for resource, its_certain in zip(
             self._resources[::-1], certain._resources[::-1], strict=True
         ):
-            resource.fork(ancestor, LEAP, its_certain)
+            resource.inherit(ancestor, LEAP, its_certain)
         for resource in self._resources:
             for counter in resource.public_counters:
                 store.counters[counter] = store.counters.get(counter, 0) + LEAP

@@ -11,9 +11,9 @@ from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.schedule import Nemesis, draw
-from raftcoord.cli.recovery import fork_cluster
+from raftcoord.cli.recovery import found_cluster
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
-from raftcoord.machine.fork import LEAP
+from raftcoord.machine.successor import LEAP
 from tests.chaos.simulation.cluster.test_restore import ALL, EPHEMERAL, judges, run_under_faults
 
 
@@ -49,7 +49,7 @@ def test_new_cluster_satisfies_all_invariants(seed: int) -> None:
         settings = first.make(env, known, None).node.settings  # type: ignore[arg-type]
         remains = StoppedNodeData(env, settings)
         assert (remains.cluster, remains.votes) == ("former", True)
-        revision = fork_cluster(remains)
+        revision = found_cluster(remains)
         first.disk.crash(first.rng, power=True)
         begun = StoppedNodeData(env, settings)
         first.disk.crash()
