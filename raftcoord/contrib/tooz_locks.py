@@ -19,7 +19,7 @@ from raftcoord.client import Grant, LockTimeout, Misused
 from raftcoord.client.core import Core
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.options import LockSpec
-from raftcoord.client.runtime.blocks import Block, EnteringBlocks, tracked_exit
+from raftcoord.client.runtime.interpreter import Block, EnteringBlocks, tracked_exit
 from raftcoord.errors import ClusterError, OutcomeUnknown, RaftcoordError
 
 PREFIX: Final = "tooz/"

@@ -17,8 +17,8 @@ from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
 from raftcoord.client.results import LockState
-from raftcoord.client.runtime.blocks import Block, tracked_exit
 from raftcoord.client.runtime.callables import check_callback
+from raftcoord.client.runtime.interpreter import Block, tracked_exit
 from raftcoord.errors import RaftcoordError
 
 OnLost = Callable[[Any], object] | None

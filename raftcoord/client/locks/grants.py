@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from abc import abstractmethod
 from typing import Generic, TypeVar
 
@@ -12,8 +11,8 @@ from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.locks.waits import PendingWaits
 from raftcoord.client.options import LockSpec
-from raftcoord.client.runtime.blocks import Block, EnteringBlocks
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.runtime.interpreter import Block, EnteringBlocks, has_other_references
 from raftcoord.errors import NotHolder
 
 
@@ -38,10 +37,7 @@ class BaseGrant(Handle):
 
     def _awaits_loss(self) -> bool:
         """Return whether the program has passed `on_lost`, or refers to the event `lost`."""
-        fields = vars(self)
-        # The two references are the field and the argument.
-        is_event_used = "lost" in fields and sys.getrefcount(fields["lost"]) > 2
-        return is_event_used or self._on_lost is not None
+        return has_other_references(vars(self), "lost") or self._on_lost is not None
 
     @property
     def _is_released(self) -> bool:

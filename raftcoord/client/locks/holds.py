@@ -15,8 +15,14 @@ from typing import Any, NamedTuple, TypeGuard, cast
 from weakref import ref
 
 from raftcoord.client.options import LockSpec
-from raftcoord.client.runtime.blocks import Block
-from raftcoord.client.runtime.stacks import Stack, has_finished, has_raised
+from raftcoord.client.runtime.interpreter import (
+    Block,
+    CallSite,
+    Stack,
+    frame_of,
+    has_finished,
+    has_raised,
+)
 
 
 class Caller(NamedTuple):
@@ -65,7 +71,7 @@ class Hold:
 
     root: FrameType | None = None
     generators: tuple[FrameType, ...] = ()
-    call_site: tuple[int, FrameType] | None = None
+    call_site: CallSite | None = None
     has_ended = is_interrupted = was_reported = False
     in_doubt_since: float | None = None
     _has_finished = _has_raised = False
@@ -85,9 +91,9 @@ class Hold:
             self.root = stack.root
             if stack.generators:
                 self.generators = stack.generators
-                self.call_site = stack.root.f_lasti, stack.callee
+                self.call_site = stack.call_site
         elif block is None and _is_task(runner):
-            self.root = getattr(runner.get_coro(), "cr_frame", None)
+            self.root = frame_of(runner)
         if self.job_holds is not None:
             self.job_holds.add(ref(self, self.job_holds.discard))
 

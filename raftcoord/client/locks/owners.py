@@ -18,8 +18,7 @@ from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.holds import Caller, Hold
 from raftcoord.client.options import LockSpec
-from raftcoord.client.runtime.blocks import Block
-from raftcoord.client.runtime.stacks import Stack, current_stack
+from raftcoord.client.runtime.interpreter import Block, Stack, current_stack
 from raftcoord.errors import Malformed
 
 MAX_HOSTNAME = 100
@@ -135,19 +134,16 @@ def _is_of_other_job(holds: set[ref[Hold]], stack: Stack) -> bool:
 def _is_next_iteration(earlier: Hold, stack: Stack) -> bool:
     """Return whether a thread's own loop has left a lock in a generator and called its next job.
 
-    Such a loop is a thread pool that `stacks` does not know. A loop inside a known pool's job, or
-    one that advances generators itself or fills an `ExitStack`, looks the same but is re-entry.
+    Such a loop is a thread pool that `current_stack` does not know. A loop inside a known pool's
+    job looks the same, but is re-entry.
     """
     site = earlier.call_site
     return (
         site is not None
         and not stack.is_job
-        and stack.callee not in stack.generators
         and earlier.root is stack.root
         and earlier.is_in_generator()
-        and site[0] == stack.root.f_lasti
-        and site[1] is not stack.callee
-        and stack.callee.f_code.co_name != "enter_context"
+        and stack.repeats(site)
     )
 
 

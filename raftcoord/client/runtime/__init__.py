@@ -7,7 +7,6 @@
 - `forks`: detection of forked children.
 - `jitter`: random delays and orders.
 - `callables`: checks for user-supplied functions.
-- `stacks`: the job that a pool's thread is running, and how a function has ended.
-- `blocks`: whether a `with` block is still open.
+- `interpreter`: all inspection of frames, opcodes and reference counts.
 - `handles`: base class of objects that cannot leave their process.
 """

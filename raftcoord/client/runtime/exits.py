@@ -17,15 +17,13 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import Future, wait
-from pathlib import Path
 from types import BuiltinFunctionType
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from raftcoord.client.errors import Misused
-from raftcoord.client.runtime import imports
+from raftcoord.client.runtime.interpreter import call_in_main_thread, is_unhandled
 
 STOP_TIMEOUT: Final = 10.0
 """Seconds that the blocks and callbacks of ring members may delay `close` or the process's end."""
@@ -33,8 +31,6 @@ RELEASE_TIMEOUT: Final = 1.5
 """Seconds that the release may delay the end of the process."""
 _SIGNALS: Final = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
 """Windows has no SIGHUP."""
-_WAKE_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
-"""Ignored by default; None on Windows."""
 _AFTER_CHILDREN: Final = -100
 """multiprocessing calls finalizers with a negative priority after it has joined all children."""
 
@@ -70,11 +66,11 @@ def add(holder: Holder) -> None:
 
         _workers.add(os.getpid())
         Finalize(None, _at_end_of_worker, exitpriority=_AFTER_CHILDREN)
-    if any(map(_is_unhandled, _SIGNALS)):
+    if any(map(is_unhandled, _SIGNALS)):
         try:
             _handle_signals()
         except ValueError:  # only the main thread may do that
-            _call_in_main_thread(_handle_signals)
+            call_in_main_thread(_handle_signals)
 
 
 def holders() -> list[Any]:
@@ -138,21 +134,8 @@ def _other_threads() -> list[threading.Thread]:
 
 
 def _handle_signals() -> None:
-    for number in filter(_is_unhandled, _SIGNALS):
+    for number in filter(is_unhandled, _SIGNALS):
         signal.signal(number, _terminated)
-
-
-def _is_unhandled(number: signal.Signals) -> bool:
-    """Return whether the signal still has its default action."""
-    if signal.getsignal(number) is not signal.SIG_DFL:
-        return False
-    # Python does not know of handlers that were installed in C after its start, as by uWSGI.
-    try:
-        status = Path("/proc/self/status").read_bytes()
-    except OSError:  # not on Linux
-        return True
-    caught = status.partition(b"\nSigCgt:")[2].partition(b"\n")[0]
-    return not int(caught or b"0", 16) >> (number - 1) & 1
 
 
 def _terminated(number: int, frame: object) -> None:
@@ -193,43 +176,6 @@ def _exit_by_signal(number: int, releases: list[Future[Any]]) -> None:
     # For PID 1 of a container the kernel ignores a signal without a handler: the program would
     # continue without its locks.
     os._exit(128 + number)
-
-
-_pending: list[object] = []
-"""References that keep callbacks alive until C code calls them."""
-
-
-def _call_in_main_thread(call: Callable[[], None]) -> None:
-    """Call a function in the main thread as soon as that executes Python code again.
-
-    If the main thread is blocked in `threading`, as in `Thread.join`, a signal interrupts it. Those
-    waits resume after a signal; others, such as `signal.pause`, would end, so they are left alone.
-    """
-    try:
-        imports.load("ctypes")
-        from ctypes import CDLL, PYFUNCTYPE, c_int, c_void_p, cast, pythonapi
-    except ImportError:  # an interpreter without libffi, or without CPython's C API
-        return
-
-    def run(_: object) -> int:
-        call()
-        if interrupts:
-            signal.signal(_WAKE_SIGNAL, signal.SIG_DFL)
-        return 0
-
-    main = threading.main_thread().ident
-    frame = sys._current_frames().get(main or 0)
-    waits = (
-        frame is not None and frame.f_code.co_filename == threading.Thread.join.__code__.co_filename
-    )
-    interrupts = waits and _WAKE_SIGNAL is not None and _is_unhandled(_WAKE_SIGNAL)
-    _pending.append(PYFUNCTYPE(c_int, c_void_p)(run))
-    pythonapi.Py_AddPendingCall(_pending[-1], None)
-    if interrupts and main is not None:
-        # A signal interrupts a wait only if it has a handler: any C function that does nothing.
-        nothing = cast(CDLL(None).abs, c_void_p)
-        pythonapi.PyOS_setsig(c_int(_WAKE_SIGNAL), nothing)
-        signal.pthread_kill(main, _WAKE_SIGNAL)
 
 
 # Registered at import rather than with the first client: atexit runs functions in reverse order,

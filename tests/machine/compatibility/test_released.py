@@ -245,7 +245,7 @@ def test_random_logs_leave_the_same_state(
     release: Release, level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in SMALL.items():
-        monkeypatch.setattr(bounds, name, value)
+        monkeypatch.setattr(bounds, RENAMED_BOUNDS.get(name, name), value)
     logs = [random_log(10 * level + seed, level) for seed in range(3)]
     old, new = states(release, logs, **SMALL)
     assert old == new

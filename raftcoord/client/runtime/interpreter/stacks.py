@@ -3,12 +3,13 @@
 Thread pools have no API for either, and `threading.excepthook` belongs to the program.
 """
 
+import asyncio
 import gc
 import sys
 from inspect import CO_GENERATOR
 from opcode import opmap
 from types import FrameType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 _JOB_CALLERS: Final = frozenset(
     {
@@ -31,6 +32,10 @@ _SHOWS_FINISHED: Final = not gc.is_tracked(sys._getframe())
 """Whether the collector tracks a frame only once it has finished, as in CPython 3.11 to 3.14."""
 
 
+CallSite = tuple[int, FrameType]
+"""The instruction that a frame is executing, and the frame that it has called."""
+
+
 class Stack(NamedTuple):
     """The part of a thread's stack that belongs to the program.
 
@@ -45,6 +50,23 @@ class Stack(NamedTuple):
     callee: FrameType
     generators: tuple[FrameType, ...]
     is_job: bool
+
+    @property
+    def call_site(self) -> CallSite:
+        """The call that `root` is making."""
+        return self.root.f_lasti, self.callee
+
+    def repeats(self, site: CallSite) -> bool:
+        """Return whether `root` makes a new call from an earlier site, as a loop over jobs does.
+
+        A loop that advances generators or fills an `ExitStack` does not count.
+        """
+        return (
+            self.callee not in self.generators
+            and site[0] == self.root.f_lasti
+            and site[1] is not self.callee
+            and self.callee.f_code.co_name != "enter_context"
+        )
 
 
 def current_stack() -> Stack:
@@ -61,6 +83,16 @@ def current_stack() -> Stack:
             generators += (caller,)
         callee, root = root, caller
     return Stack(root, callee, generators, is_job=False)
+
+
+def frame_of(task: asyncio.Task[Any]) -> FrameType | None:
+    """Return the frame of a task's coroutine; None if it has finished or is compiled."""
+    return getattr(task.get_coro(), "cr_frame", None)
+
+
+def has_other_references(fields: dict[str, Any], name: str) -> bool:
+    """Return whether anything but `fields` refers to the value of one of them."""
+    return name in fields and sys.getrefcount(fields[name]) > 2  # the field and the argument
 
 
 def has_finished(frame: FrameType) -> bool:

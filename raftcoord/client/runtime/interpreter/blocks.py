@@ -18,7 +18,7 @@ from types import MethodType
 from typing import Any, Final, TypeVar, cast
 from weakref import ref
 
-from raftcoord.client.runtime.stacks import current_opcode
+from raftcoord.client.runtime.interpreter.stacks import current_opcode
 
 F = TypeVar("F", bound=Callable[..., Any])
 _WITH: Final = {
