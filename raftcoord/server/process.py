@@ -17,6 +17,7 @@ from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.network import split_address
 from raftcoord.server.app import build
 from raftcoord.server.config.config import CallbacksConfig, Config, LimitsConfig
 from raftcoord.server.config.logs import configure
@@ -434,7 +435,7 @@ def _port_problem(host: str, port: int, error: OSError) -> CannotListen:
 def _host_names(config: Config) -> set[str]:
     """Return the allowed Host names: this node's and those of the configured members."""
     addresses = [http for _, http in config.members.values()]
-    members = {address.rpartition(":")[0].strip("[]") for address in addresses}
+    members = {split_address(address)[0] for address in addresses}
     return {config.http.host, *config.http.hosts, *members}
 
 

@@ -16,7 +16,15 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 from raftcoord import arguments
-from raftcoord.errors import ERRORS, Malformed, NotReady, OutcomeUnknown, RaftcoordError
+from raftcoord.errors import (
+    ERRORS,
+    LONGEST_REST,
+    Malformed,
+    NotReady,
+    OutcomeUnknown,
+    RaftcoordError,
+)
+from raftcoord.network import retry_after
 from raftcoord.simple.backoff import PROXY
 
 MAX_DURATION: Final = 86_400.0
@@ -99,8 +107,8 @@ class Server:
         text = f"{self._url}: HTTP {response.status} ({media}) came from a proxy, not from a node"
         if location := response.getheader("Location"):
             text = f"{self._url} redirects to {location[:200]}; use the URL of a node"
-        retry_after = response.getheader("Retry-After", "")
-        fields = {"retry_after": int(retry_after)} if retry_after.isdecimal() else {}
+        wait = retry_after(response.headers, time.time(), LONGEST_REST)
+        fields = {"retry_after": wait} if wait else {}
         return OutcomeUnknown(f"{text}; it may have been executed", reason=PROXY, **fields)
 
     async def sleep(self, seconds: float) -> None:

@@ -9,9 +9,13 @@ class StubServer:
 
     Args:
         statuses: status for each request; None closes the connection without a response.
+        rest: what follows the status line of each response.
     """
 
-    def __init__(self, statuses: list[int | None]) -> None:
+    def __init__(
+        self, statuses: list[int | None], rest: bytes = b"Content-Length: 2\r\n\r\n{}"
+    ) -> None:
+        self._rest = rest
         self.statuses = statuses
         self.requests: list[str] = []
         self._socket = socket.create_server(("127.0.0.1", 0))
@@ -36,7 +40,7 @@ class StubServer:
                         body += connection.recv(65_536)
                 self.requests.append(f"{head.split(b' HTTP')[0].decode()} {body.decode()}".strip())
                 if status is not None:
-                    connection.sendall(b"HTTP/1.1 %d X\r\nContent-Length: 2\r\n\r\n{}" % status)
+                    connection.sendall(b"HTTP/1.1 %d X\r\n%b" % (status, self._rest))
 
     def close(self) -> None:
         self._socket.close()

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
 from raftcoord.errors import Forbidden, OutcomeUnknown
 from raftcoord.simple import DistributedLock, DistributedTransaction
+from raftcoord.simple.server import Server
 from raftcoord.testing import MemoryCluster
 from tests.client.proxy import LOST, FaultyProxy
+from tests.simple.stub import StubServer
 
 
 @pytest.fixture
@@ -80,3 +84,15 @@ def test_a_rejection_carries_the_nodes_message(proxy: FaultyProxy) -> None:
     for call in (lock(proxy).acquire, transaction(proxy).prepare):
         with pytest.raises(Forbidden, match="add it to"):
             call()
+
+
+def test_a_date_in_retry_after_counts_from_the_proxys_clock() -> None:
+    page = (
+        b"Date: Mon, 01 Jan 2024 12:00:00 GMT\r\n"
+        b"Retry-After: Mon, 01 Jan 2024 12:00:07 GMT\r\n\r\nbusy"
+    )
+    with closing(StubServer([503], page)) as stub:
+        server = Server(f"http://127.0.0.1:{stub.port}", 5, "/lock")
+        with pytest.raises(OutcomeUnknown) as raised:
+            asyncio.run(server.request("GET", {}, Forbidden))
+    assert raised.value.fields["retry_after"] == 7

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Mapping
-from email.utils import parsedate_to_datetime
 from time import time
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from yarl import URL
 
 from raftcoord.client.transport.stream import HEADERS, PARTIAL, NoResponse, OnPartial, Response
 from raftcoord.errors import LONGEST_REST
+from raftcoord.network import retry_after
 
 RESPONSE_TIMEOUT: Final = 10.0
 """Seconds allowed for a response, in addition to the request's `wait`."""
@@ -110,19 +110,8 @@ def not_from_node(status: int, headers: Mapping[str, str]) -> NotFromNode:
     if 300 <= status < 400 and location:
         reason = f"it redirects to {location[:200]}; use the address of a node"
     is_temporary = status >= 500 or status in (408, 425, 429) or _REVISION in headers
-    return NotFromNode(reason, retry_after=_retry_after(headers), is_temporary=is_temporary)
-
-
-def _retry_after(headers: Mapping[str, str]) -> float:
-    """Return the seconds of Retry-After (RFC 9110 §10.2.3), which may be a date."""
-    text = headers.get("Retry-After", "").strip()
-    try:
-        seconds = (
-            float(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - time()
-        )
-    except ValueError:
-        return 0.0
-    return min(max(seconds, 0.0), LONGEST_REST)
+    wait = retry_after(headers, time(), LONGEST_REST)
+    return NotFromNode(reason, retry_after=wait, is_temporary=is_temporary)
 
 
 class HttpConnection:

@@ -12,6 +12,8 @@ import bisect
 
 import msgspec
 
+from raftcoord.network import split_address
+
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """One node of the cluster. Defaults are not encoded, so that older builds can read it.
@@ -76,9 +78,8 @@ def member_problem(name: str, member: Member, before: Member | None = None) -> s
     for address in (member.peer, member.http):
         if address in known:
             continue
-        host, colon, port = address.rpartition(":")
-        whole = port.isascii() and port.isdigit() and len(port) <= 5
-        if not host or not colon or not whole or not 0 < int(port) <= 65535:
+        host, port = split_address(address)
+        if not host or not port:
             return f"{address!r} is not host:port"
     if not 0 <= member.incarnation <= 1 << 48:
         return f"the incarnation {member.incarnation} has more than 48 bits"

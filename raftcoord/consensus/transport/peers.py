@@ -7,6 +7,8 @@ from functools import lru_cache
 
 from pysyncobj.node import Node
 
+from raftcoord.network import split_address
+
 
 @dataclass(frozen=True)
 class PeerAddress:
@@ -17,9 +19,11 @@ class PeerAddress:
 
     @classmethod
     def read(cls, text: str) -> "PeerAddress":
-        """Parse "host:port". An IPv6 address may be in brackets."""
-        host, _, port = text.rpartition(":")
-        return cls(host.removeprefix("[").removesuffix("]"), int(port))
+        """Parse "host:port". Raises ValueError."""
+        host, port = split_address(text)
+        if port is None:
+            raise ValueError(f"{text!r} is not host:port")
+        return cls(host, port)
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"

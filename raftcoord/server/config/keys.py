@@ -8,6 +8,7 @@ from typing import Any, Final, Literal
 
 from raftcoord.commands import BRANCH_TIMEOUT, bounds
 from raftcoord.inputs import parse_duration, parse_size
+from raftcoord.network import split_address
 from raftcoord.server.addresses import normalize
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.logs import FORMATS, LEVELS
@@ -181,10 +182,10 @@ def host_problem(host: str) -> str | None:
 
 def address_problem(address: str) -> str | None:
     """Return why a "host:port" is invalid, or None."""
-    host, colon, port = address.rpartition(":")
-    if not colon or host_problem(host.removeprefix("[").removesuffix("]")):
+    host, port = split_address(address)
+    if not host or host_problem(host):
         return "is not host:port"
-    if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) <= 65535):
+    if not port:
         return "has no port from 1 to 65535"
     return None
 

@@ -6,10 +6,11 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from raftcoord.commands import AttemptReport, bounds
+from raftcoord.network import retry_after
 from raftcoord.server.saga_callbacks import urls
 from raftcoord.server.saga_callbacks.limits import Health
 from raftcoord.server.saga_callbacks.messages import Attempt, InProgress, Verdict
-from raftcoord.server.saga_callbacks.retries import retry_after
+from raftcoord.server.saga_callbacks.retries import MAX_RETRY_AFTER
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered, Sender
 
 _log = logging.getLogger("raftcoord.callbacks")
@@ -90,7 +91,7 @@ class Requester:
             return Outcome(verdict, AttemptReport(response.status, text), health)
         is_final = response.status not in (0, *_REDIRECTS)
         text = _body_start(response, secrets) if is_final else problem
-        wait = retry_after(response.headers, self._sender.time())
+        wait = retry_after(response.headers, self._sender.time(), MAX_RETRY_AFTER)
         report = AttemptReport(response.status, text, ongoing=in_progress)
         return Outcome(None, report, health, problem, wait)
 

@@ -6,8 +6,9 @@ from email.utils import formatdate
 import pytest
 
 from raftcoord.commands import CallbackOptions, RetryCallbacks, RollbackTransaction
+from raftcoord.network import retry_after
 from raftcoord.server.saga_callbacks.messages import SIGNATURE, sign
-from raftcoord.server.saga_callbacks.retries import Backoff, retry_after
+from raftcoord.server.saga_callbacks.retries import MAX_RETRY_AFTER, Backoff
 from raftcoord.server.saga_callbacks.sender import HttpResponse
 from tests.server.saga_callbacks.leader import NOON, SECRET, SagaLeader, in_skipped_time
 from tests.server.saga_callbacks.test_concurrency import taking
@@ -72,7 +73,7 @@ def test_retry_after_delays_the_next_attempt_also_for_a_new_leader(status: int) 
     ],
 )
 def test_retry_after_is_parsed_and_capped(headers: dict[str, str], seconds: float) -> None:
-    assert retry_after(headers, NOON) == seconds
+    assert retry_after(headers, NOON, MAX_RETRY_AFTER) == seconds
 
 
 @in_skipped_time
