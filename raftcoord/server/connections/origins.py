@@ -72,6 +72,7 @@ class Origins:
         return (
             route is not None
             and route.is_page
+            and "?" not in request.target
             and request.method == "GET"
             and request.headers.get("Sec-Fetch-Mode") == "navigate"
             and request.headers.get("Sec-Fetch-Dest") == "document"

@@ -23,6 +23,6 @@ def test_sequential_calls_leave_one_key(driver: Driver) -> None:
                 pass
             async with driver.inside(driver.client.transaction(["db"])) as transaction:
                 await driver.call(transaction.vote("db"))
-        assert driver.cluster.do(lambda server: len(server.machine.keys.table)) == 1
+        assert driver.cluster.do(lambda server: len(server.machine.idempotency_keys.table)) == 1
 
     driver.run(scenario)

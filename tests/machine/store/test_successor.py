@@ -41,7 +41,12 @@ def test_successor_of_a_random_state(random: Random, length: int) -> None:
     new = successor_of(old)
     check_indexes(new)
     assert packed(new) == packed(successor_of(old)), "every member makes the same"
-    for table in (new.sessions.table, new.locks.table, new.locks.grants.table, new.keys.table):
+    for table in (
+        new.sessions.table,
+        new.locks.table,
+        new.locks.grants.table,
+        new.idempotency_keys.table,
+    ):
         assert not len(table)
     for name in ("session", "token", "transaction"):
         assert counters_of(new)[name] == counters_of(old).get(name, 0) + LEAP
