@@ -415,7 +415,7 @@ class Node:
             self._scheduled = True  # proposals made now need no further turn
             self.before_turn()
             self._scheduled = False
-            raft.tick()
+            raft.core.doTick()
             self._net.flush()
             self._start_sync(raft.core.log)
             self._arm(raft)

@@ -1,6 +1,6 @@
 """The stateful side of Raft. `raft.Raft` holds these components:
 
-- `core`: shared state (term, role, log, configuration) and the binding to PySyncObj.
+- `core`: shared state (term, role, log, configuration), on top of `binding` to PySyncObj.
 - `elections`: campaigns and votes.
 - `replication`: appends and commits, with `deferral`, and one `progress` record per follower.
 - `reads`: linearizable reads.

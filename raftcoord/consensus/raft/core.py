@@ -1,8 +1,4 @@
-"""State shared by the Raft components, and the binding to PySyncObj 0.3.17.
-
-This is the only module that touches the library's private members. The library holds Raft's
-variables: term, vote, role, log, and the commit and applied indices. Each method named
-`_SyncObj__…` overrides one of the library's and states the rule that replaces it.
+"""State shared by the Raft components: term, role, log, configuration and connections.
 
 A message is sent either immediately or, if it promises durability (a vote, an acknowledgement),
 after the journal's next sync. Nothing here blocks: the driver (`node`) runs the disk work.
@@ -13,13 +9,11 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any, Final, NoReturn
-
-import pysyncobj
-from pysyncobj import SyncObj, SyncObjConf
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.environment import Environment
+from raftcoord.consensus.raft.binding import Binding
 from raftcoord.consensus.raft.interfaces import Hooks, Host, StateMachine
 from raftcoord.consensus.raft.progress import Progress
 from raftcoord.consensus.rules.elections import LogEnd
@@ -37,9 +31,6 @@ from raftcoord.errors import NodeError, NodeTooOld, UnknownFormat
 
 if TYPE_CHECKING:
     from raftcoord.consensus.transport.transport import PeerTransport
-
-if pysyncobj.version.VERSION != "0.3.17":
-    raise ImportError(f"raftcoord needs pysyncobj 0.3.17, found {pysyncobj.version.VERSION}")
 
 _log = logging.getLogger("raftcoord.consensus")
 
@@ -62,42 +53,11 @@ def time_of(command: bytes) -> int:
     return int.from_bytes(command[1:HEADER], "big") if len(command) >= HEADER else 0
 
 
-_LIBRARY_FIELDS: Final = {
-    "term": "raftCurrentTerm",
-    "voted_for": "votedForNodeId",
-    "role": "raftState",
-    "leader": "raftLeader",
-    "log": "raftLog",
-    "commit": "raftCommitIndex",
-    "applied": "raftLastApplied",
-    "linked": "connectedNodes",
-    "deadline": "raftElectionDeadline",
-    "next_heartbeat_at": "newAppendEntriesTime",
-    "noop_index": "noopIDx",
-}
-"""Our name → the library's private name, for every field that both use. The two names refer to one
-slot (see the end of this file): properties would slow down every step of Raft."""
-
-
-class Core(SyncObj):
+class Core(Binding):
     """One member's term, role, log, configuration and connections.
 
     Times are seconds on the environment's monotonic clock.
     """
-
-    __slots__ = tuple(_LIBRARY_FIELDS)
-
-    term: int
-    voted_for: str | None
-    role: int
-    leader: PeerNode | None
-    log: Journal
-    commit: int
-    applied: int
-    linked: set[PeerNode]
-    deadline: float
-    next_heartbeat_at: float
-    noop_index: int | None
 
     now: Callable[[], float]
     """The environment's monotonic clock, bound directly because each turn reads it often."""
@@ -121,23 +81,24 @@ class Core(SyncObj):
             DataDamaged: the snapshot cannot be read.
             NodeTooOld: this build cannot apply the snapshot or the entries after it.
         """
+        super().__init__(
+            me,
+            journal=journal,
+            transport=transport,
+            environment=environment,
+            hooks=hooks,
+            settings=settings,
+        )
         self.me = me
         self.machine = machine
-        self.settings = settings
         self.history = ConfigurationHistory()
         self.voters: frozenset[str] = frozenset()
         self.followers: dict[str, Progress] = {}
         """All other members of the configuration, by id. The library's own tables stay empty."""
         self.counters = dict.fromkeys(("elections", "caller_errors", "snapshots", "installs"), 0)
         self.held: deque[tuple[int, PeerNode, msg.Message]] = deque()
-        self.environment, self.host, self.net, self.snapshots = (
-            environment,
-            host,
-            transport,
-            snapshots,
-        )
+        self.host, self.net, self.snapshots = host, transport, snapshots
         self.now = environment.monotonic
-        self.hooks = hooks
         # A wiped node counts boots from the start, so the incarnation keeps request ids unique.
         self.run_id = journal.incarnation << 16 | journal.boot & 0xFFFF
         self.required_sync = 0
@@ -148,23 +109,7 @@ class Core(SyncObj):
         self.deadline_extended = False
         """Whether this election deadline was already extended once, after a late wake-up."""
         self._peers: list[PeerNode] | None = None
-        # The library's constructor reads all attributes before it sets this one.
-        self.next_heartbeat_at = 0.0
-        conf = SyncObjConf(
-            autoTick=False,
-            raftMinTimeout=settings.election_min,
-            raftMaxTimeout=settings.election_max,
-            appendEntriesPeriod=settings.heartbeat,
-            leaderFallbackTimeout=settings.election_max,
-            connectionTimeout=max(3.5, settings.election_max),
-            pollerType="select",  # the only poller that opens no descriptor; never polled
-        )
-        super().__init__(peer_node(me), [], conf, transport=transport)
-        # Replace the library's empty in-memory log with the journal.
-        self.log, self.entries = journal, journal.entries
-        self.term, self.voted_for = journal.getCurrentTerm(), journal.getVotedForNodeId()
-        self.commit = journal.getRaftCommitIndex()
-        self.noop_index = None
+        self.entries = journal.entries
         self._load()
         self.reset_election_timer()
         self.required_sync = journal.position
@@ -201,6 +146,13 @@ class Core(SyncObj):
         """Return the index of the last entry."""
         return self.entries[-1][1]
 
+    def check_positions(self) -> None:
+        """Assert the order of the log's indices and of the journal's positions."""
+        entries, journal = self.entries, self.log
+        assert entries[0][1] <= self.applied <= self.commit <= entries[-1][1]
+        assert journal.synced_index <= entries[-1][1], "a deleted entry counts as durable"
+        assert self.required_sync <= journal.position, "held messages would wait forever"
+
     def entry_at(self, index: int) -> Entry | None:
         """Return the entry at `index`, or None if it is outside the log."""
         entries = self.entries
@@ -215,6 +167,7 @@ class Core(SyncObj):
 
     def add_entry(self, command: bytes, index: int, term: int) -> None:
         """Append an entry. A configuration takes effect immediately, before it is committed."""
+        assert self.entries[-1][2] <= term <= self.term, "terms never decrease along the log"
         self.log.add(command, index, term)
         self.bytes_since_snapshot += len(command)
         self.required_sync = self.log.position
@@ -224,6 +177,7 @@ class Core(SyncObj):
 
     def truncate_log(self, index: int) -> None:
         """Delete the entries from `index` on and undo their configuration changes."""
+        assert self.role != LEADER, "a leader only appends (§5.3)"
         if index <= self.commit:
             self.invariant_failed(f"entry {index} is committed and cannot be truncated")
         self.log.deleteEntriesFrom(index - self.log[0][1])
@@ -241,20 +195,19 @@ class Core(SyncObj):
 
     def set_term(self, term: int, voted_for: str | None) -> None:
         """Journal the term and vote. `send_durable` waits for this record."""
+        assert self.role != LEADER or voted_for is None, "a leader does not vote"
         if term < self.term:
             self.invariant_failed(f"term from {self.term} to {term}")
-        self._SyncObj__setCurrentTerm(term, voted_for)
+        self._record_term(term, voted_for)
         self.required_sync = self.log.position
-
-    def set_role(self, role: int) -> None:
-        """Set the role to FOLLOWER, CANDIDATE or LEADER."""
-        self._SyncObj__setState(role)
 
     def start_leading(self) -> None:
         """Reset the followers' progress, enter the leader role and append the term's no-op."""
+        assert (self.role, self.voted_for) == (CANDIDATE, self.me), "only a candidate wins (§5.2)"
+        assert self.last().term < self.term, "another leader has written in this term (§5.2)"
         last, now = self.last_index(), self.now()
         self.followers = {name: old.for_new_term(last, now) for name, old in self.followers.items()}
-        super()._SyncObj__onBecomeLeader()
+        self._enter_leader_role()
         self.required_sync = self.log.position
 
     # The configuration.
@@ -353,7 +306,7 @@ class Core(SyncObj):
     def reset_election_timer(self) -> None:
         """Set the election deadline to a random timeout from now."""
         self.deadline_extended = False
-        self.deadline = self.now() + self._SyncObj__generateRaftTimeout()
+        self.deadline = self.now() + self.election_timeout()
 
     def peers(self) -> list[PeerNode]:
         """Return the connected members, sorted by id."""
@@ -361,6 +314,9 @@ class Core(SyncObj):
             members = (node for node in self.linked if node.id in self.followers)
             self._peers = sorted(members, key=lambda node: node.id)
         return self._peers
+
+    def _links_changed(self) -> None:
+        self._peers = None
 
     def send(self, node: PeerNode, message: msg.Message) -> None:
         """Send a message at the end of this turn."""
@@ -379,64 +335,3 @@ class Core(SyncObj):
         while self.held and self.held[0][0] <= durable:
             _, node, message = self.held.popleft()
             self.send(node, message)
-
-    # Overrides of the library's methods.
-
-    def _SyncObj__generateRaftTimeout(self) -> float:
-        spread = self.settings.election_max - self.settings.election_min
-        return self.settings.election_min + spread * self.environment.random()
-
-    def _onTick(self, timeToWait: float = 0.0) -> None:
-        """Replace the library's tick, which commits unsynced entries and miscounts majorities."""
-        self.hooks.tick()
-
-    def _SyncObj__onMessageReceived(self, node: PeerNode, message: msg.Message) -> None:
-        """Dispatch a typed, validated message with a term."""
-        self.hooks.receive(node, message)
-
-    def _SyncObj__onNodeConnected(self, node: PeerNode) -> None:
-        super()._SyncObj__onNodeConnected(node)
-        self._peers = None
-        self.hooks.connected(node)
-
-    def _SyncObj__onNodeDisconnected(self, node: PeerNode) -> None:
-        """Report the loss: proposals forwarded over it have an unknown outcome."""
-        super()._SyncObj__onNodeDisconnected(node)
-        self._peers = None
-        self.hooks.disconnected(node)
-
-    def _SyncObj__sendAppendEntries(self) -> None:
-        """Send windows of whole entries, never from before the follower's match index."""
-        self.hooks.send_appends(beat=True)
-
-    def _SyncObj__onLeaderChanged(self) -> None:
-        """Complete each request to the old leader exactly once."""
-        self.hooks.leader_lost()
-
-    def _SyncObj__applyLogEntries(self) -> bool:
-        """Advance the applied index with every entry, even if a callback raises."""
-        self.hooks.apply_committed()
-        return False
-
-    def _SyncObj__tryLogCompaction(self) -> None:
-        """Disable the library's compaction, which can lose later entries."""
-
-    def _SyncObj__loadDumpFile(self, clearJournal: bool) -> NoReturn:
-        """Disable the library's dump file, whose loader ignores corruption."""
-        self.stop_process("the library's dump file is not in use")
-
-    def _applyCommand(self, command: bytes, callback: Any, commandType: int | None = None) -> None:
-        """Disable the library's commands, which use pickle."""
-        self.stop_process("commands must be submitted through `propose`")
-
-    def _SyncObj__changeCluster(self, request: Any) -> NoReturn:
-        """Disable the library's membership changes, which can overlap and have no learners."""
-        self.stop_process("the library's membership change is not in use")
-
-    def setCodeVersion(self, newVersion: int, callback: Any = None) -> NoReturn:
-        """Disable the library's code versions: commands carry their own."""
-        self.stop_process("the library's code versions are not in use")
-
-
-for _ours, _private in _LIBRARY_FIELDS.items():
-    setattr(Core, f"_SyncObj__{_private}", vars(Core)[_ours])

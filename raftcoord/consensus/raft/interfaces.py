@@ -110,6 +110,3 @@ class Hooks(Protocol):
 
     def log_truncated(self, index: int) -> None:
         """Handle the deletion of the entries from `index` on."""
-
-    def apply_committed(self) -> None:
-        """Apply committed entries to the state machine."""

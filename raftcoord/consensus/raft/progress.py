@@ -49,6 +49,11 @@ class Progress:
     match_at_disconnect: int = 0
     known_index: int = 0
 
+    def check(self, last: int) -> None:
+        """Assert the record's invariants on a leader whose last entry has the index `last`."""
+        assert 0 <= self.match_index < self.next_index <= last + 1, self
+        assert self.in_flight <= 1 or not self.probing, "a probe is one append at a time"
+
     def for_new_term(self, last: int, now: float) -> "Progress":
         """Return a new leader's initial record. `last` is the index of its last entry."""
         known = max(self.known_index, self.match_index)
@@ -70,6 +75,7 @@ class Progress:
             self.known_index = max(self.known_index, self.match_index)
             self.match_index = 0
         self.next_index = (self.match_index or last) + 1
+        self.check(last)
 
     def stop_deferring(self) -> None:
         """Send entries at once, until the follower reports again that it is idle."""

@@ -57,7 +57,7 @@ class _Transfer:
 
 
 class Raft:
-    """One member's Raft. The driver calls `tick` in every loop iteration with new input.
+    """One member's Raft. The driver calls `core.doTick`, and so `tick`, whenever there is input.
 
     Each component holds references only to those created before it. Calls in the other direction go
     through `Core.hooks`, which is this object.
@@ -96,7 +96,6 @@ class Raft:
 
         # Hooks that concern one component are bound directly: some run for every append.
         self.send_appends = self.replication.send_appends
-        self.apply_committed = self.proposals.apply_committed
         self.leader_lost = self.proposals.leader_lost
         self.leader_time = self.proposals.leader_time
         self.log_truncated = self.proposals.log_truncated
@@ -154,6 +153,7 @@ class Raft:
         if core.role == LEADER:
             self.replication.send_appends(beat=core.now() >= core.next_heartbeat_at)
         self.snapshotter.maintain()
+        core.check_positions()
 
     def is_idle(self) -> bool:
         """Return whether `tick` has nothing to do until new input arrives or a timer fires."""

@@ -87,6 +87,9 @@ class Replication:
         )
         if commit == core.commit:
             return
+        holders = [name for name, index in durable.items() if index >= commit]
+        assert is_quorum(holders, core.voters), "a commit needs a majority's copies (§5.3)"
+        assert core.term_at(commit) == core.term, "only the leader's own term commits (§5.4.2)"
         core.set_commit(commit)
         self.deferred_appends.committed()
         for follower in core.followers.values():
@@ -206,6 +209,7 @@ class Replication:
             self._send_append(follower, batch)
             follower.next_index += len(batch)
             follower.in_flight += 1
+        follower.check(last)
 
     def _send_append(self, follower: Progress, entries: list[tuple[int, bytes]]) -> None:
         core = self._core
@@ -213,6 +217,7 @@ class Replication:
         if previous is None:
             self._send_heartbeat(follower.node)
             return
+        assert core.role == LEADER, "only a leader sends entries"
         follower.sent_commit = core.commit
         append = msg.Append(
             term=core.term,
@@ -275,6 +280,7 @@ class Replication:
             match = 0
         self._recount = self._recount or match > follower.match_index
         follower.match_index = match
+        follower.check(core.last_index())
 
     def position(self, node: PeerNode) -> int | None:
         """Return the last index that a follower is known to have had, or None.
@@ -407,6 +413,7 @@ class Replication:
         for command, index, term in plan.add:
             core.add_entry(command, index, term)
         if plan.ok:
+            assert plan.index <= core.last_index(), "an acknowledged entry is in the log"
             if self._matched[0] != m.term or plan.index > self._matched[1]:
                 self._matched = (m.term, plan.index, node.id)
             self._learn_commit(min(m.commit, plan.index))

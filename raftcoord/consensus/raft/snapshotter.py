@@ -325,6 +325,7 @@ class Snapshotter:
     def _install(self, marker: SnapshotMarker, meta: SnapshotMeta, prepared: Any) -> None:
         """Switch to a verified, durable snapshot; keep matching later entries."""
         core = self._core
+        assert marker.index > core.applied, "a snapshot never rolls the state back (§7)"
         self._old_state = chain(self._old_state or (), core.machine.become(prepared))
         keep = core.term_at(marker.index) == marker.term
         core.log.mark_snapshot(marker)
@@ -351,3 +352,4 @@ class Snapshotter:
         self.sender.acknowledge(node.id, m.index, m.offset, done=m.done)
         if m.done:
             follower.next_index = max(follower.next_index, m.index + 1)
+            follower.check(core.last_index())

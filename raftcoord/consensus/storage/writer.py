@@ -245,6 +245,7 @@ class JournalWriter:
             raise error
         last = self._job[-1]
         self._job = []
+        assert self.synced <= last.position <= self.position, "syncs end in the order of writing"
         self.synced = last.position
         self.synced_index = max(self.synced_index, last.last)
         self._durable_number = last.segment.number

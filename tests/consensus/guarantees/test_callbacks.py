@@ -133,8 +133,6 @@ def test_a_snapshot_does_not_reset_versions() -> None:
     """Each command carries its version (`Envelope.v`), so a snapshot has nothing to reset."""
     world = World()
     world.elect("A")
-    with pytest.raises(Stopped, match="code versions"):
-        world["A"].core.setCodeVersion(0)
     world.propose("A", "new")
     world.pump(rounds=2)
     world["A"].snapshotter.take_snapshot()
