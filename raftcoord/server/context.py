@@ -5,7 +5,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 from msgspec import Struct
 
@@ -26,12 +26,12 @@ from raftcoord.server.config.config import DtmConfig, HealthConfig
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
 from raftcoord.server.gateway.waiters import Acquire
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.problems import problem
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Surveyor
@@ -44,7 +44,6 @@ from raftcoord.server.operations.traces import Traces
 from raftcoord.server.saga_callbacks.urls import AllowList
 
 MAX_PAGE_SIZE = 1_000
-DEFAULT_PAGE_SIZE = 100
 PAGE_BYTES = 1 << 20
 """Bytes of JSON at which a page ends early. A thousand locks can have 400 MB."""
 CONTAINER_BYTES = 16
@@ -52,10 +51,6 @@ CONTAINER_BYTES = 16
 MAX_REVISION = (1 << 63) - 1
 IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
-READ_PARAMS = ("consistency", "min_revision")
-"""Query parameters of every read."""
-LIST_PARAMS = ("prefix", "limit", "after", *READ_PARAMS)
-"""Query parameters of `list_by_name`."""
 LEVEL_WAIT = 1.0
 """Seconds that a request waits for its feature level. Even a new cluster starts at level 1."""
 
@@ -126,6 +121,41 @@ class AppContext:
     def pacer(self) -> Pacer:
         """The scheduler of all requests' long work."""
         return Pacer(self.requests.now)
+
+
+class ReadQuery(queries.Query):
+    """The query parameters of every read.
+
+    Attributes:
+        consistency: `stale` reads this node's state, however old, even without a leader. Default:
+            `linearizable`, which reflects all acknowledged writes.
+        min_revision: wait up to 5 seconds until this node has reached this revision.
+    """
+
+    consistency: Annotated[str, queries.choice("linearizable", "stale")] = "linearizable"
+    min_revision: Annotated[int, queries.integer()] = 0
+
+
+class PageQuery(ReadQuery):
+    """The query parameters of a list by name. Other lists declare their own `after`.
+
+    Attributes:
+        limit: the most entries in one page. Default: 100.
+        after: the `next` of the previous page. Default: the first page.
+    """
+
+    limit: Annotated[int, queries.integer(1, MAX_PAGE_SIZE)] = 100
+    after: Annotated[Any, queries.NAME] = None
+
+
+class ListQuery(PageQuery):
+    """The query parameters of a list that a prefix of the names can narrow.
+
+    Attributes:
+        prefix: only names that start with this text. Default: all.
+    """
+
+    prefix: Annotated[str, queries.PREFIX] = ""
 
 
 class ReadResult(Struct, frozen=True):
@@ -274,21 +304,13 @@ def replay_header(result: CommandResult) -> bytes:
     return REPLAYED if result.replayed else b""
 
 
-async def read(context: AppContext, params: dict[str, str], query: Callable[[], Any]) -> ReadResult:
+async def read(context: AppContext, params: ReadQuery, query: Callable[[], Any]) -> ReadResult:
     """Run a query on the state machine with the consistency that the parameters request.
 
     Raises:
-        Malformed: a parameter is invalid. Errors of the gateway and the query pass through.
+        The errors of the gateway and of the query.
     """
-    consistency = params.get("consistency", "linearizable")
-    if consistency not in ("linearizable", "stale"):
-        raise Malformed(
-            f"consistency is {consistency[:40]!r}; allowed: linearizable, stale",
-            field="consistency",
-            allowed="linearizable, stale",
-        )
-    min_revision = parse_int(params, "min_revision", 0, 0, MAX_REVISION) or 0
-    stale = consistency == "stale"
+    stale, min_revision = params.consistency == "stale", params.min_revision
     value, revision = await context.gateway.read(query, stale=stale, min_revision=min_revision)
     return ReadResult(value, revision, _age(context) if stale else b"")
 
@@ -299,7 +321,7 @@ def _age(context: AppContext) -> bytes:
 
 
 async def read_paced(
-    context: AppContext, request: Request, params: dict[str, str], query: Callable[[], Any]
+    context: AppContext, request: Request, params: ReadQuery, query: Callable[[], Any]
 ) -> ReadResult:
     """Do the same as `read` for a query that can take milliseconds.
 
@@ -309,11 +331,6 @@ async def read_paced(
     headers = (await read(context, params, lambda: None)).headers
     await request.next_turn()
     return ReadResult(*context.gateway.reads.stale(query), headers)
-
-
-def page_size(params: dict[str, str]) -> int:
-    """Return the requested page size."""
-    return parse_int(params, "limit", DEFAULT_PAGE_SIZE, 1, MAX_PAGE_SIZE) or DEFAULT_PAGE_SIZE
 
 
 def page(
@@ -351,6 +368,7 @@ def page(
 async def list_by_name(
     context: AppContext,
     request: Request,
+    params: ListQuery,
     collection: str,
     rows: Callable[[str, str | None, int], Iterable[Any]],
     view: Callable[[AppContext, Any], Any],
@@ -364,14 +382,11 @@ async def list_by_name(
         view: converts a row into an entry.
         surcharge: see `page`.
     """
-    params = request.query(*LIST_PARAMS)
-    size = page_size(params)
-    prefix = fields.text("prefix", params["prefix"]) if params.get("prefix") else ""
-    after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        found = rows(prefix, after, size + 1)
-        entries, cursor = page(found, size, lambda row: row.name, partial(view, context), surcharge)
+        found = rows(params.prefix, params.after, params.limit + 1)
+        show = partial(view, context)
+        entries, cursor = page(found, params.limit, lambda row: row.name, show, surcharge)
         return {collection: entries, "next": cursor}
 
     result = await read_paced(context, request, params, query)

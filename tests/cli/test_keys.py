@@ -18,7 +18,7 @@ from raftcoord.cli.key_values import MAX_INPUT, print_value
 from raftcoord.client import Client
 from raftcoord.client.sync.keys import KeyWatch
 from raftcoord.client.sync.watches import Watch
-from raftcoord.server.context import READ_PARAMS
+from raftcoord.server.handling.queries import parser_of
 from raftcoord.server.routes.keys import reads
 from raftcoord.testing import MemoryCluster
 from tests.project.runner import ROOT
@@ -152,7 +152,7 @@ def test_get_prints_numbers_as_an_etcd_client_wrote_them(
     assert shell.client.keys.get("k") == shell.json("key", "get", "k")["value"] == 1.1
     shell.client.keys.put("large", 1e22)
     assert shell("key", "get", "large").stdout == "1e+22\n"
-    monkeypatch.setattr(reads, "_GET_PARAMS", READ_PARAMS)  # like a node of 0.2.0
+    monkeypatch.delitem(parser_of(reads._Get).parameters, "text")  # like a node of 0.2.0
     assert shell("key", "get", "k").stdout == "1.1\n"
 
 

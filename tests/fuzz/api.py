@@ -36,7 +36,7 @@ def _targets(draw: st.DrawFn, route: Route) -> str:
     path = "/".join(
         draw(_NAMES) if part.startswith("{") else part for part in route.path.split("/")
     )
-    known = st.sampled_from(route.query or ("consistency",))
+    known = st.sampled_from(tuple(route.query.parameters) or ("consistency",))
     values = st.sampled_from(["0", "1", "stale", "a", "%ff", "1e9", "-1", ""])
     query = draw(st.dictionaries(known, values, max_size=2))
     return path + ("?" + "&".join(f"{key}={query[key]}" for key in query) if query else "")

@@ -132,6 +132,18 @@ def duration(field: str, text: str, low: int, high: int) -> int:
     return milliseconds(field, float(text), low, high)
 
 
+def integer(field: str, text: str, low: int = 0, high: int = MAX_ID) -> int:
+    """Parse a whole number in a query or header, and check that it is within bounds."""
+    if not (text.isascii() and text.isdigit() and len(text) <= 19 and low <= int(text) <= high):
+        raise Malformed(
+            f"{field} is {text[:MAX_QUOTED]!r}; allowed: {low} to {high}",
+            field=field,
+            limit=high,
+            allowed=f"a whole number, {low} to {high}",
+        )
+    return int(text)
+
+
 def _format_number(value: float) -> str:
     """Format a number for an error message, truncated if it is long."""
     return repr(value).removesuffix(".0")[:MAX_QUOTED]

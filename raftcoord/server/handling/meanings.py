@@ -1,7 +1,7 @@
 """The meanings of fields and parameters, which /openapi.json publishes.
 
-A body or response explains its fields under `Attributes:` in its docstring, and a handler its query
-parameters under `Query:`. A field type that several classes share carries its own meaning:
+A body, query or response explains its fields under `Attributes:` in its docstring. A field type
+that several classes share carries its own meaning:
 
     Wait = Annotated[Milliseconds, fields.seconds(0, bounds.WAIT), means("seconds to queue.")]
 
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec import Meta
 
-_SECTION = re.compile(r"\n\n(?:Attributes|Args|Query):\n((?: +.*\n?)+)")
+_SECTION = re.compile(r"\n\n(?:Attributes|Args):\n((?: +.*\n?)+)")
 _ENTRY = re.compile(r"^    (\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
 

@@ -205,22 +205,5 @@ def _unquote(text: str) -> str:
     return escaped.decode("unicode_escape").encode("latin-1").decode()
 
 
-def parse_int(
-    params: dict[str, Any], field: str, default: int | None, low: int, high: int
-) -> int | None:
-    """Parse an integer query parameter. Raises Malformed unless `low` <= value <= `high`."""
-    text = params.get(field)
-    if text is None:
-        return default
-    if not (text.isascii() and text.isdigit() and len(text) <= 19 and low <= int(text) <= high):
-        raise Malformed(
-            f"{field} is {text[:40]!r}; allowed: {low} to {high}",
-            field=field,
-            limit=high,
-            allowed=f"a whole number, {low} to {high}",
-        )
-    return int(text)
-
-
 def _too_large() -> BodyTooLarge:
     return BodyTooLarge(f"the body is larger than {MAX_BODY} bytes", field="body", limit=MAX_BODY)

@@ -11,6 +11,7 @@ from msgspec import Struct, field
 
 from raftcoord.commands import Need
 from raftcoord.server.handling.bodies import Body
+from raftcoord.server.handling.queries import Parser, Query, parser_of
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 
@@ -56,7 +57,7 @@ class Route(Struct, frozen=True, eq=False):
         handler: its docstring describes the operation in /openapi.json; see `meanings`.
         response: type of the response body; None for a stream or file.
         body: decoder of the request body, for /openapi.json; the handler applies it.
-        query: the query parameters, for /openapi.json; the handler parses them.
+        query: parser of the query string, for /openapi.json; the handler applies it.
         head: whether a GET route also serves HEAD.
         conditional: whether the handler checks If-Match and If-None-Match. If not, a write with
             either header is rejected.
@@ -86,7 +87,7 @@ class Route(Struct, frozen=True, eq=False):
     handler: Handler
     response: Any = None
     body: Body[Any] | None = None
-    query: tuple[str, ...] = ()
+    query: Parser[Any] = parser_of(Query)
     head: bool = True
     conditional: bool = False
     is_query: bool = False

@@ -20,9 +20,9 @@ from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
 from raftcoord.server.context import (
     IDEMPOTENCY_KEY,
-    LIST_PARAMS,
-    READ_PARAMS,
     AppContext,
+    ListQuery,
+    ReadQuery,
     list_by_name,
     read,
     submit,
@@ -82,7 +82,7 @@ async def begin(context: AppContext, request: Request) -> Response:
     )
 
 
-async def get_access(context: AppContext, request: Request) -> Response:
+async def get_access(context: AppContext, request: Request, params: ReadQuery) -> Response:
     """Get the caller's identity and permissions."""
     access, identity = context.machine.access, request.caller.identity
 
@@ -91,7 +91,7 @@ async def get_access(context: AppContext, request: Request) -> Response:
         rules = access.rules_of(identity if access.begun else OPERATOR)
         return {"begun": access.begun, "identity": identity or None, "rules": rules}
 
-    result = await read(context, request.query(*READ_PARAMS), query)
+    result = await read(context, params, query)
     return Response(result.value, result.revision, headers=NO_STORE + result.headers)
 
 
@@ -181,22 +181,22 @@ def _changed(reply: AccessChanged) -> schemas.AccessChanged:
     return {"name": reply.name}
 
 
-async def list_identities(context: AppContext, request: Request) -> Response:
+async def list_identities(context: AppContext, request: Request, params: ListQuery) -> Response:
     """List identities."""
 
     def rows(*args: Any) -> list[IdentityView]:
         return context.machine.access.page_of_identities(*args)
 
-    return await list_by_name(context, request, "identities", rows, _identity)
+    return await list_by_name(context, request, params, "identities", rows, _identity)
 
 
-async def list_roles(context: AppContext, request: Request) -> Response:
+async def list_roles(context: AppContext, request: Request, params: ListQuery) -> Response:
     """List roles."""
 
     def rows(*args: Any) -> list[RoleView]:
         return context.machine.access.page_of_roles(*args)
 
-    return await list_by_name(context, request, "roles", rows, _role)
+    return await list_by_name(context, request, params, "roles", rows, _role)
 
 
 def _identity(context: AppContext, found: IdentityView) -> schemas.Identity:
@@ -217,10 +217,10 @@ _ONE_IDENTITY, _ONE_ROLE = "/v1/identities/{name}", "/v1/roles/{name}"
 _change = partial(declare.write, schema=schemas.AccessChanged, render=_changed, needs=FULL_ADMIN)
 
 ROUTES = declare.group(
-    Route("GET", "/v1/access", get_access, schemas.Access, query=READ_PARAMS, needs=None),
+    declare.route("GET", "/v1/access", get_access, schemas.Access, needs=None),
     Route("POST", "/v1/access:begin", begin, schemas.CredentialGiven, _BEGIN, keyed=False),
     *declare.group(
-        Route("GET", "/v1/identities", list_identities, schemas.Identities, query=LIST_PARAMS),
+        declare.route("GET", "/v1/identities", list_identities, schemas.Identities),
         _change("PUT", _ONE_IDENTITY, put_identity, conditional=True),
         _change("DELETE", _ONE_IDENTITY, delete_identity, priority=True),
         Route(
@@ -243,7 +243,7 @@ ROUTES = declare.group(
         parameters={"id": "The public part of the credential: the text before the dot."},
     ),
     *declare.group(
-        Route("GET", "/v1/roles", list_roles, schemas.Roles, query=LIST_PARAMS),
+        declare.route("GET", "/v1/roles", list_roles, schemas.Roles),
         _change("PUT", _ONE_ROLE, put_role, conditional=True),
         _change("DELETE", _ONE_ROLE, delete_role, priority=True),
         audit_name="roles/{}".format,

@@ -9,13 +9,17 @@ from raftcoord.errors import Malformed
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import MEMORY, NAMES
 from raftcoord.machine.requests.lanes import lane_owner
-from raftcoord.server.context import READ_PARAMS, AppContext, read, to_response
+from raftcoord.server.context import (
+    AppContext,
+    ReadQuery,
+    read,
+    to_response,
+)
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import Route
 from raftcoord.server.operations.capacity import Outlook
 from raftcoord.server.operations.health import memory_problems, warnings_of
 from raftcoord.server.routes import declare
@@ -78,9 +82,9 @@ class _Settings(Fields):
     ] = None
 
 
-async def get_budget(context: AppContext, request: Request) -> Response:
+async def get_budget(context: AppContext, request: Request, params: ReadQuery) -> Response:
     """Get the memory budget, and each feature's limit, use and estimated time left."""
-    headers = (await read(context, request.query(*READ_PARAMS), lambda: None)).headers
+    headers = (await read(context, params, lambda: None)).headers
     largest = await context.capacity.largest_owners(context.machine)
 
     def feature(outlook: Outlook) -> schemas.FeatureUsage:
@@ -154,12 +158,11 @@ def _changed(
 
 
 ROUTES = declare.group(
-    Route(
+    declare.route(
         "GET",
         "/v1/budget",
         get_budget,
         schemas.Budget,
-        query=READ_PARAMS,
         needs=Need("read", "cluster"),
     ),
     declare.write(

@@ -8,13 +8,17 @@ from raftcoord.commands import BackupRecorded, Kind, Need, RecordBackup
 from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext, seconds
+from raftcoord.server.context import (
+    IDEMPOTENCY_KEY,
+    AppContext,
+    seconds,
+)
 from raftcoord.server.handling import fields
-from raftcoord.server.handling.bodies import Body, Fields
+from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.route import Untyped
 from raftcoord.server.operations.health import (
     is_cut_off,
     problems_of,
@@ -38,12 +42,8 @@ class _Transfer(Fields):
     ] = None
 
 
-_TRANSFER = Body(_Transfer)
-
-
 async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
-    request.query()
     backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
     status, access = context.status(), context.machine.access
 
@@ -95,21 +95,18 @@ async def remove_member(context: AppContext, request: Request) -> Response:
     member is the leader, it transfers leadership and responds with `not-leader`; repeat the request
     at the new leader.
     """
-    request.query()
     members = _members(context, request)
     name = fields.name("id", request.names[0])
     return Response({"id": name}, await members.remove(name))
 
 
-async def transfer(context: AppContext, request: Request) -> Response:
+async def transfer(context: AppContext, request: Request, body: _Transfer) -> Response:
     """Transfer leadership to another member.
 
     Writes pause for at most a second, and none is lost. `transfer-failed` means that the leader is
     unchanged or is not `to`. `outcome-unknown` means that the node stepped down and finds no
     leader; query another node.
     """
-    request.query()
-    body = await request.body(_TRANSFER)
     status = await _members(context, request).transfer(body.to)
     return Response({"leader": status.leader, "term": status.term}, status.revision)
 
@@ -135,7 +132,6 @@ def _members(context: AppContext, request: Request) -> Members:
 
 async def get_snapshot(context: AppContext, request: Request) -> Response:
     """Download a backup: one checksummed file with every write acknowledged before the request."""
-    request.query()
     if context.snapshot is None:
         raise NotReady("an in-memory cluster has no backups", reason="in-memory")
     _, revision = await context.gateway.read(lambda: None)
@@ -157,11 +153,15 @@ def _recorded(reply: BackupRecorded) -> schemas.BackupRecorded:
     return {"time": seconds(reply.time)}
 
 
-_administer = partial(Route, needs=Need("admin", "cluster"), always_audited=True, keyed=False)
+_administer = partial(
+    declare.route, needs=Need("admin", "cluster"), always_audited=True, keyed=False
+)
 
 ROUTES = (
     *declare.group(
-        Route("GET", "/v1/cluster", get_cluster, schemas.Cluster, needs=Need("read", "cluster")),
+        declare.route(
+            "GET", "/v1/cluster", get_cluster, schemas.Cluster, needs=Need("read", "cluster")
+        ),
         _administer(
             "DELETE",
             "/v1/cluster/members/{id}",
@@ -170,12 +170,12 @@ ROUTES = (
             audit_name="cluster/{}".format,
             parameters={"id": "The id of the member."},
         ),
-        _administer("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
+        _administer("POST", "/v1/cluster/transfer", transfer, schemas.Transferred),
         priority=True,
         tag="cluster",
     ),
     *declare.group(
-        Route(
+        declare.route(
             "GET",
             "/v1/snapshot",
             get_snapshot,

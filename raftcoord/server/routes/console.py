@@ -15,7 +15,7 @@ from raftcoord.server.handling.conditions import is_cached
 from raftcoord.server.handling.media import accepts_html
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.route import Untyped
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
@@ -44,7 +44,6 @@ _LINKS: Final = {
 
 async def welcome(context: AppContext, request: Request) -> Response:
     """Get the web console in a browser, or a short description of the node otherwise."""
-    request.query()
     if accepts_html(request.headers):
         return _page(context, request, "console.html")
     status = context.status()
@@ -60,13 +59,11 @@ async def welcome(context: AppContext, request: Request) -> Response:
 
 async def docs(context: AppContext, request: Request) -> Response:
     """Get the interactive API reference."""
-    request.query()
     return _page(context, request, "docs.html")
 
 
 async def file(context: AppContext, request: Request) -> Response:
     """Get a static file of the web console."""
-    request.query()
     asset = FILES.get(request.names[0])
     if asset is None:
         raise NotFound("the console has no such file", path=request.names[0][:200])
@@ -94,15 +91,15 @@ def _file_response(request: Request, asset: File, security: bytes) -> Response:
 
 
 ROUTES = declare.group(
-    Route("GET", "/", welcome, schemas.Welcome, is_page=True),
-    Route(
+    declare.route("GET", "/", welcome, schemas.Welcome, is_page=True),
+    declare.route(
         "GET",
         "/docs",
         docs,
         is_page=True,
         untyped=Untyped("text/html", "The interactive API reference."),
     ),
-    Route(
+    declare.route(
         "GET",
         "/console/{file}",
         file,

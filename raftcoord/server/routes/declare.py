@@ -1,14 +1,19 @@
-"""Declaration of the routes that submit one command or run one query.
+"""Declaration of routes, from annotated functions.
 
-A route is declared with two functions: one from the request to a command or query, and one from the
-result to the response. The first names the operation in /openapi.json, and its docstring describes
-it. Before it is called, the query string and the path's `{name}` and `{slot}` have been validated.
+- `write`: submits one command.
+- `query`: runs one short query.
+- `route`: does anything else, such as a list or a watch.
+
+Each takes a function of the context and the request. That function names the operation in
+/openapi.json, and its docstring describes it. It may have two more parameters, in this order:
+`params`, annotated with a subclass of `queries.Query`, and `body`, annotated with a subclass of
+`bodies.Fields`. Before it is called, both and the path's `{name}` and `{slot}` have been validated.
 """
 
 from collections.abc import Awaitable, Callable
 from functools import update_wrapper
 from inspect import iscoroutinefunction
-from typing import Any, get_type_hints
+from typing import Any, TypeVar, get_type_hints
 
 from msgspec import structs
 
@@ -16,21 +21,26 @@ from raftcoord.commands import Need
 from raftcoord.commands.base import Kind
 from raftcoord.errors import Malformed
 from raftcoord.machine import COLLECTIONS
-from raftcoord.server.context import READ_PARAMS, AppContext, read, submit, to_response
+from raftcoord.server.context import AppContext, PageQuery, ReadQuery, read, submit, to_response
 from raftcoord.server.gateway.outcomes import CommandResult, too_many
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Body, body_of
 from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.queries import Parser, Query, parser_of
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Handler, Route
+from raftcoord.server.handling.route import Route
 
 Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
 Respond = Callable[[AppContext, Request, Any, CommandResult], Response]
 _NAMES = ("name", "slot")
 
-LISTS: dict[str, tuple[Handler, bool]] = {}
-"""The arguments of `lists`: collection → its handler, and whether that takes a prefix."""
+Lister = Callable[[AppContext, Request, Any], Awaitable[Response]]
+
+LISTS: dict[str, tuple[Lister, type[PageQuery]]] = {}
+"""The arguments of `lists`: collection → its handler, and the class of that handler's `params`."""
+
+_L = TypeVar("_L", bound=Lister)
 
 
 def write(
@@ -47,9 +57,8 @@ def write(
     """Declare a route that submits a command.
 
     Args:
-        to_command: takes the context, the request and, if it has a parameter `body`, the body as
-            the struct that this parameter is annotated with. It is annotated with its command,
-            and is a coroutine function if its work needs several turns.
+        to_command: is annotated with the command that it returns. It is a coroutine function if its
+            work needs several turns.
         schema: type of the response body.
         render: converts a successful reply to the response body.
         respond: builds the response to a command, if `render` is not enough.
@@ -57,7 +66,7 @@ def write(
         options: further fields of `Route`. By default, the route has the command's priority, and
             needs only the command's permissions.
     """
-    body, names, query = _body(to_command), _names(path), options.get("query", ())
+    body, validate = _body(to_command), _validator(path, to_command)
     is_priority = get_type_hints(to_command)["return"].priority
     is_paced = iscoroutinefunction(to_command)
 
@@ -65,11 +74,11 @@ def write(
         gateway = context.gateway
         if not is_priority and gateway.is_open and gateway.submissions.is_overloaded():
             return problem(too_many())  # before parsing, which would add to the overload
-        _validate(request, names, query)
+        arguments = validate(request)
         if body is None:
-            command = to_command(context, request)
+            command = to_command(context, request, *arguments)
         else:
-            command = to_command(context, request, await request.body(body))
+            command = to_command(context, request, *arguments, await request.body(body))
         if is_paced:
             command = await command
         result = await execute(context, request, command)
@@ -78,35 +87,64 @@ def write(
         return respond(context, request, command, result)
 
     options = {"priority": is_priority, "needs": None, **options}
-    return Route(method, path, update_wrapper(handler, to_command), schema, body, **options)
+    update_wrapper(handler, to_command)
+    return Route(method, path, handler, schema, body, _parser(to_command), **options)
 
 
 def query(method: str, path: str, to_query: Callable[..., Callable[[], Any]], schema: Any) -> Route:
     """Declare a route that runs a short query with the consistency that the client requests.
 
     Args:
-        to_query: takes the same arguments as `to_command` in `write`. Its result is called after
-            the read barrier, and returns the response body.
+        to_query: its result is called after the read barrier, and returns the response body. Its
+            `params`, if it has them, are a `ReadQuery`.
         schema: type of the response body.
     """
     body, names = _body(to_query), _names(path)
+    parser, has_params = _parser(to_query, ReadQuery), _has_params(to_query)
 
     async def handler(context: AppContext, request: Request) -> Response:
-        params = _validate(request, names, READ_PARAMS)
+        params = parser.parse(request)
+        _check_names(request, names)
+        arguments = (params,) if has_params else ()
         if body is None:
-            evaluate = to_query(context, request)
+            evaluate = to_query(context, request, *arguments)
         else:
-            evaluate = to_query(context, request, await request.body(body))
+            evaluate = to_query(context, request, *arguments, await request.body(body))
         result = await read(context, params, evaluate)
         return Response(result.value, result.revision, 200, result.headers)
 
     update_wrapper(handler, to_query)
-    return Route(method, path, handler, schema, body, READ_PARAMS, is_query=True)
+    return Route(method, path, handler, schema, body, parser, is_query=True)
+
+
+def route(
+    method: str,
+    path: str,
+    respond: Callable[..., Awaitable[Response]],
+    schema: Any = None,
+    **options: Any,
+) -> Route:
+    """Declare a route whose function builds the response itself.
+
+    Args:
+        schema: type of the response body; None for a stream or file.
+        options: further fields of `Route`.
+    """
+    body, validate = _body(respond), _validator(path, respond)
+
+    async def handler(context: AppContext, request: Request) -> Response:
+        arguments = validate(request)
+        if body is None:
+            return await respond(context, request, *arguments)
+        return await respond(context, request, *arguments, await request.body(body))
+
+    update_wrapper(handler, respond)
+    return Route(method, path, handler, schema, body, _parser(respond), **options)
 
 
 def group(*routes: Route, **options: Any) -> tuple[Route, ...]:
     """Give all of these routes the same further fields of `Route`."""
-    return tuple(structs.replace(route, **options) for route in routes)
+    return tuple(structs.replace(each, **options) for each in routes)
 
 
 def collection(kind: Kind, **parameters: str) -> Callable[..., tuple[Route, ...]]:
@@ -141,23 +179,27 @@ def collection(kind: Kind, **parameters: str) -> Callable[..., tuple[Route, ...]
 def _prefix(request: Request) -> str:
     """Return the name prefix that a list request is limited to; empty if there is none."""
     try:
-        return request.query(*request.route.query).get("prefix", "")
+        return request.query(*request.route.query.parameters).get("prefix", "")
     except Malformed:
         return ""  # the handler rejects the request
 
 
-def lists(collection: str, *, by_prefix: bool) -> Callable[[Handler], Handler]:
-    """Declare the handler that lists a collection for a watcher that has missed events.
+def lists(collection: str) -> Callable[[_L], _L]:
+    """Declare the handler that lists a collection for a watcher that has missed events."""
 
-    Args:
-        by_prefix: its query parameter `prefix` selects entries by name.
-    """
-
-    def declare(handler: Handler) -> Handler:
-        LISTS[collection] = handler, by_prefix
+    def declare(handler: _L) -> _L:
+        LISTS[collection] = handler, _parser(handler).schema
         return handler
 
     return declare
+
+
+def _has_params(function: Callable[..., Any]) -> bool:
+    return "params" in function.__annotations__
+
+
+def _parser(function: Callable[..., Any], default: type[Query] = Query) -> Parser[Any]:
+    return parser_of(get_type_hints(function).get("params", default))
 
 
 def _body(function: Callable[..., Any]) -> Body[Any] | None:
@@ -171,11 +213,18 @@ def _names(path: str) -> list[tuple[int, str]]:
     return [(at, word) for at, word in enumerate(parameters) if word in _NAMES]
 
 
-def _validate(
-    request: Request, names: list[tuple[int, str]], allowed: tuple[str, ...]
-) -> dict[str, str]:
-    """Check the query string and the names in the path. Return the query's parameters."""
-    params = request.query(*allowed) if request.query_string else {}
+def _check_names(request: Request, names: list[tuple[int, str]]) -> None:
     for at, word in names:
         fields.name(word, request.names[at])
-    return params
+
+
+def _validator(path: str, function: Callable[..., Any]) -> Callable[[Request], tuple[Query, ...]]:
+    """Return a check of the query and the path's names. It returns the `params`, if any."""
+    parser, has_params, names = _parser(function), _has_params(function), _names(path)
+
+    def validate(request: Request) -> tuple[Query, ...]:
+        params = parser.parse(request)
+        _check_names(request, names)
+        return (params,) if has_params else ()
+
+    return validate

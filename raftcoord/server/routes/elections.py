@@ -21,21 +21,19 @@ from raftcoord.commands import (
 from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.machine.locks.elections import ElectionView, TermView
 from raftcoord.server.context import (
-    LIST_PARAMS,
-    MAX_REVISION,
     AppContext,
+    ListQuery,
     list_by_name,
     seconds,
     seconds_ago,
     seconds_left,
 )
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.meanings import means
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.locks import (
     Cancel,
@@ -115,14 +113,19 @@ def cancel(context: AppContext, request: Request, body: Cancel) -> CancelWait:
     return CancelWait(_lock(request), body.owner, body.session)
 
 
-def depose(context: AppContext, request: Request) -> ForceRelease:
-    """End the current leader's term by force.
+class _Depose(queries.Query):
+    """The term that an operator ends.
 
-    Query:
+    Attributes:
         token: end only the term with this token. Default: the current term.
     """
-    token = parse_int(request.query("token"), "token", None, 1, MAX_REVISION)
-    return ForceRelease(_lock(request), token)
+
+    token: Annotated[int | None, queries.integer(1)] = None
+
+
+def depose(context: AppContext, request: Request, params: _Depose) -> ForceRelease:
+    """End the current leader's term by force."""
+    return ForceRelease(_lock(request), params.token)
 
 
 def proclaim(context: AppContext, request: Request, body: _Proclaim) -> ProclaimValue:
@@ -135,14 +138,14 @@ def get_election(context: AppContext, request: Request) -> Callable[[], schemas.
     return lambda: _view(context, context.machine.elections.get(request.names[0]))
 
 
-@declare.lists("elections", by_prefix=True)
-async def list_elections(context: AppContext, request: Request) -> Response:
+@declare.lists("elections")
+async def list_elections(context: AppContext, request: Request, params: ListQuery) -> Response:
     """List elections."""
 
     def rows(*args: Any) -> list[ElectionView]:
         return context.machine.elections.page(*args)
 
-    return await list_by_name(context, request, "elections", rows, _view)
+    return await list_by_name(context, request, params, "elections", rows, _view)
 
 
 def _lock(request: Request) -> str:
@@ -225,9 +228,9 @@ _ELECTION = "/v1/elections/{name}"
 _of_elections = declare.collection("elections", name="The name of the election. It needs no setup.")
 
 ROUTES = _of_elections(
-    Route("GET", "/v1/elections", list_elections, schemas.Elections, query=LIST_PARAMS),
+    declare.route("GET", "/v1/elections", list_elections, schemas.Elections),
     declare.query("GET", _ELECTION, get_election, schemas.Election),
-    declare.write("DELETE", _ELECTION, depose, schemas.Deposed, _deposed, query=("token",)),
+    declare.write("DELETE", _ELECTION, depose, schemas.Deposed, _deposed),
     declare.write("POST", f"{_ELECTION}/campaign", campaign, schemas.Elected, _elected),
     declare.write("POST", f"{_ELECTION}/refresh", refresh, schemas.Refreshed, _refreshed),
     declare.write("POST", f"{_ELECTION}/resign", resign, schemas.Led, _resigned),

@@ -6,10 +6,14 @@ from typing import Any, NamedTuple
 from raftcoord.commands import Kind, Need
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine import Machine
-from raftcoord.server.context import READ_PARAMS, AppContext, read_paced
+from raftcoord.server.context import (
+    AppContext,
+    ReadQuery,
+    read_paced,
+)
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import as_text
 from raftcoord.server.routes.sessions import of_sessions, session_id
 from raftcoord.server.schemas import locks as schemas
@@ -32,9 +36,9 @@ class _Holding(NamedTuple):
     need: Need
 
 
-async def get_holdings(context: AppContext, request: Request) -> Response:
+async def get_holdings(context: AppContext, request: Request, params: ReadQuery) -> Response:
     """List what a session holds and waits for, as far as the caller may read it."""
-    params, number = request.query(*READ_PARAMS), session_id(request)
+    number = session_id(request)
     result = await read_paced(
         context, request, params, lambda: list(_holdings(context.machine, number))
     )
@@ -84,12 +88,11 @@ def _readable(context: AppContext, identity: str, held: list[_Holding]) -> Steps
 
 
 ROUTES = of_sessions(
-    Route(
+    declare.route(
         "GET",
         "/v1/sessions/{id}/holdings",
         get_holdings,
         schemas.Holdings,
-        query=READ_PARAMS,
         id_prefix="sessions",
     ),
 )

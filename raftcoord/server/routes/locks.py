@@ -23,23 +23,21 @@ from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.server.context import (
-    LIST_PARAMS,
-    MAX_REVISION,
-    READ_PARAMS,
     AppContext,
+    ListQuery,
+    ReadQuery,
     list_by_name,
     read,
     seconds,
     seconds_left,
 )
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.fields import Allowed, Milliseconds
 from raftcoord.server.handling.meanings import means
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.steps import Steps, finish
@@ -196,14 +194,19 @@ def cancel(context: AppContext, request: Request, body: Cancel) -> CancelWait:
     return CancelWait(request.names[0], body.owner, body.session)
 
 
-def force_release(context: AppContext, request: Request) -> ForceRelease:
-    """Release a lock by force.
+class _Force(queries.Query):
+    """The grant that a forced release ends.
 
-    Query:
+    Attributes:
         token: revoke only the grant with this token. Default: all grants.
     """
-    token = parse_int(request.query("token"), "token", None, 1, MAX_REVISION)
-    return ForceRelease(request.names[0], token)
+
+    token: Annotated[int | None, queries.integer(1)] = None
+
+
+def force_release(context: AppContext, request: Request, params: _Force) -> ForceRelease:
+    """Release a lock by force."""
+    return ForceRelease(request.names[0], params.token)
 
 
 def check(context: AppContext, request: Request, body: _Check) -> Callable[[], dict[str, Any]]:
@@ -220,10 +223,9 @@ def check(context: AppContext, request: Request, body: _Check) -> Callable[[], d
     return query
 
 
-async def get_lock(context: AppContext, request: Request) -> Response:
+async def get_lock(context: AppContext, request: Request, params: ReadQuery) -> Response:
     """Get the holders and waiters of a lock."""
-    params = request.query(*READ_PARAMS)
-    name = fields.name("name", request.names[0])
+    name = request.names[0]
     result = await read(context, params, lambda: _short_view(context, name))
     if result.value is not None:
         return Response(result.value, result.revision, headers=result.headers)
@@ -251,8 +253,8 @@ def _unpack_meta(holders: list[Any]) -> Steps[None]:
         yield
 
 
-@declare.lists("locks", by_prefix=True)
-async def list_locks(context: AppContext, request: Request) -> Response:
+@declare.lists("locks")
+async def list_locks(context: AppContext, request: Request, params: ListQuery) -> Response:
     """List locks."""
 
     def rows(prefix: str, after: str | None, limit: int) -> Iterator[LockView]:
@@ -266,7 +268,7 @@ async def list_locks(context: AppContext, request: Request) -> Response:
     def surcharge(lock: LockView) -> int:
         return HOLDER_BYTES * len(lock.holders[1:])
 
-    return await list_by_name(context, request, "locks", rows, entry, surcharge)
+    return await list_by_name(context, request, params, "locks", rows, entry, surcharge)
 
 
 def owner_of(holder: Granted | Holder) -> schemas.Owner:
@@ -344,12 +346,12 @@ _LOCK = "/v1/locks/{name}"
 of_locks = declare.collection("locks", name="The name of the lock. It needs no setup.")
 
 ROUTES = of_locks(
-    Route("GET", "/v1/locks", list_locks, schemas.Locks, query=LIST_PARAMS),
-    Route("GET", _LOCK, get_lock, schemas.Lock, query=READ_PARAMS),
+    declare.route("GET", "/v1/locks", list_locks, schemas.Locks),
+    declare.route("GET", _LOCK, get_lock, schemas.Lock),
     declare.write("POST", f"{_LOCK}/acquire", acquire, schemas.Granted, _granted),
     declare.write("POST", f"{_LOCK}/release", release, schemas.Released, _released),
     declare.write("POST", f"{_LOCK}/refresh", refresh, schemas.Refreshed, _refreshed),
     declare.query("POST", f"{_LOCK}/check", check, schemas.Checked),
     declare.write("POST", f"{_LOCK}/cancel", cancel, schemas.Cancelled, _cancelled),
-    declare.write("DELETE", _LOCK, force_release, schemas.ForceReleased, _forced, query=("token",)),
+    declare.write("DELETE", _LOCK, force_release, schemas.ForceReleased, _forced),
 )

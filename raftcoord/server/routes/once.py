@@ -8,12 +8,12 @@ from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
 from raftcoord.server.context import (
-    READ_PARAMS,
     AppContext,
+    ListQuery,
+    PageQuery,
     authorize,
     idempotency_key,
     page,
-    page_size,
     read,
     read_paced,
     reauthorize,
@@ -28,7 +28,6 @@ from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 
@@ -84,37 +83,32 @@ def get_slot(context: AppContext, request: Request) -> Callable[[], dict[str, An
     return query
 
 
-async def list_slots(context: AppContext, request: Request) -> Response:
+async def list_slots(context: AppContext, request: Request, params: PageQuery) -> Response:
     """List the claimed slots of a name."""
-    params = request.query("limit", "after", *READ_PARAMS)
-    name, size = fields.name("name", request.names[0]), page_size(params)
-    after = fields.name("after", params["after"]) if "after" in params else None
 
     def view(item: SlotView) -> dict[str, Any]:
         return {"slot": item.slot, "claimant": _claimant(context, item)}
 
     def query() -> dict[str, Any]:
-        rows = context.machine.once.page(name, after, size + 1)
-        slots, cursor = page(rows, size, lambda item: item.slot, view)
+        rows = context.machine.once.page(request.names[0], params.after, params.limit + 1)
+        slots, cursor = page(rows, params.limit, lambda item: item.slot, view)
         return {"slots": slots, "next": cursor}
 
     result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
 
 
-@declare.lists("once", by_prefix=True)
-async def list_under(context: AppContext, request: Request) -> Response:
+@declare.lists("once")
+async def list_under(context: AppContext, request: Request, params: ListQuery) -> Response:
     """List the slots of all names with a prefix. Not a route: watches use it to resync."""
-    params = request.query("prefix", "limit", *READ_PARAMS)
-    size = page_size(params)
 
     def view(row: tuple[str, SlotView]) -> dict[str, Any]:
         name, item = row
         return {"name": name, "slot": item.slot, "claimant": _claimant(context, item)}
 
     def query() -> dict[str, Any]:
-        rows = context.machine.once.under(params.get("prefix", ""), size + 1)
-        slots, cursor = page(rows, size, lambda row: row[0], view)
+        rows = context.machine.once.under(params.prefix, params.limit + 1)
+        slots, cursor = page(rows, params.limit, lambda row: row[0], view)
         return {"once": slots, "next": cursor}
 
     result = await read(context, params, query)
@@ -148,9 +142,7 @@ _of_slots = declare.collection(
 )
 
 ROUTES = _of_slots(
-    Route(
-        "GET", "/v1/once/{name}", list_slots, schemas.Slots, query=("limit", "after", *READ_PARAMS)
-    ),
+    declare.route("GET", "/v1/once/{name}", list_slots, schemas.Slots),
     declare.query("GET", _SLOT, get_slot, schemas.Slot),
     declare.write("POST", _SLOT, claim, schemas.SlotClaimed, _claimed, execute=_submit_claim),
 )

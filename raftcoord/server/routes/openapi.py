@@ -12,7 +12,7 @@ import msgspec
 
 from raftcoord import __version__
 from raftcoord.commands import bounds
-from raftcoord.server.context import DEFAULT_PAGE_SIZE, IDEMPOTENCY_KEY, MAX_PAGE_SIZE, AppContext
+from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext
 from raftcoord.server.handling import fields, meanings
 from raftcoord.server.handling.bodies import Body
 from raftcoord.server.handling.conditions import HEADERS
@@ -21,6 +21,7 @@ from raftcoord.server.handling.problems import Problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
 from raftcoord.steps import Steps, finish
 
@@ -29,43 +30,11 @@ _INTEGER: Final = {"type": "integer", "minimum": 0}
 _TEXT: Final = {"type": "string"}
 _KEY: Final = {**_TEXT, "minLength": 1, "maxLength": bounds.KEY_BYTES}
 _NAME: Final = {**_TEXT, "minLength": 1, "maxLength": 256}
-_QUERY_MEANINGS: Final = {
-    "after": "The `next` of the previous page. Default: the first page.",
-    "consistency": "`stale` reads this node's state, however old, even without a leader."
-    " Default: `linearizable`, which reflects all acknowledged writes.",
-    "if_session": "Treat the member as absent unless it has this session, so that a replaced"
-    " process cannot change its successor.",
-    "limit": f"The most entries in one page. Default: {DEFAULT_PAGE_SIZE}.",
-    "min_revision": "Wait up to 5 seconds until this node has reached this revision.",
-    "prefix": "Only names that start with this text. Default: all.",
-}
-"""Meanings of the query parameters that several routes share. Handlers explain the others."""
-_QUERY_TYPES: Final[dict[str, dict[str, Any]]] = {
-    **dict.fromkeys(("after", "expire", "key", "member", "prefix", "value"), _TEXT),
-    **dict.fromkeys(("from", "to", "version", "since", "min_revision"), _INTEGER),
-    **dict.fromkeys(("if_session", "token"), _INTEGER),
-    "consistency": {"enum": ["linearizable", "stale"]},
-    "limit": {"type": "integer", "minimum": 1, "maximum": MAX_PAGE_SIZE},
-    "n": {"type": "integer", "minimum": 1},
-    "reached": {"type": "boolean"},
-    "state": {"enum": ["open", "committed", "aborted", "finished", "undoing", "lost"]},
-    "text": {"type": "boolean"},
-    "until": {"enum": ["decided", "finished"]},
-    "values": {"type": "boolean"},
-    "wait": {"type": "number", "minimum": 0},
-}
 _MEDIA: Final = (JSON, MSGPACK)
 _CONDITIONS: Final = {
     "If-Match": 'Run only if the resource has this version, such as "7"; with *, if it exists.',
     "If-None-Match": 'A PUT with * only creates. A GET with the current version, "7", gets 304.',
 }
-_REQUIRED: Final = {
-    "/lock": ("key", "expire", "value"),
-    "/v1/rings/{name}/lookup": ("key",),
-    "/v1/rings/{name}/plan": ("from",),
-    "/v1/rings/{name}/ranges": ("member",),
-}
-"""Required query parameters, by path."""
 
 
 def with_openapi(*others: Route) -> tuple[Route, ...]:
@@ -74,13 +43,12 @@ def with_openapi(*others: Route) -> tuple[Route, ...]:
 
     async def describe(context: AppContext, request: Request) -> Response:
         """Get the OpenAPI description of the API."""
-        request.query()
         if not built:
             built.update(await context.pacer.run(_build(routes)))
         return Response(built)
 
     untyped = Untyped(JSON, "This document.")
-    own = Route("GET", "/openapi.json", describe, public=True, tag="pages", untyped=untyped)
+    own = declare.route("GET", "/openapi.json", describe, public=True, tag="pages", untyped=untyped)
     routes = (*others, own)
     return routes
 
@@ -150,15 +118,14 @@ def _path_parameters(route: Route) -> Iterable[dict[str, Any]]:
 
 
 def _query_parameters(route: Route) -> Iterable[dict[str, Any]]:
-    required = _REQUIRED.get(route.path, ())
-    explained = _QUERY_MEANINGS | meanings.parse(route.handler.__doc__).meanings
-    for name in route.query:
+    explained = meanings.of_fields(route.query.schema)
+    for name, parameter in route.query.parameters.items():
         yield {
             "name": name,
             "in": "query",
-            "required": name in required,
-            "schema": _QUERY_TYPES[name],
-            "description": explained.get(name, ""),
+            "required": name in route.query.required,
+            "schema": parameter.schema,
+            "description": explained[route.query.attributes[name]],
         }
 
 

@@ -16,19 +16,18 @@ from raftcoord.machine.rings.ranges import Ranges
 from raftcoord.machine.rings.records import Found, Owned, Plan, Whole
 from raftcoord.server.context import (
     MAX_PAGE_SIZE,
-    MAX_REVISION,
-    READ_PARAMS,
     AppContext,
+    PageQuery,
+    ReadQuery,
     read,
     read_paced,
 )
-from raftcoord.server.handling import fields
-from raftcoord.server.handling.bodies import Body, Fields
+from raftcoord.server.handling import fields, queries
+from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Allowed
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
-from raftcoord.server.routes import ring_handoffs
+from raftcoord.server.routes import declare, ring_handoffs
 from raftcoord.server.schemas import rings as schemas
 from raftcoord.steps import Steps
 
@@ -66,34 +65,34 @@ class _Lookup(Fields):
     balance: Annotated[float | None, fields.between(1, MAX_BALANCE)] = None
 
 
-_LOOKUP = Body(_Lookup)
+class _Key(ReadQuery):
+    """A lookup of one key.
 
-
-async def look_up(context: AppContext, request: Request) -> Response:
-    """Look up the members responsible for a key.
-
-    Query:
+    Attributes:
         key: the key to look up; any text.
         n: the number of members to return. Default: the ring's `replicas`.
     """
-    params = request.query("key", "n", *READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    if "key" not in params:
-        raise Malformed("key is missing", field="key", allowed="any text")
-    count = parse_int(params, "n", None, 1, bounds.MEMBERS)
+
+    key: Annotated[str, queries.TEXT]
+    n: Annotated[int | None, queries.integer(1, bounds.MEMBERS)] = None
+
+
+async def look_up(context: AppContext, request: Request, params: _Key) -> Response:
+    """Look up the members responsible for a key."""
+    name = request.names[0]
     result = await read(
-        context, params, lambda: context.machine.rings.find(name, (params["key"],), count)
+        context, params, lambda: context.machine.rings.find(name, (params.key,), params.n)
     )
     (place,) = await context.pacer.run(result.value)
     view = {"members": list(place.members), "version": place.version, "state": _state(place)}
     return Response(view | _server(place), result.revision, headers=result.headers)
 
 
-async def look_up_many(context: AppContext, request: Request) -> Response:
+async def look_up_many(
+    context: AppContext, request: Request, params: ReadQuery, body: _Lookup
+) -> Response:
     """Look up the members responsible for many keys, optionally balancing their load."""
-    params = request.query(*READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    body = await request.body(_LOOKUP)
+    name = request.names[0]
     fields.number("keys", len(body.keys), 1, LOOKUP_KEYS)
     if body.loads is not None or body.balance is not None:
         return await _spread(context, request, params, name, body)
@@ -107,7 +106,7 @@ async def look_up_many(context: AppContext, request: Request) -> Response:
 
 
 async def _spread(
-    context: AppContext, request: Request, params: dict[str, str], name: str, body: _Lookup
+    context: AppContext, request: Request, params: ReadQuery, name: str, body: _Lookup
 ) -> Response:
     """Assign each key to one member that has spare capacity."""
     balance = DEFAULT_BALANCE if body.balance is None else body.balance
@@ -148,19 +147,30 @@ def _many(places: dict[str, Found]) -> schemas.Places:
     return view
 
 
-async def member_ranges(context: AppContext, request: Request) -> Response:
-    """List the ranges of a ring that a member owns.
+class _RangePage(PageQuery):
+    """A page of ranges.
 
-    Query:
-        member: the id of the member.
+    Attributes:
         limit: the most ranges in one page. Default: 1,000.
     """
-    params = request.query("member", "limit", "after", *READ_PARAMS)
-    name, member = (
-        fields.name("name", request.names[0]),
-        fields.name("member", _required(params, "member")),
-    )
-    limit = _limit(params)
+
+    limit: Annotated[int, queries.integer(1, MAX_PAGE_SIZE)] = MAX_PAGE_SIZE
+    after: Annotated[str | None, queries.TEXT] = None
+
+
+class _Owned(_RangePage):
+    """The member whose ranges are listed.
+
+    Attributes:
+        member: the id of the member.
+    """
+
+    member: Annotated[str, queries.NAME]
+
+
+async def member_ranges(context: AppContext, request: Request, params: _Owned) -> Response:
+    """List the ranges of a ring that a member owns."""
+    name, member = request.names[0], params.member
     result = await read_paced(
         context, request, params, lambda: context.machine.rings.owned(name, member)
     )
@@ -169,58 +179,44 @@ async def member_ranges(context: AppContext, request: Request) -> Response:
     view = {
         "member": member,
         "version": owned.version,
-        **_page(ranges, owned.digits, limit, params, OWNED),
+        **_page(ranges, owned.digits, params, OWNED),
     }
     return Response(view, result.revision, headers=result.headers)
 
 
-async def plan(context: AppContext, request: Request) -> Response:
-    """List the ranges that change owner between two versions of a ring.
+class _Plan(_RangePage):
+    """The versions that a plan compares.
 
-    Query:
-        from: the version before the change, of the last 128.
+    Attributes:
+        from_: the version before the change, of the last 128.
         to: the version after the change. Default: the current one.
-        limit: the most ranges in one page. Default: 1,000.
     """
-    params = request.query("from", "to", "limit", "after", *READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    _required(params, "from")
-    before = parse_int(params, "from", None, 0, MAX_REVISION) or 0
-    after = parse_int(params, "to", None, 0, MAX_REVISION)
-    limit = _limit(params)
+
+    from_: Annotated[int, queries.integer(allowed="a version")]
+    to: Annotated[int | None, queries.integer()] = None
+
+
+async def plan(context: AppContext, request: Request, params: _Plan) -> Response:
+    """List the ranges that change owner between two versions of a ring."""
+    name = request.names[0]
     result = await read_paced(
-        context, request, params, lambda: context.machine.rings.plan(name, before, after)
+        context, request, params, lambda: context.machine.rings.plan(name, params.from_, params.to)
     )
     planned: Plan = result.value
     ranges = await context.pacer.run(planned.ranges)
     view = {
         "from": planned.before,
         "to": planned.after,
-        **_page(ranges, planned.digits, limit, params, MOVED),
+        **_page(ranges, planned.digits, params, MOVED),
     }
     return Response(view, result.revision, headers=result.headers)
 
 
-def _required(params: dict[str, str], field: str) -> str:
-    if field not in params:
-        allowed = "a version" if field == "from" else fields.NAME_ALLOWED
-        raise Malformed(f"{field} is missing", field=field, allowed=allowed)
-    return params[field]
-
-
-def _limit(params: dict[str, str]) -> int:
-    return parse_int(params, "limit", MAX_PAGE_SIZE, 1, MAX_PAGE_SIZE) or MAX_PAGE_SIZE
-
-
 def _page(
-    listed: Ranges,
-    digits: int,
-    limit: int,
-    params: dict[str, str],
-    names: tuple[str, ...],
+    listed: Ranges, digits: int, params: _RangePage, names: tuple[str, ...]
 ) -> dict[str, Any]:
     """Return the total share of the ranges, and the page that follows the position `after`."""
-    after = _position(params, digits)
+    after, limit = _position(params.after, digits), params.limit
     start = bisect_right(listed.ranges, after, key=itemgetter(0))
     rest = listed.ranges[start : start + limit + 1]
     return {
@@ -237,8 +233,7 @@ def _range(found: tuple[Any, ...], digits: int, names: tuple[str, ...]) -> dict[
     return view | dict(zip(names, more, strict=False))
 
 
-def _position(params: dict[str, str], digits: int) -> int:
-    text = params.get("after")
+def _position(text: str | None, digits: int) -> int:
     if text is None:
         return -1
     if len(text) != digits or not set(text) <= set("0123456789abcdef"):
@@ -247,19 +242,23 @@ def _position(params: dict[str, str], digits: int) -> int:
     return int(text, 16)
 
 
-async def shares(context: AppContext, request: Request) -> Response:
-    """Get each member's share of a ring.
+class _Shares(ReadQuery):
+    """The version whose shares are computed.
 
-    Query:
+    Attributes:
         version: an earlier version of the ring, of the last 128. Default: the current one.
     """
-    params = request.query("version", *READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    version = parse_int(params, "version", None, 0, MAX_REVISION)
+
+    version: Annotated[int | None, queries.integer()] = None
+
+
+async def shares(context: AppContext, request: Request, params: _Shares) -> Response:
+    """Get each member's share of a ring."""
+    name = request.names[0]
 
     def query() -> tuple[Whole, Steps[schemas.Moving] | None]:
-        whole = context.machine.rings.whole(name, version, SAMPLES)
-        if version is not None:
+        whole = context.machine.rings.whole(name, params.version, SAMPLES)
+        if params.version is not None:
             return whole, None
         return whole, ring_handoffs.moving(context, name, whole.size, SAMPLES)
 
@@ -280,40 +279,33 @@ async def shares(context: AppContext, request: Request) -> Response:
 
 
 ROUTES = (
-    Route(
-        "GET", "/v1/rings/{name}/lookup", look_up, schemas.Place, query=("key", "n", *READ_PARAMS)
-    ),
-    Route(
+    declare.route("GET", "/v1/rings/{name}/lookup", look_up, schemas.Place),
+    declare.route(
         "POST",
         "/v1/rings/{name}/lookup",
         look_up_many,
         schemas.Places,
-        _LOOKUP,
-        READ_PARAMS,
         is_query=True,
     ),
-    Route(
+    declare.route(
         "GET",
         "/v1/rings/{name}/ranges",
         member_ranges,
         schemas.Ranges,
-        query=("member", "limit", "after", *READ_PARAMS),
         id_prefix="ring_spans",
     ),
-    Route(
+    declare.route(
         "GET",
         "/v1/rings/{name}/plan",
         plan,
         schemas.Plan,
-        query=("from", "to", "limit", "after", *READ_PARAMS),
         id_prefix="ring_spans",
     ),
-    Route(
+    declare.route(
         "GET",
         "/v1/rings/{name}/shares",
         shares,
         schemas.Shares,
-        query=("version", *READ_PARAMS),
         id_prefix="ring_shares",
     ),
 )

@@ -15,8 +15,9 @@ from raftcoord.server.handling import fields
 from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.rings import member_view, of_rings
 from raftcoord.server.routes.watch import HEARTBEAT
 from raftcoord.steps import Steps, batches
@@ -30,15 +31,13 @@ _ALL: Final = ""
 
 async def watch_ring(context: AppContext, request: Request) -> Response:
     """Stream the settings and members of a ring, then the members that join, change or leave."""
-    request.query()
-    name = fields.name("name", request.names[0])
+    name = request.names[0]
     return await _subscribe(context, name, _Members(context, name), _ALL)
 
 
 async def watch_member(context: AppContext, request: Request) -> Response:
     """Stream the ranges that a member may serve, then the ranges that it gains and loses."""
-    request.query()
-    name, member = fields.name("name", request.names[0]), fields.name("member", request.names[1])
+    name, member = request.names[0], fields.name("member", request.names[1])
     return await _subscribe(context, name, _Ranges(context, name), member)
 
 
@@ -212,7 +211,7 @@ def _message(
     return Message("", str(version), value)
 
 
-_watch = partial(Route, "GET", head=False, id_prefix="rings")
+_watch = partial(declare.route, "GET", head=False, id_prefix="rings")
 
 ROUTES = of_rings(
     _watch(

@@ -28,26 +28,24 @@ from raftcoord.errors import (
 from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.context import (
-    MAX_REVISION,
-    READ_PARAMS,
     AppContext,
+    PageQuery,
+    ReadQuery,
     authorize,
     idempotency_key,
     page,
-    page_size,
     read_paced,
     submit,
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.conditions import Condition, entity_tag, is_cached, is_excluded
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.problems import problem
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare, ring_lookups
 from raftcoord.server.schemas import rings as schemas
 
@@ -116,7 +114,18 @@ def delete_ring(context: AppContext, request: Request) -> DeleteRing:
     return DeleteRing(request.names[0])
 
 
-def put_member(context: AppContext, request: Request, body: _Join) -> JoinRing:
+class _IfSession(queries.Query):
+    """The condition of a change of a member.
+
+    Attributes:
+        if_session: treat the member as absent unless it has this session, so that a replaced
+            process cannot change its successor.
+    """
+
+    if_session: Annotated[int | None, queries.integer()] = None
+
+
+def put_member(context: AppContext, request: Request, params: _IfSession, body: _Join) -> JoinRing:
     """Add a member to a ring, or update it."""
     return JoinRing(
         request.names[0],
@@ -127,13 +136,13 @@ def put_member(context: AppContext, request: Request, body: _Join) -> JoinRing:
         body.session,
         body.zone,
         body.state,
-        if_session=_if_session(request),
+        if_session=params.if_session,
     )
 
 
-def delete_member(context: AppContext, request: Request) -> LeaveRing:
+def delete_member(context: AppContext, request: Request, params: _IfSession) -> LeaveRing:
     """Remove a member from a ring."""
-    return LeaveRing(request.names[0], _member(request), if_session=_if_session(request))
+    return LeaveRing(request.names[0], _member(request), if_session=params.if_session)
 
 
 def acknowledge(context: AppContext, request: Request, body: _Acknowledge) -> AcknowledgeRing:
@@ -143,10 +152,6 @@ def acknowledge(context: AppContext, request: Request, body: _Acknowledge) -> Ac
 
 def _member(request: Request) -> str:
     return fields.name("member", request.names[1])
-
-
-def _if_session(request: Request) -> int | None:
-    return parse_int(request.query("if_session"), "if_session", None, 0, fields.MAX_ID)
 
 
 async def _submit_if(context: AppContext, request: Request, command: _Change) -> CommandResult:
@@ -208,19 +213,23 @@ def _check(
         raise PreconditionFailed(text, name=ring, version=found.version)
 
 
-async def get_ring(context: AppContext, request: Request) -> Response:
-    """Get the settings and members of a ring. The ETag is its version.
+class _Get(ReadQuery):
+    """The part of a ring that a read asks for.
 
-    Query:
+    Attributes:
         version: an earlier version of the ring, of the last 128. Default: the current one.
         member: list only the member with this id.
     """
-    params = request.query("version", "member", *READ_PARAMS)
-    name = fields.name("name", request.names[0])
-    version = parse_int(params, "version", None, 0, MAX_REVISION)
-    only = fields.name("member", params["member"]) if "member" in params else None
+
+    version: Annotated[int | None, queries.integer()] = None
+    member: Annotated[str | None, queries.NAME] = None
+
+
+async def get_ring(context: AppContext, request: Request, params: _Get) -> Response:
+    """Get the settings and members of a ring. The ETag is its version."""
+    name = request.names[0]
     result = await read_paced(
-        context, request, params, lambda: _read_ring(context, name, version, only)
+        context, request, params, lambda: _read_ring(context, name, params.version, params.member)
     )
     ring: RingView = result.value
     tag = entity_tag(request.headers, ring.version)
@@ -246,15 +255,13 @@ def _read_ring(context: AppContext, name: str, version: int | None, only: str | 
     return history.view(name, history.RingVersion(ring.version, ring.settings, members))
 
 
-@declare.lists("rings", by_prefix=False)
-async def list_rings(context: AppContext, request: Request) -> Response:
+@declare.lists("rings")
+async def list_rings(context: AppContext, request: Request, params: PageQuery) -> Response:
     """List rings."""
-    params = request.query("limit", "after", *READ_PARAMS)
-    size = page_size(params)
-    after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        rows, cursor = page(context.machine.rings.page(after, size + 1), size, lambda row: row[0])
+        found = context.machine.rings.page(params.after, params.limit + 1)
+        rows, cursor = page(found, params.limit, lambda row: row[0])
         rings = [{"name": name, "version": version} for name, version in rows]
         return {"rings": rings, "next": cursor}
 
@@ -309,18 +316,17 @@ def member_view(name: str, member: Member | MemberView) -> schemas.Member:
 
 _RING, _MEMBER = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
 _conditional = partial(declare.write, execute=_submit_if, conditional=True)
-_of_member = partial(_conditional, respond=_changed, query=("if_session",))
+_of_member = partial(_conditional, respond=_changed)
 
 of_rings = declare.collection("rings", name="The name of the ring.", id="The id of the member.")
 
 ROUTES = of_rings(
-    Route("GET", "/v1/rings", list_rings, schemas.Rings, query=("limit", "after", *READ_PARAMS)),
-    Route(
+    declare.route("GET", "/v1/rings", list_rings, schemas.Rings),
+    declare.route(
         "GET",
         _RING,
         get_ring,
         schemas.Ring,
-        query=("version", "member", *READ_PARAMS),
         conditional=True,
     ),
     _conditional("PUT", _RING, put_ring, schemas.RingChanged, respond=_changed),

@@ -18,27 +18,22 @@ from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
 from raftcoord.server.context import (
-    MAX_REVISION,
-    READ_PARAMS,
     AppContext,
+    PageQuery,
     page,
-    page_size,
     read_paced,
     seconds,
     seconds_left,
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
-
-MAX_ID = MAX_REVISION
 
 
 class _Open(Fields):
@@ -74,16 +69,17 @@ def get_session(context: AppContext, request: Request) -> Callable[[], schemas.S
     return lambda: _view(context, context.machine.sessions.get(session))
 
 
-@declare.lists("sessions", by_prefix=False)
-async def list_sessions(context: AppContext, request: Request) -> Response:
+class _List(PageQuery):
+    after: Annotated[int | None, queries.ID_CURSOR] = None
+
+
+@declare.lists("sessions")
+async def list_sessions(context: AppContext, request: Request, params: _List) -> Response:
     """List sessions."""
-    params = request.query("limit", "after", *READ_PARAMS)
-    size = page_size(params)
-    after = parse_int(params, "after", None, 0, MAX_ID)
 
     def query() -> dict[str, Any]:
-        rows = context.machine.sessions.page(after, size + 1)
-        entries, cursor = page(rows, size, lambda session: session.id, partial(_view, context))
+        rows = context.machine.sessions.page(params.after, params.limit + 1)
+        entries, cursor = page(rows, params.limit, lambda row: row.id, partial(_view, context))
         return {"sessions": entries, "next": cursor}
 
     result = await read_paced(context, request, params, query)
@@ -156,12 +152,11 @@ of_sessions = declare.collection("sessions", id="The id that opening the session
 
 ROUTES = of_sessions(
     declare.write("POST", "/v1/sessions", open_session, schemas.SessionOpened, _opened),
-    Route(
+    declare.route(
         "GET",
         "/v1/sessions",
         list_sessions,
         schemas.Sessions,
-        query=("limit", "after", *READ_PARAMS),
     ),
     declare.query("GET", _SESSION, get_session, schemas.Session),
     declare.write("DELETE", _SESSION, close_session, schemas.SessionClosed, _closed),

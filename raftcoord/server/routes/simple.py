@@ -17,9 +17,14 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.server.context import AppContext, replay_header, seconds, submit
+from raftcoord.server.context import (
+    AppContext,
+    replay_header,
+    seconds,
+    submit,
+)
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Body, Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.media import media_type
@@ -58,21 +63,32 @@ class _Transaction(Fields):
 _TRANSACTION = Body(_Transaction)
 
 
-async def lock(context: AppContext, request: Request) -> Response:
-    """Acquire a lock for `expire` seconds, or release it with `expire=0` and the same value.
+class _Lock(queries.Query):
+    """An acquire or release of the simple protocol.
 
-    Query:
+    Attributes:
         key: the name of the lock.
         expire: seconds until the lock expires, at most 86,400. 0 releases it.
         value: a text that identifies the holder. A release needs the value of the acquire.
     """
+
+    key: Annotated[str, queries.NAME]
+    expire: Annotated[int, queries.Parameter(lambda _, text: _expire(text), allowed=_EXPIRE)]
+    value: Annotated[str, queries.Parameter(fields.text, allowed=_TEXT)]
+
+
+_LOCK = queries.parser_of(_Lock)
+
+
+async def lock(context: AppContext, request: Request) -> Response:
+    """Acquire a lock for `expire` seconds, or release it with `expire=0` and the same value."""
     resource = "/v1/locks"
     try:
-        params = request.query("key", "expire", "value")
-        key = fields.name("key", _required(params, "key"))
+        # Parsed one by one, because an error names the lock as soon as the key is valid.
+        texts = request.query(*_LOCK.parameters)
+        key = _LOCK.value(texts, "key")
         resource = f"/v1/locks/{quote(key, safe='')}"
-        expire = _expire(_required(params, "expire"))
-        value = fields.text("value", _required(params, "value"))
+        expire, value = _LOCK.value(texts, "expire"), _LOCK.value(texts, "value")
         if expire:
             result = await submit(context, request, SimpleLock(key, expire, value))
         else:
@@ -204,7 +220,7 @@ ROUTES = declare.group(
         "/lock",
         lock,
         locks.SimpleLock,
-        query=("key", "expire", "value"),
+        query=_LOCK,
         head=False,
         priority=_releases,
     ),

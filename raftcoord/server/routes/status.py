@@ -1,14 +1,17 @@
 """/v1/status, /livez, /readyz and /metrics: monitoring of this node."""
 
+from typing import Annotated
+
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from raftcoord.commands import Need
 from raftcoord.consensus.status import NodeStatus, PeerStatus
-from raftcoord.errors import Malformed, NotReady
+from raftcoord.errors import NotReady
 from raftcoord.server.context import AppContext
+from raftcoord.server.handling import queries
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.route import Untyped
 from raftcoord.server.operations.health import is_cut_off
 from raftcoord.server.operations.metrics import render
 from raftcoord.server.routes import declare
@@ -17,36 +20,38 @@ from raftcoord.server.schemas import cluster as schemas
 
 async def get_status(context: AppContext, request: Request) -> Response:
     """Get this node's role, term, revision, peers, feature levels and alarms."""
-    request.query()
     status = context.status()
     return Response(_view(context, status), status.revision, headers=NO_STORE)
 
 
 async def live(context: AppContext, request: Request) -> Response:
     """Check that the process responds."""
-    request.query()
     return Response({"status": "live"}, headers=NO_STORE)
 
 
-async def ready(context: AppContext, request: Request) -> Response:
-    """Check that this node knows the leader and has caught up with it.
+class _Ready(queries.Query):
+    """The conditions of readiness.
 
-    If not, the status is 503. A node that was started with `--auto` must also be a voter.
-
-    Query:
+    Attributes:
         reached: `true` also requires that all live voters have connected to this node. Default:
             false.
     """
-    reached = request.query("reached").get("reached", "false")
-    if reached not in ("true", "false"):
-        raise Malformed("reached must be true or false", field="reached", allowed="true, false")
+
+    reached: Annotated[bool, queries.SWITCH] = False
+
+
+async def ready(context: AppContext, request: Request, params: _Ready) -> Response:
+    """Check that this node knows the leader and has caught up with it.
+
+    If not, the status is 503. A node that was started with `--auto` must also be a voter.
+    """
     status = context.status()
     if not status.ready or not context.gateway.is_open:
         raise NotReady(
             f"{status.id} is {status.role}, leader {status.leader or 'unknown'}",
             reason="no-leader" if status.leader is None else "catching-up",
         )
-    if reached == "true" and context.require_reached is not None:
+    if params.reached and context.require_reached is not None:
         await context.require_reached()
     return Response({"status": "ready"}, status.revision, headers=NO_STORE)
 
@@ -104,16 +109,15 @@ def _peer(peer: PeerStatus) -> schemas.Peer:
 
 async def get_metrics(context: AppContext, request: Request) -> Response:
     """Get this node's metrics in the Prometheus text format."""
-    request.query()
     text = await render(context)
     return Response(text, headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
 
 
 ROUTES = declare.group(
-    Route("GET", "/v1/status", get_status, schemas.Status, public=True),
-    Route("GET", "/livez", live, schemas.Alive, public=True),
-    Route("GET", "/readyz", ready, schemas.Alive, query=("reached",), public=True, is_probe=True),
-    Route(
+    declare.route("GET", "/v1/status", get_status, schemas.Status, public=True),
+    declare.route("GET", "/livez", live, schemas.Alive, public=True),
+    declare.route("GET", "/readyz", ready, schemas.Alive, public=True, is_probe=True),
+    declare.route(
         "GET",
         "/metrics",
         get_metrics,

@@ -3,8 +3,7 @@
 The WebSocket protocol of /v1/stream is implemented in `server.connections.stream`.
 """
 
-from typing import Any
-from urllib.parse import quote
+from typing import Annotated, Any
 
 from aiohttp.web import WebSocketResponse
 from multidict import CIMultiDict
@@ -13,13 +12,17 @@ from raftcoord.commands import Need
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import Malformed, NotReady, RevisionForgotten
 from raftcoord.machine import COLLECTIONS
-from raftcoord.server.context import MAX_PAGE_SIZE, MAX_REVISION, AppContext
+from raftcoord.server.context import (
+    MAX_PAGE_SIZE,
+    AppContext,
+    ListQuery,
+)
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.watches import Watch
-from raftcoord.server.handling import fields
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling import fields, queries
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import FULL_ADMIN, Route, Untyped
+from raftcoord.server.handling.route import FULL_ADMIN, Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.declare import LISTS
@@ -30,15 +33,22 @@ MAX_AHEAD = 1 << 20
 watch waits for its position, so a higher one comes from another cluster."""
 
 
-async def watch(context: AppContext, request: Request) -> Response:
-    """Stream every change in order and exactly once, from any retained revision.
+class _Watch(queries.Query):
+    """The events that a watch asks for.
 
-    Query:
+    Attributes:
         prefix: only events whose path starts with this text, such as `locks/orders`. Default: all.
         since: start after this revision; 0 asks for all events. Default: start now.
     """
-    params = request.query("prefix", "since")
-    prefix = params.get("prefix", "")
+
+    prefix: Annotated[str, queries.TEXT] = ""
+    # Parsed by the handler, and only if no Last-Event-ID replaces it.
+    since: Annotated[str | None, queries.Parameter(schema=queries.integer().schema)] = None
+
+
+async def watch(context: AppContext, request: Request, params: _Watch) -> Response:
+    """Stream every change in order and exactly once, from any retained revision."""
+    prefix = params.prefix
     for part in prefix.split("/", 1):
         if part:
             fields.text("prefix", part)
@@ -54,8 +64,8 @@ async def watch(context: AppContext, request: Request) -> Response:
     origin = last.rpartition(":")[0]
     needs_resync = origin in ancestors and origin != cluster
     since = None if needs_resync else _resume_revision(last, cluster)
-    if since is None and not needs_resync:
-        since = parse_int(params, "since", None, 0, MAX_REVISION)
+    if since is None and not needs_resync and params.since is not None:
+        since = fields.integer("since", params.since)
     # A partitioned node must reject the watch: its silence would look as if nothing had changed.
     _, now = await context.gateway.read(lambda: None)
     first = context.machine.founding.first_revision
@@ -90,9 +100,7 @@ def _resume_revision(last: str, cluster: str) -> int | None:
             revision=0,
             oldest=0,
         )
-    found = parse_int({"Last-Event-ID": revision}, "Last-Event-ID", None, 0, MAX_REVISION)
-    assert found is not None
-    return found
+    return fields.integer("Last-Event-ID", revision)
 
 
 class _Messages:
@@ -159,14 +167,14 @@ async def current_state(
     """
     state: dict[str, Any] = {}
     revision, complete = context.gateway.watches.revision, True
-    for collection, (handler, by_prefix) in LISTS.items():
+    for collection, (handler, schema) in LISTS.items():
         if not f"{collection}/".startswith(prefix) and not prefix.startswith(f"{collection}/"):
             continue
-        query = f"limit={MAX_PAGE_SIZE}&consistency=stale"
-        if by_prefix:
-            query += f"&prefix={quote(prefix.partition('/')[2], safe='')}"
-        request = Request("GET", "", CIMultiDict(), query_string=query, caller=caller)
-        response = await handler(context, request)
+        given: dict[str, Any] = {"limit": MAX_PAGE_SIZE, "consistency": "stale"}
+        if issubclass(schema, ListQuery):
+            given["prefix"] = prefix.partition("/")[2]
+        request = Request("GET", "", CIMultiDict(), caller=caller)
+        response = await handler(context, request, schema(**given))
         revision, complete = response.revision, complete and response.value["next"] is None
         key = "name" if COLLECTIONS[collection].has_names else "id"
         state[collection] = [
@@ -179,7 +187,6 @@ async def current_state(
 
 async def stream(context: AppContext, request: Request) -> Response:
     """Open a WebSocket that carries many concurrent requests."""
-    request.query()
     if request.http is None or not WebSocketResponse().can_prepare(request.http):
         detail = "this route requires a WebSocket handshake (RFC 6455 §4.1)"
         raise Malformed(detail, field="Upgrade", allowed="websocket")
@@ -191,7 +198,7 @@ async def stream(context: AppContext, request: Request) -> Response:
 def _need(request: Request) -> Need:
     """Return the permission to read everything that a watch's prefix selects."""
     try:
-        kind, slash, name = request.query("prefix", "since").get("prefix", "").partition("/")
+        kind, slash, name = queries.parser_of(_Watch).parse(request).prefix.partition("/")
     except Malformed:
         return FULL_ADMIN
     collection = COLLECTIONS.get(kind)
@@ -201,15 +208,14 @@ def _need(request: Request) -> Need:
 
 
 ROUTES = declare.group(
-    Route(
+    declare.route(
         "GET",
         "/v1/watch",
         watch,
-        query=("prefix", "since"),
         needs=_need,
         untyped=Untyped(EVENTS, "Every change, in order and once."),
     ),
-    Route(
+    declare.route(
         "GET",
         "/v1/stream",
         stream,

@@ -9,9 +9,8 @@ from tests.consensus.harness.scenarios import led_by_a
 def test_a_follower_cannot_match_beyond_its_next_index() -> None:
     world = led_by_a()
     world["A"].core.followers["B"].match_index += 5
-    world.propose("A", "x")
-    with pytest.raises(AssertionError, match="match_index"):
-        world.tick("A")
+    with pytest.raises(AssertionError, match="Progress"):
+        world.propose("A", "x")
 
 
 def test_a_commit_needs_the_copies_of_a_majority(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -36,7 +36,7 @@ async def test_it_names_the_fields_that_a_route_reads(route: Route) -> None:
     async with served() as server:
         reply = (await server.request(route.method, f"{path}?strange=1", {})).json()
         assert reply["field"] == "strange"
-        assert reply["allowed"] == (", ".join(route.query) or "no fields")
+        assert reply["allowed"] == (", ".join(route.query.parameters) or "no fields")
         if route.body is not None:
             reply = (await server.request(route.method, path, {"strange": 1})).json()
             assert reply["field"] == "strange"

@@ -2,46 +2,51 @@
 
 from collections.abc import Iterator
 from itertools import islice
+from typing import Annotated
 
 from raftcoord.commands import Span
 from raftcoord.commands.refusals import refuse
-from raftcoord.errors import Malformed, PreconditionFailed, UnknownKey, UnknownVersion
+from raftcoord.errors import PreconditionFailed, UnknownKey, UnknownVersion
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import read_span
 from raftcoord.machine.keys.records import Packed, unpack
 from raftcoord.server.context import (
-    LIST_PARAMS,
-    MAX_REVISION,
-    READ_PARAMS,
     AppContext,
+    ListQuery,
+    ReadQuery,
     page,
-    page_size,
     read,
     read_paced,
 )
-from raftcoord.server.handling import conditions
-from raftcoord.server.handling.request import PACED_BODY, Request, parse_int
+from raftcoord.server.handling import conditions, queries
+from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.route import Route
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, view
 from raftcoord.server.schemas import keys as schemas
 from raftcoord.steps import Steps
 
 ONE_KEY = "/v1/keys/{key}"
-_GET_PARAMS = (*READ_PARAMS, "text")
-_LIST_PARAMS = (*LIST_PARAMS, "version", "values")
 
 
-async def get_key(context: AppContext, request: Request) -> Response:
-    """Get a key.
+class _GetOptions(queries.Query):
+    """The options of a read of one key.
 
-    Query:
+    Attributes:
         text: `true` adds `text` to a key whose value is JSON. Default: false.
     """
+
+    text: Annotated[bool, queries.SWITCH] = False
+
+
+class _Get(ReadQuery, _GetOptions):
+    """The parameters of a read of one key, in the order that generated clients know."""
+
+
+async def get_key(context: AppContext, request: Request, params: _Get) -> Response:
+    """Get a key."""
     name = request.names[0]
     key = parse_key("key", name)
-    params = request.query(*_GET_PARAMS)
-    with_text = _switch(params, "text", default=False)
     result = await read(context, params, lambda: context.machine.key_store.get(key))
     entry = result.value
     if entry is None:
@@ -58,38 +63,44 @@ async def get_key(context: AppContext, request: Request) -> Response:
     if len(entry.value) > PACED_BODY:
         await request.next_turn()
     shown = view(context, name, entry)
-    if with_text and entry.is_json:
+    if params.text and entry.is_json:
         shown["text"] = entry.value.decode()
     return Response(shown, result.revision, 200, headers)
 
 
-def _switch(params: dict[str, str], name: str, *, default: bool) -> bool:
-    """Return a parameter that is true or false. Raises Malformed."""
-    word = params.get(name, str(default)).lower()
-    if word not in ("true", "false"):
-        raise Malformed(f"{name} must be true or false", field=name, allowed="true, false")
-    return word == "true"
+class _ListOptions(queries.Query):
+    """The options of a list of keys.
 
-
-async def list_keys(context: AppContext, request: Request) -> Response:
-    """List the keys with a prefix in ascending order, as they are now or were at a version.
-
-    Query:
-        prefix: only keys that start with this text. Default: all.
+    Attributes:
         version: list the keys as they were at this version. Pass that of the first page, so that
             all pages show the same moment. Default: the current one.
         values: `false` returns the `size` of each value instead of the value. Default: true.
     """
-    params = request.query(*_LIST_PARAMS)
-    size, span = page_size(params), parse_prefix("prefix", params.get("prefix", ""))
-    if "after" in params:
-        span = Span(max(span.start, params["after"].encode() + b"\0"), span.end)
-    wanted = parse_int(params, "version", None, 1, MAX_REVISION)
-    values = _switch(params, "values", default=True)
+
+    version: Annotated[int | None, queries.integer(1)] = None
+    values: Annotated[bool, queries.SWITCH] = True
+
+
+class _List(ListQuery, _ListOptions):
+    """The parameters of a list of keys, in the order that generated clients know.
+
+    Attributes:
+        prefix: only keys that start with this text. Default: all.
+    """
+
+    prefix: Annotated[str, queries.TEXT] = ""
+    after: Annotated[str | None, queries.TEXT] = None
+
+
+async def list_keys(context: AppContext, request: Request, params: _List) -> Response:
+    """List the keys with a prefix in ascending order, as they are now or were at a version."""
+    size, span, values = params.limit, parse_prefix("prefix", params.prefix), params.values
+    if params.after is not None:
+        span = Span(max(span.start, params.after.encode() + b"\0"), span.end)
 
     def locate() -> tuple[int, int]:
         keys = context.machine.key_store
-        version = wanted or keys.version
+        version = params.version or keys.version
         if version > keys.version:
             raise refuse(UnknownVersion, version=version, current=keys.version, reason="keys")
         return version, keys.history.position_after(version)
@@ -130,13 +141,12 @@ def _text_rows(keys: list[bytes], rows: dict[bytes, Packed]) -> Iterator[tuple[s
 
 
 ROUTES = (
-    Route("GET", "/v1/keys", list_keys, schemas.Keys, query=_LIST_PARAMS, id_prefix="keys"),
-    Route(
+    declare.route("GET", "/v1/keys", list_keys, schemas.Keys, id_prefix="keys"),
+    declare.route(
         "GET",
         ONE_KEY,
         get_key,
         schemas.KeyEntry,
-        query=_GET_PARAMS,
         conditional=True,
         id_prefix="keys",
     ),

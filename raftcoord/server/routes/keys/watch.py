@@ -10,32 +10,39 @@
 
 from itertools import groupby
 from operator import attrgetter
-from typing import Any
+from typing import Annotated, Any
 
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import RevisionForgotten, UnknownVersion
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
-from raftcoord.server.context import MAX_REVISION, AppContext
+from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.encoded import Encoded
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
+from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import StepSize, as_text, parse_prefix, view
 from raftcoord.steps import Steps
 
 
-async def watch_keys(context: AppContext, request: Request) -> Response:
-    """Stream every change of the keys with a prefix, in order and exactly once.
+class _Watch(queries.Query):
+    """The changes that a watch asks for.
 
-    Query:
+    Attributes:
         prefix: only keys that start with this text. Default: all.
         since: start after this version of the keys. Default: start now.
     """
-    params = request.query("prefix", "since")
-    span = parse_prefix("prefix", params.get("prefix", ""))
-    since = parse_int(params, "since", None, 0, MAX_REVISION)
+
+    prefix: Annotated[str, queries.TEXT] = ""
+    since: Annotated[int | None, queries.integer()] = None
+
+
+async def watch_keys(context: AppContext, request: Request, params: _Watch) -> Response:
+    """Stream every change of the keys with a prefix, in order and exactly once."""
+    span, since = parse_prefix("prefix", params.prefix), params.since
     _, revision = await context.gateway.read(lambda: None)
     history = context.machine.key_store.history
     # Versions start again in a cluster that is founded anew, so an id names its founding.
@@ -43,7 +50,7 @@ async def watch_keys(context: AppContext, request: Request) -> Response:
     is_lost = False
     if last := request.headers.get("Last-Event-ID"):
         given, _, version = last.rpartition(":")
-        since = parse_int({"Last-Event-ID": version}, "Last-Event-ID", 0, 0, MAX_REVISION) or 0
+        since = fields.integer("Last-Event-ID", version)
         is_lost = given != origin or not history.oldest <= since <= history.version
     elif since is not None and since > history.version:
         raise refuse(UnknownVersion, version=since, current=history.version, reason="keys")
@@ -118,11 +125,10 @@ class _Messages:
 
 
 ROUTES = (
-    Route(
+    declare.route(
         "GET",
         "/v1/keys:watch",
         watch_keys,
-        query=("prefix", "since"),
         head=False,
         id_prefix="keys",
         untyped=Untyped(EVENTS, "Every change of the keys, in order and once."),

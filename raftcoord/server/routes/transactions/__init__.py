@@ -9,8 +9,6 @@
 from collections.abc import Callable
 
 from raftcoord.commands import AnyCommand
-from raftcoord.server.context import READ_PARAMS
-from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.transactions import begin, reads, views, writes
 from raftcoord.server.routes.transactions.begin import check_url
@@ -19,8 +17,6 @@ from raftcoord.server.schemas import transactions as schemas
 __all__ = ["ROUTES", "check_url"]
 
 _ALL, _ONE = "/v1/transactions", "/v1/transactions/{id}"
-_FILTERS = ("state", "key", "prefix", "limit", "after", *READ_PARAMS)
-_WAIT = ("wait", "until", *READ_PARAMS)
 _ACTIONS: tuple[tuple[str, Callable[..., AnyCommand], declare.Respond], ...] = (
     ("votes", writes.vote, writes.respond),
     ("commit", writes.commit, writes.respond_to_commit),
@@ -38,8 +34,8 @@ _of_transactions = declare.collection(
 ROUTES = declare.group(
     *_of_transactions(
         declare.write("POST", _ALL, begin.begin, schemas.Decided, views.decided),
-        Route("GET", _ALL, reads.list_transactions, schemas.Transactions, query=_FILTERS),
-        Route("GET", _ONE, reads.get_transaction, schemas.Transaction, query=_WAIT),
+        declare.route("GET", _ALL, reads.list_transactions, schemas.Transactions),
+        declare.route("GET", _ONE, reads.get_transaction, schemas.Transaction),
         *(
             declare.write("POST", f"{_ONE}/{word}", to_command, schemas.Decided, respond=respond)
             for word, to_command, respond in _ACTIONS

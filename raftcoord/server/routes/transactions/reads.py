@@ -2,7 +2,7 @@
 
 import asyncio
 from functools import partial
-from typing import cast, get_args
+from typing import Annotated, get_args
 
 from raftcoord.commands import (
     bounds,
@@ -16,17 +16,16 @@ from raftcoord.errors import (
 from raftcoord.machine.transactions import errors, listing
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.server.context import (
-    MAX_REVISION,
-    READ_PARAMS,
     AppContext,
+    PageQuery,
+    ReadQuery,
     ReadResult,
     page,
-    page_size,
     read,
     read_paced,
 )
-from raftcoord.server.handling import fields
-from raftcoord.server.handling.request import Request, parse_int
+from raftcoord.server.handling import queries
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.transactions.views import view_of
@@ -36,21 +35,25 @@ GUARD_BYTES = 2_048
 """Bytes of a page that a guard counts for if it must be checked against up to 64 roles."""
 
 
-async def get_transaction(context: AppContext, request: Request) -> Response:
-    """Get a transaction, optionally waiting until it is decided or finished.
+class _Get(ReadQuery):
+    """The wait for a transaction.
 
-    Query:
+    Attributes:
         wait: seconds to wait, at most 3,600. After that, the response has the present state.
             Default: 0.
         until: the state to wait for. Default: decided.
     """
-    params = request.query("wait", "until", *READ_PARAMS)
+
+    wait: Annotated[int, queries.seconds(bounds.WAIT)] = 0
+    until: Annotated[str, queries.choice("decided", "finished")] = "decided"
+
+
+async def get_transaction(context: AppContext, request: Request, params: _Get) -> Response:
+    """Get a transaction, optionally waiting until it is decided or finished."""
     number = transaction_id(request)
-    timeout = _wait(params)
-    until = _choice(params, "until", ("decided", "finished"))
-    pending = LISTED if until == "finished" else ("open",)
+    pending = LISTED if params.until == "finished" else ("open",)
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + timeout
+    deadline = loop.time() + params.wait / 1000
     while True:
         result = await _read(context, request, params, number)
         state = "undoing" if "undoing" in result.value else result.value["state"]
@@ -64,7 +67,7 @@ async def get_transaction(context: AppContext, request: Request) -> Response:
 
 
 async def _read(
-    context: AppContext, request: Request, params: dict[str, str], number: int
+    context: AppContext, request: Request, params: ReadQuery, number: int
 ) -> ReadResult:
     def query() -> schemas.Transaction:
         if context.machine.founding.skipped_transaction(number):
@@ -75,49 +78,45 @@ async def _read(
         return await read(context, params, query)
     except (UnknownTransaction, Forgotten):
         # Participants act on "unknown" and "forgotten", so these must never come from stale state.
-        return await read(context, {**params, "consistency": "linearizable"}, query)
+        return await read(context, ReadQuery(min_revision=params.min_revision), query)
 
 
-@declare.lists("transactions", by_prefix=False)
-async def list_transactions(context: AppContext, request: Request) -> Response:
-    """List transactions.
+class _List(PageQuery):
+    """The filters of a list of transactions.
 
-    Query:
+    Attributes:
         state: only transactions in this state. `undoing` ones are aborted, with work left to undo;
             `lost` ones were open in the backup that the cluster was restored from. Default: all but
             the lost ones.
         key: only the transaction with this key, whatever the other parameters say.
         prefix: only transactions whose key starts with this text.
     """
-    params = request.query("state", "key", "prefix", "limit", "after", *READ_PARAMS)
-    size = page_size(params)
-    after = parse_int(params, "after", None, 0, MAX_REVISION)
-    state = cast(Selection | None, _choice(params, "state", get_args(Selection)))
+
+    state: Annotated[Selection | None, queries.choice(*get_args(Selection))] = None
+    key: Annotated[str | None, queries.TEXT] = None
+    prefix: Annotated[str, queries.TEXT] = ""
+    after: Annotated[int | None, queries.ID_CURSOR] = None
+
+
+@declare.lists("transactions")
+async def list_transactions(context: AppContext, request: Request, params: _List) -> Response:
+    """List transactions."""
 
     def query() -> schemas.Transactions:
-        if "key" in params:
-            return {"transactions": _of_key(context, request.caller, params["key"]), "next": None}
+        if params.key is not None:
+            return {"transactions": _of_key(context, request.caller, params.key), "next": None}
         rows, cursor = listing.page(
-            context.machine.transactions, state, after, size, params.get("prefix", "")
+            context.machine.transactions, params.state, params.after, params.limit, params.prefix
         )
         view = partial(view_of, context, request.caller)
         per_guard = GUARD_BYTES if context.machine.access.begun else 0
         entries, last = page(
-            rows, size, lambda row: row.id, view, lambda row: per_guard * len(row.guards)
+            rows, params.limit, lambda row: row.id, view, lambda row: per_guard * len(row.guards)
         )
         return {"transactions": entries, "next": cursor if last is None else last}
 
     result = await read_paced(context, request, params, query)
     return Response(result.value, result.revision, headers=result.headers)
-
-
-def _choice(params: dict[str, str], field: str, choices: tuple[str, ...]) -> str | None:
-    value, allowed = params.get(field), ", ".join(choices)
-    if value is not None and value not in choices:
-        raise Malformed(
-            f"{field} is {value[:40]!r}; allowed: {allowed}", field=field, allowed=allowed
-        )
-    return value
 
 
 def _of_key(context: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
@@ -135,7 +134,3 @@ def transaction_id(request: Request) -> int:
             f"{text[:40]!r} is not a transaction id", field="id", allowed="a whole number"
         )
     return int(text)
-
-
-def _wait(params: dict[str, str]) -> float:
-    return fields.duration("wait", params.get("wait", "0"), 0, bounds.WAIT) / 1000
