@@ -17,9 +17,14 @@ _SECONDS: Final = {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "
 _BYTES: Final = {
     **dict.fromkeys(("", "b"), 1),
     **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
-    **{unit: 1024**power for power, unit in enumerate(("kib", "mib", "gib", "tib"), 1)},
+    **{
+        prefix + suffix: 1024**power
+        for power, prefix in enumerate("kmgt", 1)
+        for suffix in ("ib", "i", "")
+    },
 }
-_NUMBER: Final = re.compile(r"([-+]?[0-9.]{1,30}(?:e[-+]?[0-9]{1,3})?) *([a-z]*)", re.IGNORECASE)
+"""MB is decimal and MiB binary. A bare M is binary as in Docker, and Mi as in Kubernetes."""
+_NUMBER: Final = re.compile(r"([-+]?[0-9.]{1,30}(?:e[-+]?[0-9]{1,3})?)\s*([a-z]*)", re.IGNORECASE)
 """The lengths are bounded because Python cannot print integers of more than 4,300 digits, which
 would break the error message.
 """
@@ -86,9 +91,10 @@ def parse_duration(text: str) -> float | None:
 
 
 def parse_size(text: str) -> int | None:
-    """Return the bytes of a size such as 4096, 300MB or 16MiB; None if it is not one."""
+    """Return the whole bytes of a size such as 4096, 300MB or 1.5GiB; None if it is not one."""
     size = _number(text.strip(), _BYTES)
-    return int(size) if size is not None and size == size.to_integral_value() else None
+    # Part of a byte must not become 0, which often stands for "no limit".
+    return None if size is None or 0 < abs(size) < 1 else int(size)
 
 
 def _number(text: str, units: Mapping[str, float]) -> Decimal | None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.config.sections import TlsConfig
 
 pytest.importorskip("cryptography")
 

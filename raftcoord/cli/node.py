@@ -11,7 +11,8 @@ from raftcoord.cli.posix import require_posix
 from raftcoord.consensus.settings import Start
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.server.config.config import Config, development, load
-from raftcoord.server.config.keys import ACCEPTED_KEYS, KEYS, Key
+from raftcoord.server.config.keys import Key
+from raftcoord.server.config.sections import ACCEPTED_KEYS, KEYS
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import run
 

@@ -22,7 +22,7 @@ from raftcoord.errors import (
     UpgradeUnfinished,
 )
 from raftcoord.machine.machine import Machine
-from raftcoord.server.config.config import DtmConfig, HealthConfig
+from raftcoord.server.config.sections import DtmConfig, HealthConfig
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
 from raftcoord.server.gateway.waiters import Acquire

@@ -19,8 +19,9 @@ from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserve
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.network import split_address
 from raftcoord.server.app import build
-from raftcoord.server.config.config import CallbacksConfig, Config, LimitsConfig
+from raftcoord.server.config.config import Config
 from raftcoord.server.config.logs import configure
+from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.connections.tls_listener import TlsListener

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 import raftcoord.cli
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.operations.certificates import Certificates
 
 x509 = pytest.importorskip("cryptography.x509")

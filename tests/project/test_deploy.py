@@ -27,7 +27,8 @@ import yaml
 from cluster.harness.nodes import Members
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.config.config import Config, load
-from raftcoord.server.config.keys import KEYS, Key
+from raftcoord.server.config.keys import Key
+from raftcoord.server.config.sections import KEYS
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.environment import Environment

@@ -14,7 +14,7 @@ import click
 
 from raftcoord import cli
 from raftcoord.errors import ERRORS
-from raftcoord.server.config.keys import ACCEPTED_KEYS
+from raftcoord.server.config.sections import ACCEPTED_KEYS
 from raftcoord.server.routes import etcd
 from raftcoord.server.routes.dtm import handlers as dtm
 from raftcoord.testing import MemoryCluster

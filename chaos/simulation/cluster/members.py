@@ -15,13 +15,8 @@ from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.runtime.environment import SimEnvironment
 from chaos.simulation.runtime.network import ADDRESS
 from raftcoord.commands import LEVELS
-from raftcoord.server.config.config import (
-    CallbacksConfig,
-    Config,
-    HttpConfig,
-    PeersConfig,
-    RaftConfig,
-)
+from raftcoord.server.config.config import Config
+from raftcoord.server.config.sections import CallbacksConfig, HttpConfig, PeersConfig, RaftConfig
 from raftcoord.server.process import Process
 
 if TYPE_CHECKING:

@@ -1,7 +1,8 @@
 """A node's configuration.
 
-- `keys`: every key with its type, default, bounds and help text, and the aliases.
+- `sections`: every key with its type, default, bounds and help text; `aliases` has other names.
+- `keys`: the parsing and validation of one key.
 - `sources`: readers for the file, the environment and the flags.
-- `config`: the `Config` dataclasses and `load`.
+- `config`: `Config` and `load`.
 - `logs`: logging setup and formats.
 """

@@ -8,16 +8,26 @@ allowed values.
 
 import sys
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from raftcoord.errors import ConfigInvalid
 from raftcoord.inputs import decode
-from raftcoord.server.config.keys import (
+from raftcoord.server.config.keys import is_loopback, name_problem
+from raftcoord.server.config.sections import (
     KEYS,
-    is_loopback,
-    name_problem,
+    AuditConfig,
+    CallbacksConfig,
+    DtmConfig,
+    HealthConfig,
+    HttpConfig,
+    LimitsConfig,
+    LogConfig,
+    PeersConfig,
+    RaftConfig,
+    TlsConfig,
+    build,
 )
 from raftcoord.server.config.sources import (
     PREFIX,
@@ -34,148 +44,6 @@ SPANS = "telemetry.endpoint"
 OTLP = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
 MIN_SECRET = 16
 """Minimum length of a secret in bytes."""
-
-
-@dataclass(frozen=True)
-class HttpConfig:
-    """Listener for clients.
-
-    Attributes:
-        hosts: host names that clients may use in addition to IP addresses.
-        simple: whether the simple protocol is served.
-        simple_identity: identity of simple-protocol, dtm and etcd requests without a credential.
-        dtm: whether dtm's routes are served.
-        etcd: whether etcd's routes are served.
-    """
-
-    host: str = "127.0.0.1"
-    port: int = 8080
-    hosts: tuple[str, ...] = ()
-    simple: bool = True
-    simple_identity: str = "nobody"
-    dtm: bool = False
-    etcd: bool = False
-
-
-@dataclass(frozen=True)
-class PeersConfig:
-    """Listener for the other members, and the secret that all members share."""
-
-    host: str = "127.0.0.1"
-    port: int = 18080
-    secret: bytes = b""
-
-
-@dataclass(frozen=True)
-class TlsConfig:
-    """Paths of PEM files.
-
-    Attributes:
-        cert: the node's certificate.
-        key: its private key.
-        ca: CAs that sign member certificates.
-        clients: CAs that sign client certificates; None to request no client certificates.
-    """
-
-    cert: str
-    key: str
-    ca: str
-    clients: str | None = None
-
-
-@dataclass(frozen=True)
-class RaftConfig:
-    """Raft timing and log compaction.
-
-    Attributes:
-        election_timeout: seconds without contact to the leader before an election.
-        heartbeat: seconds between heartbeats.
-        segment_bytes: size of a journal file.
-        snapshot_bytes: growth of the log since the last snapshot that triggers the next.
-        keep_entries: entries kept in the log although a snapshot covers them.
-    """
-
-    election_timeout: float = 0.5
-    heartbeat: float = 0.05
-    segment_bytes: int = 16 << 20
-    snapshot_bytes: int = 8 << 20
-    keep_entries: int = 10_000
-
-
-@dataclass(frozen=True)
-class LimitsConfig:
-    """Limits of one node. The `limits` section of `keys.KEYS` describes each field."""
-
-    requests_per_second: int = 0
-    burst: int = 0
-    connections: int = 0
-    connections_per_address: int = 0
-    target_latency: float = 0.025
-    max_pending_commands: int = 4_096
-    max_lock_waiters: int = 16_384
-    watches: int = 1_024
-
-
-_LIMITS = tuple(one.name for one in fields(LimitsConfig))
-
-
-@dataclass(frozen=True)
-class CallbacksConfig:
-    """Callbacks for transaction decisions.
-
-    Attributes:
-        allow: allowed URL prefixes.
-        secret: key for signing callbacks.
-        private: non-public networks that callbacks may connect to.
-        concurrency: maximum requests in progress; 0 derives it from the open-file limit.
-        concurrency_per_url: the same for one URL without its query; 0 adapts it.
-    """
-
-    allow: tuple[str, ...] = ()
-    secret: bytes = b""
-    private: tuple[str, ...] = ()
-    concurrency: int = 0
-    concurrency_per_url: int = 0
-
-
-@dataclass(frozen=True)
-class DtmConfig:
-    """Defaults for dtm transactions, in seconds. `keys.KEYS` describes each field."""
-
-    branch_timeout: float = KEYS["dtm.branch_timeout"].default
-    retention: float = KEYS["dtm.retention"].default
-
-
-@dataclass(frozen=True)
-class LogConfig:
-    """Logging options.
-
-    Attributes:
-        format: "text" or "json".
-        level: lowest level that is logged.
-        slow: seconds after which a request is logged as slow; 0 disables this.
-    """
-
-    format: str = "text"
-    level: str = "info"
-    slow: float = 1.0
-
-
-@dataclass(frozen=True)
-class HealthConfig:
-    """Ages in seconds above which a node reports a problem; 0 disables the report."""
-
-    max_backup_age: float = 0
-    max_handoff_age: float = 10
-    max_transaction_age: float = 1_800
-
-
-@dataclass(frozen=True)
-class AuditConfig:
-    """Path of the audit log, and whether it includes reads."""
-
-    file: str
-    reads: bool = False
 
 
 @dataclass(frozen=True)
@@ -206,9 +74,9 @@ class Config:
     log: LogConfig = field(default_factory=LogConfig)
     spans: str | None = None
     is_initial: bool = True
-    stop_wait: float = 0.0
+    stop_wait: float = KEYS["node.stop_wait"].default
     health: HealthConfig = field(default_factory=HealthConfig)
-    first_token: int = 1
+    first_token: int = KEYS["cluster.first_token"].default
     dtm: DtmConfig = field(default_factory=DtmConfig)
 
 
@@ -327,40 +195,22 @@ def _build(
                 "127.0.0.1, ::1 or localhost; any other with certificates ([tls]), or with"
                 " node.allow_plaintext = true",
             )
-    timeout = get("raft.election_timeout")
+    heartbeat = _heartbeat(found, get("raft.election_timeout"))
     return Config(
         id=me,
         data=get("node.data"),
         cluster=get("cluster.name"),
         members=members,
-        http=HttpConfig(
-            get("http.host"),
-            get("http.port"),
-            get("http.hosts"),
-            get("http.simple_protocol"),
-            get("http.simple_identity"),
-            get("http.dtm_protocol"),
-            get("http.etcd_protocol"),
-        ),
-        peers=PeersConfig(
-            get("peers.host"),
-            get("peers.port"),
-            secret or _read_secret("peers.secret_file", get("peers.secret_file")),
-        ),
-        raft=RaftConfig(
-            timeout,
-            _heartbeat(found, timeout),
-            get("raft.segment_bytes"),
-            get("raft.snapshot_bytes"),
-            get("raft.keep_entries"),
-        ),
+        http=build("http", HttpConfig, get),
+        peers=build("peers", PeersConfig, get, secret=secret or _secret_of("peers", get)),
+        raft=build("raft", RaftConfig, get, heartbeat=heartbeat),
         callbacks=_callbacks(get),
-        dtm=DtmConfig(get("dtm.branch_timeout"), get("dtm.retention")),
-        limits=LimitsConfig(**{name: get(f"limits.{name}") for name in _LIMITS}),
-        health=HealthConfig(*(get(f"health.{one.name}") for one in fields(HealthConfig))),
+        dtm=build("dtm", DtmConfig, get),
+        limits=build("limits", LimitsConfig, get),
+        health=build("health", HealthConfig, get),
         tls=tls,
-        audit=_audit(found, get),
-        log=LogConfig(get("log.format"), get("log.level"), get("log.slow")),
+        audit=build("audit", AuditConfig, get) if "audit.file" in found else None,
+        log=build("log", LogConfig, get),
         spans=found[SPANS].value if SPANS in found else None,
         is_initial="cluster.initial" not in found or me in get("cluster.initial"),
         stop_wait=get("node.stop_wait"),
@@ -428,21 +278,16 @@ def _tls(found: dict[str, Setting], path: str | None) -> TlsConfig | None:
     return TlsConfig(cert, key, ca, None if clients is None else clients.value)
 
 
-def _audit(found: dict[str, Setting], get: Callable[[str], Any]) -> AuditConfig | None:
-    file = found.get("audit.file")
-    return None if file is None else AuditConfig(file.value, get("audit.reads"))
-
-
 def _callbacks(get: Callable[[str], Any]) -> CallbacksConfig:
-    allow = get("callbacks.allow")
-    if not allow:
+    if not get("callbacks.allow"):
         return CallbacksConfig()
-    secret = _read_secret("callbacks.secret_file", get("callbacks.secret_file"))
-    limits = get("callbacks.concurrency"), get("callbacks.concurrency_per_url")
-    return CallbacksConfig(allow, secret, get("callbacks.private"), *limits)
+    return build("callbacks", CallbacksConfig, get, secret=_secret_of("callbacks", get))
 
 
-def _read_secret(key: str, path: str) -> bytes:
+def _secret_of(section: str, get: Callable[[str], Any]) -> bytes:
+    """Read a section's `secret_file`."""
+    key = f"{section}.secret_file"
+    path = get(key)
     try:
         content = Path(path).read_bytes()
     except OSError as error:

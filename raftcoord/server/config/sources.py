@@ -9,15 +9,8 @@ from typing import Any
 from raftcoord.errors import ConfigInvalid
 from raftcoord.inputs import parse_toml
 from raftcoord.server.config.aliases import KEY_ALIASES
-from raftcoord.server.config.keys import (
-    ACCEPTED_KEYS,
-    KEYS,
-    LISTS,
-    TEXTS,
-    Key,
-    address_problem,
-    name_problem,
-)
+from raftcoord.server.config.keys import LISTS, TEXTS, Key, address_problem, name_problem
+from raftcoord.server.config.sections import ACCEPTED_KEYS, KEYS
 
 PREFIX = "RAFTCOORD_"
 

@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from raftcoord.consensus.transport.tls import EXPIRED, NOT_YET_VALID, names_in, wrong_with
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config.config import Config, TlsConfig
+from raftcoord.server.config.config import Config
+from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.operations.expiry import (
     CALLBACKS_FILE,
     OWN_FILE,

@@ -15,7 +15,7 @@ from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.config.config import HealthConfig
+from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, backup_age
 from raftcoord.server.operations.capacity import (

@@ -1,11 +1,10 @@
 """/v1/budget: the memory budget, its use, and changes to its limits."""
 
-import re
-from decimal import Decimal
 from typing import Annotated, Final
 
 from raftcoord.commands import BUDGETED, BudgetSet, Command, Kind, Need, SetBudget, bounds
 from raftcoord.errors import Malformed
+from raftcoord.inputs import parse_size
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import MEMORY, NAMES
 from raftcoord.machine.requests.lanes import lane_owner
@@ -27,27 +26,22 @@ from raftcoord.server.schemas import budget as schemas
 
 _DEFAULT: Final = "default"
 _SIZES: Final = "1 MiB to 1 TiB, in bytes or with a unit such as 2GiB or 300MB; none; default"
-_SIZE: Final = re.compile(r"([0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})\s*(?:([kmgt])(i?b?)|b?)")
 _NAMED_OWNERS: Final[dict[str, Kind]] = {"slots": "once", "rings": "rings"}
 """Resource kind of a feature's owners. All other features are owned by identities."""
 
 
 def _size(field: str, value: int | str) -> int | str:
-    """Return a limit in bytes, 0 for none, or `_DEFAULT`. Raises Malformed.
-
-    MB is decimal and MiB binary, as in the configuration. A bare M is binary, as in Docker.
-    """
+    """Return a limit in bytes, 0 for none, or `_DEFAULT`. Raises Malformed."""
     text = str(value).strip().lower()
     if text == _DEFAULT:
         return text
-    if found := _SIZE.fullmatch("0" if text == "none" else text):
-        number, prefix, suffix = Decimal(found[1]), found[2], found[3]
-        unit = (1_000 if suffix == "b" else 1_024) ** ("kmgt".index(prefix) + 1) if prefix else 1
-        if not number or bounds.MEMORY_LIMIT_MIN <= number * unit <= bounds.MEMORY_LIMIT_MAX:
-            return int(number * unit)
-        shown = f"{int(number * unit):,} bytes"
-    else:
+    size = 0 if text == "none" else parse_size(text)
+    if size is None or size < 0:
         shown = repr(str(value)[: fields.MAX_QUOTED])
+    elif not size or bounds.MEMORY_LIMIT_MIN <= size <= bounds.MEMORY_LIMIT_MAX:
+        return size
+    else:
+        shown = f"{size:,} bytes"
     raise Malformed(f"{field} is {shown}; allowed: {_SIZES}", field=field, allowed=_SIZES)
 
 

@@ -16,7 +16,7 @@ import pytest
 from raftcoord.client import Client
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.machine.machine import Machine
-from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.client_certificates import identity_in

@@ -17,7 +17,7 @@ import pytest
 
 from raftcoord.errors import ConfigInvalid
 from raftcoord.local.data.layout import free_port
-from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.operations.certificates import Certificates

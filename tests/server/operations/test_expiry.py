@@ -9,7 +9,8 @@ import pytest
 from cryptography import x509
 
 from raftcoord.cli.authority import Authority
-from raftcoord.server.config.config import CallbacksConfig, Config
+from raftcoord.server.config.config import Config
+from raftcoord.server.config.sections import CallbacksConfig
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
 from raftcoord.server.operations.expiry import expiries_in, expiry_problems
 from tests.certificates import DAY, CertificateFolder

@@ -16,7 +16,7 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.machine.machine import Machine
-from raftcoord.server.config.config import HealthConfig
+from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.gateway.gateway import TransactionAges
 from raftcoord.server.operations.backlog import LISTED_HANDOFFS

@@ -11,16 +11,9 @@ import pytest
 from raftcoord.client.transport.addresses import CA, CERT, CREDENTIAL, KEY, NODES
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config.config import (
-    AuditConfig,
-    Config,
-    HttpConfig,
-    LimitsConfig,
-    TlsConfig,
-    development,
-    load,
-)
-from raftcoord.server.config.keys import KEYS, Key
+from raftcoord.server.config.config import Config, development, load
+from raftcoord.server.config.keys import Key
+from raftcoord.server.config.sections import KEYS, AuditConfig, HttpConfig, LimitsConfig, TlsConfig
 from raftcoord.server.process import Process, _bind
 from tests.server.harness import until
 
@@ -141,6 +134,8 @@ def test_variables_of_kubernetes_services_are_ignored(folder: Path) -> None:
         ),
         ("RAFTCOORD_HTTP_HOSTS", "", "http.hosts", ()),
         ("RAFTCOORD_HTTP_SIMPLE_PROTOCOL", "Off", "http.simple", False),
+        ("RAFTCOORD_RAFT_SEGMENT_BYTES", "4M", "raft.segment_bytes", 4 << 20),
+        ("RAFTCOORD_RAFT_SEGMENT_BYTES", "1.1Mi", "raft.segment_bytes", 1_153_433),
         ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "700ms", "raft.election_timeout", 0.7),
         ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "1.5 s", "raft.election_timeout", 1.5),
         ("RAFTCOORD_RAFT_ELECTION_TIMEOUT", "1m", "raft.election_timeout", 60),

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftcoord.commands import AdvanceClock, RollbackTransaction
-from raftcoord.server.config.config import CallbacksConfig
+from raftcoord.server.config.sections import CallbacksConfig
 from raftcoord.server.process import callback_concurrency
 from raftcoord.server.saga_callbacks import limits
 from raftcoord.server.saga_callbacks.limits import Health, RequestSlots, Ticket

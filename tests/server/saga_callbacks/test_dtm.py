@@ -19,7 +19,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.successor import Successor
 from raftcoord.server.app import build
-from raftcoord.server.config.config import DtmConfig, HttpConfig
+from raftcoord.server.config.sections import DtmConfig, HttpConfig
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.auth import Auth
