@@ -10,8 +10,9 @@ import click
 
 from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, fail, getter, pages, show, with_client
 from raftcoord.client import Client
-from raftcoord.commands.access import VERBS, Kind
+from raftcoord.commands.access import VERBS
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
+from raftcoord.kinds import Kind
 from raftcoord.server.config.config import load
 from raftcoord.server.handling.auth import operator_credential
 
@@ -74,16 +75,17 @@ _RULE = ("verb", "kind", "prefix")
     "--allow",
     "rules",
     multiple=True,
-    help='A rule of verb, kind and optional prefix, such as "write locks orders/"; repeatable.',
+    help='A rule of verb, kind and optional prefix, such as "write locks orders/"; repeatable.'
+    f" The kinds are {', '.join(get_args(Kind))}.",
 )
 @click.option("--delete", is_flag=True, help="Delete the role.")
 @with_client
 def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> None:
     """Create the role NAME or replace its rules.
 
-    The verbs are read, write and admin; each includes the previous ones. The kinds are locks,
-    elections, once, keys, rings, transactions, sessions, cluster, backups, and * for everything
-    including access control. The prefix restricts a rule to resource names that start with it.
+    The verbs are read, write and admin; each includes the previous ones. The kind * stands for
+    everything including access control. The prefix restricts a rule to resource names that start
+    with it.
     """
     _check(delete, rules)
     _change(client, "roles", name, None if delete else {"rules": [_rule(text) for text in rules]})

@@ -7,19 +7,9 @@ import click
 
 from raftcoord.cli.common import AS_JSON, echo, echo_json, get, getter, show, warn, with_client
 from raftcoord.client import Client
+from raftcoord.kinds import LIMITS
 
 _PATH = "/v1/budget"
-LIMITS = {
-    "memory": "The budget for the whole replicated state.",
-    "idempotency": "Limit for idempotency keys.",
-    "slots": "Limit for slots.",
-    "transactions": "Limit for transactions, sagas and messages.",
-    "locks": "Limit for locks and elections.",
-    "sessions": "Limit for sessions.",
-    "rings": "Limit for rings.",
-    "keys": "Limit for keys and their values.",
-}
-"""Names of the limits, with their help. Importing `commands.Limited` would slow the command."""
 
 
 class _ShowsByDefault(click.Group):
@@ -50,8 +40,8 @@ def show_budget(client: Client, as_json: bool) -> None:
 
 
 def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
-    for name, text in reversed(LIMITS.items()):
-        command = click.option(f"--{name}", metavar="SIZE", help=text)(command)
+    for name, limit in reversed(LIMITS.items()):
+        command = click.option(f"--{name}", metavar="SIZE", help=limit.meaning)(command)
     return command
 
 

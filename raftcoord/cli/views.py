@@ -222,8 +222,8 @@ def end(client: Client, number: int) -> None:
 def watch(client: Client, prefix: str, since: int | None, exact: bool, as_json: bool) -> None:
     """Stream the changes under a path: raftcoord watch locks/orders
 
-    PREFIX is the start of sessions/ID, locks/NAME, elections/NAME, once/NAME, rings/NAME or
-    transactions/ID, so locks/shard-1 includes locks/shard-10 unless you add --exact. Each line has
+    PREFIX is the start of a resource's path below /v1, such as sessions/ID or elections/NAME,
+    so locks/shard-1 includes locks/shard-10 unless you add --exact. Each line has
     the revision, the kind of change, its path and its data. For keys, use `key watch`.
     """
     kind, _, name = prefix.partition("/")

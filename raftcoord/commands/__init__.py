@@ -1,7 +1,7 @@
 """The commands in the Raft log and their replies, one module per resource.
 
-`envelope` encodes them, `bounds` has their limits, `refusals` their error messages, and `versions`
-their feature levels.
+`envelope` encodes them, `bounds` has their limits, `refusals` builds their error messages, and
+`versions` has their feature levels.
 
 To add a command:
 

@@ -9,6 +9,7 @@ from typing import ClassVar, Final, NamedTuple
 
 import msgspec
 
+from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Reply, Verb
 from raftcoord.commands.base import Kind as Kind  # noqa: PLC0414 - re-exported
 
@@ -141,3 +142,38 @@ class AccessChanged(Reply, frozen=True, tag="access.changed"):
     """Reply to an access command, with the name of the role or identity that it changed."""
 
     name: str
+
+
+def _forbidden(fields: refusals.Fields) -> str:
+    if "identity" not in fields:
+        return "permission is missing for another lock in this request"
+    rule = "{verb} {kind} {name}".format_map(fields).rstrip()  # syntax of `access role --allow`
+    return f"{fields['identity']} may not do this: none of its roles allows '{rule}'"
+
+
+_SENTENCES: refusals.Sentences = {
+    "access-begun": "this cluster already requires credentials",
+    "access-open": (
+        "this cluster does not require credentials yet; create the first admin with 'raftcoord"
+        " access begin'"
+    ),
+    "forbidden": _forbidden,
+    "forbidden:not-yours": "session {session} does not belong to {identity}",
+    "last-admin": "this change would leave no admin; create another admin first",
+    "limit-reached:credentials": (
+        "{identity} has {limit} credentials, the maximum; delete one first"
+    ),
+    "limit-reached:entries": "the cluster has {limit} {field}, the maximum; delete one first",
+    "limit-reached:roles-of-one": "an identity may have at most {limit} roles",
+    "limit-reached:rules": "a role may have at most {limit} rules",
+    "malformed:identity": "the name of an identity must not begin with @",
+    "precondition-failed:identity": "identity {name} already exists",
+    "precondition-failed:role": "role {name} already exists",
+    "role-in-use": "role {role} is assigned to {identity}; remove it from that identity first",
+    "unauthenticated": "this cluster requires a credential",
+    "unauthenticated:unknown": "this credential is unknown; it may have been revoked",
+    "unknown-credential": "credential {credential} does not exist",
+    "unknown-identity": "identity {identity} does not exist",
+    "unknown-role": "role {role} does not exist",
+}
+refusals.explain(_SENTENCES)

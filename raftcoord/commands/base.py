@@ -10,22 +10,12 @@ from typing import Any, ClassVar, Literal
 
 from msgspec import Struct
 
+from raftcoord.kinds import Kind
+
 Meta = dict[str, Any]
 """Caller-defined metadata: a JSON object of at most `bounds.META_BYTES` as MessagePack."""
 
 Verb = Literal["read", "write", "admin"]
-Kind = Literal[
-    "locks",
-    "elections",
-    "once",
-    "keys",
-    "rings",
-    "transactions",
-    "sessions",
-    "cluster",
-    "backups",
-    "*",
-]
 
 
 class Need(Struct, frozen=True, gc=False):

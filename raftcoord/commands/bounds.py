@@ -9,6 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
+from raftcoord import kinds
+
 NAME_BYTES: Final = 256
 META_BYTES: Final = 4096
 META_DEPTH: Final = 16
@@ -108,11 +110,7 @@ IDEMPOTENCY_BYTES: Final = 256 << 20
 """Memory for the idempotency keys of all callers."""
 GATEWAY_MEMORY: Final = 86_400_000
 MEMORY_LIMITS: Final = {
-    "memory": 1 << 30,
-    "idempotency": 512 << 20,
-    "keys": 256 << 20,
-    "slots": 512 << 20,
-    "transactions": 768 << 20,
+    name: limit.default for name, limit in kinds.LIMITS.items() if limit.default
 }
 """Default budget and limits of features. They replace `IDEMPOTENCY_KEYS`, `IDEMPOTENCY_BYTES`,
 `SLOTS` and `TRACKED_BYTES` from level 4 on."""

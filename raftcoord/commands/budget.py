@@ -1,16 +1,18 @@
 """The command that sets the memory budget; see `machine.budget`."""
 
 from collections.abc import Iterable
-from typing import ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 from msgspec import field
 
+from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Need, Reply
+from raftcoord.kinds import LIMITS
 
-Limited = Literal[
-    "memory", "idempotency", "slots", "transactions", "locks", "sessions", "rings", "keys"
-]
-"""Names of the limits: "memory" for the whole state, and one for each feature."""
+if TYPE_CHECKING:
+    Limited = str
+else:
+    Limited = Literal[tuple(LIMITS)]  # so that a node rejects the name of a later level's limit
 
 
 class SetBudget(Command, frozen=True, tag="budget.set"):
@@ -37,3 +39,27 @@ class BudgetSet(Reply, frozen=True, tag="budget.done"):
 
     limits: dict[Limited, int]
     shrink: bool
+
+
+def _out_of_memory(fields: refusals.Fields) -> str:
+    feature, name, owner = fields["field"], fields["name"], fields["owner"]
+    what = "idempotency keys" if feature == "idempotency" else feature
+    size = f"{fields['limit'] / (1 << 20):,.0f} MiB"
+    limit = f"the memory budget of {size}" if name == "memory" else f"their limit of {size}"
+    if fields["reason"] == "memory":
+        cause = f"there is no space for more {what} within {limit}"
+    else:
+        whose = f" of {owner}" if owner else ""
+        cause = f"the {what}{whose} have used up their share of {limit}"
+    return (
+        f"{cause}; nothing was changed; retry when some have ended, or raise the limit with"
+        f" `raftcoord budget set --{name} SIZE`"
+    )
+
+
+_SENTENCES: refusals.Sentences = {
+    "limit-reached:memory": _out_of_memory,
+    "limit-reached:share": _out_of_memory,
+    "malformed:memory-limit": "{field} must be 1 MiB to 1 TiB, or 0 for no limit",
+}
+refusals.explain(_SENTENCES)

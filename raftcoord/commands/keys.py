@@ -14,7 +14,7 @@ from typing import ClassVar, Final, Literal
 
 from msgspec import Struct
 
-from raftcoord.commands import bounds
+from raftcoord.commands import bounds, refusals
 from raftcoord.commands.base import Command, Need, Reply, Verb
 from raftcoord.commands.locks import lock_need
 from raftcoord.commands.transactions import Guard
@@ -238,3 +238,21 @@ def text_start(key: bytes) -> str:
         return key.decode()
     except UnicodeDecodeError as error:
         return key[: error.start].decode()
+
+
+_SENTENCES: refusals.Sentences = {
+    "limit-reached:commit-bytes": (
+        "one commit may compare, replace or delete values of {limit} bytes together; nothing was"
+        " changed; split it, or delete with a limit"
+    ),
+    "limit-reached:commit-keys": (
+        "one commit may compare or change {limit} keys; nothing was changed; split it, or delete"
+        " with a limit"
+    ),
+    "not-a-counter:overflow": "the sum for key {key} exceeds 64 bits; nothing was changed",
+    "not-a-counter:value": "the value of key {key} is not a whole number; put one first",
+    "revision-forgotten:keys": "the keys are already compacted to version {oldest}",
+    "unknown-key": "key {key} does not exist",
+    "unknown-version:keys": "the keys have no version {version}; the latest is {current}",
+}
+refusals.explain(_SENTENCES)

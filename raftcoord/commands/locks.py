@@ -14,6 +14,7 @@ its identity into the file that it has locked.
 from collections.abc import Iterable
 from typing import Any, ClassVar, Final, Literal
 
+from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
 Mode = Literal["exclusive", "shared"]
@@ -377,3 +378,82 @@ class SlotClaimed(Reply, frozen=True, tag="once.claimed"):
     slot: str
     owner: str
     retention: int
+
+
+def _lock_held(fields: refusals.Fields) -> str:
+    name, holders, waiting = fields["name"], fields["holders"], fields["queue"]
+    if holders:
+        state = f"held by {holders[0]['owner']}" + (" and others" if len(holders) > 1 else "")
+    elif "opens_in" in fields:
+        state = f"closed for {fields['opens_in']} s after its last holder"
+    else:
+        state = "reserved for the first waiter in its queue"
+    return f"lock {name} is {state}; other waiters: {waiting}; retry later or wait for it"
+
+
+def _mode_conflict(fields: refusals.Fields) -> str:
+    name = fields["name"]
+    if "owner" in fields:
+        return (
+            f"{fields['owner']} already holds or awaits lock {name} in {fields['mode']} mode;"
+            " release or cancel that first"
+        )
+    if fields["limit"] is None:
+        return f"lock {name} is in use and is not a semaphore; omit permits and limit"
+    return f"lock {name} is in use as a semaphore of {fields['limit']}; pass permits and limit"
+
+
+def _deadlock(fields: refusals.Fields) -> str:
+    waits = [f"{wait['owner']} waits for {wait['name']}" for wait in fields["cycle"]]
+    if fields.get("others"):
+        waits.append(f"and {fields['others']} others in the cycle")
+    return f"waiting would deadlock: {', '.join(waits)}; release your locks first"
+
+
+def _forced(fields: refusals.Fields) -> str:
+    by = f" by {fields['by']}" if "by" in fields else ""
+    return "{owner} lost lock {name}: token {token} was released by force".format_map(fields) + by
+
+
+_SENTENCES: refusals.Sentences = {
+    "already-held": (
+        "{grant[owner]} already holds lock {name} (token {grant[token]}); use that grant or"
+        " release it first"
+    ),
+    "deadlock": _deadlock,
+    "limit-mismatch": (
+        "lock {name} is in use as a semaphore with limit {limit}, not {wanted}; pass the same"
+        " limit or wait until it is unused"
+    ),
+    "limit-reached:joined": (
+        "this holder already has {limit} requests waiting for lock {name}; wait for their result"
+    ),
+    "limit-reached:queue": "the queue of lock {name} is full ({limit} waiters); retry later",
+    "limit-reached:reentrant": (
+        "this holder has acquired lock {name} {limit} times, the maximum; release it first"
+    ),
+    "limit-reached:search": (
+        "deadlock detection would have to examine more than {limit} waits; retry later or release"
+        " your other locks first"
+    ),
+    "lock-held": _lock_held,
+    "malformed:lock-names": "names must list 1 to {limit} distinct locks",
+    "malformed:lock-ttl": "the ttl of a lock must be 1 ms to 86400 s",
+    "malformed:no-lease": "a lock without a session needs a ttl",
+    "malformed:permits": "{field} must be 1 to {limit}",
+    "malformed:permits-alone": "permits applies only to a semaphore; pass limit too",
+    "malformed:shared-semaphore": "a semaphore cannot use shared mode; omit mode or limit",
+    "mode-conflict": _mode_conflict,
+    "not-holder": "{owner} does not hold lock {name} with token {token}; acquire it again",
+    "not-holder:forced": _forced,
+    "not-holder:value": "lock {name} is not held with this value; it may have expired",
+    "wait-cancelled:acquire": "the acquire of lock {name} was cancelled",
+    "wait-cancelled:wait": "the wait for lock {name} was cancelled",
+    "limit-reached:slots": (
+        "the limit of {limit} slots is reached; retry when some have expired, and consider a"
+        " shorter retention"
+    ),
+    "malformed:slot-retention": "the retention of a slot must be 1 ms to 30 days",
+    "slot-taken": "slot {slot} of {name} is already claimed by {owner}",
+}
+refusals.explain(_SENTENCES)

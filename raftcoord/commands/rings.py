@@ -7,6 +7,7 @@ computes the points.
 from collections.abc import Iterable
 from typing import ClassVar, Literal
 
+from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply
 
 HashId = Literal["md5", "xxh64", "ketama"]
@@ -143,3 +144,39 @@ class RingDeleted(Reply, frozen=True, tag="ring.deleted"):
 
     name: str
     version: int
+
+
+_SENTENCES: refusals.Sentences = {
+    "limit-reached:handoff-members": (
+        "session {session} has {members} members in handoff rings, the maximum; open another"
+        " session"
+    ),
+    "limit-reached:handoff-points": (
+        "a member of handoff ring {ring} may have at most {limit} points; lower virtual_nodes or"
+        " the weight"
+    ),
+    "limit-reached:ring-members": "ring {ring} has {limit} members, the maximum; remove one first",
+    "limit-reached:ring-points": (
+        "ring {ring} would have {points} points, more than the limit of {limit}; lower"
+        " virtual_nodes or the weights"
+    ),
+    "malformed:handoff-weight": "ring {ring} uses {hash} with handoff, so weight must be 1",
+    "malformed:replicas": "replicas must be 1 to 1000",
+    "malformed:virtual-nodes": "virtual_nodes must be 1 to 1024",
+    "malformed:weight": "weight must be 0.01 to 100",
+    "precondition-failed:member": "ring {ring} already has a member {name}",
+    "precondition-failed:ring": "ring {name} already exists, at version {version}",
+    "ring-in-use": lambda fields: (
+        f"ring {fields['ring']} has {fields['members']} members, and"
+        f" {len(fields['waiting'])} former members have not acknowledged; remove all members, then"
+        " let them acknowledge or end their sessions"
+    ),
+    "session-needed": "members of handoff ring {ring} need a session; open one and pass it",
+    "unknown-member": "ring {ring} has no member {member}",
+    "unknown-ring": "ring {ring} does not exist",
+    "unknown-version": "ring {ring} has no version {version}; the latest is {current}",
+    "version-conflict": (
+        "ring {ring} is at version {current}, not {version}; read it again and retry"
+    ),
+}
+refusals.explain(_SENTENCES)

@@ -8,6 +8,7 @@ Source: Chubby (OSDI 2006) §2.8, sessions and keepalives.
 from collections.abc import Iterable
 from typing import ClassVar
 
+from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
 
@@ -80,3 +81,15 @@ class SessionClosed(Reply, frozen=True, tag="session.closed"):
     """Confirmation that a session has ended and its resources are released."""
 
     id: int
+
+
+_SENTENCES: refusals.Sentences = {
+    "limit-reached:holdings": (
+        "session {session} would exceed the limit of {limit} locks, waits, keys, ring members and"
+        " transactions; open another session"
+    ),
+    "malformed:session-ttl": "the ttl of a session must be 2 to 86400 seconds",
+    "session-gone": "session {session} has ended; open a new one",
+    "unknown-session": "session {id} does not exist or has ended",
+}
+refusals.explain(_SENTENCES)

@@ -10,6 +10,7 @@ from typing import Annotated, ClassVar, Final, Literal
 import msgspec
 from msgspec import field
 
+from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
 Vote = Literal["commit", "abort"]
@@ -352,3 +353,98 @@ class TransactionAnswer(Reply, frozen=True, tag="transaction.answer"):
     decision: Vote | None
     reason: str | None
     guard: Guard | None = None
+
+
+def _guard_failed(fields: refusals.Fields) -> str:
+    guard = fields["guard"]
+    if "lock" in guard:
+        what = "lock {lock} with token {token}"
+    elif "member" in guard:
+        what = "{member} as the owner of {key} in ring {ring}"
+    else:
+        what = "version {version} of ring {ring}" if "ring" in guard else "session {session}"
+    return f"the guard on {what.format_map(guard)} does not hold; nothing was changed"
+
+
+def _transaction_decided(fields: refusals.Fields) -> str:
+    if "key" in fields:  # of the simple protocol
+        return "{key} is already {state}".format_map(fields)
+    why = f" ({fields['reason']})" if fields["reason"] else ""
+    return f"transaction {fields['id']} is already decided: {fields['decision']}{why}"
+
+
+def _votes_missing(fields: refusals.Fields) -> str:
+    missing = ", ".join(fields["missing"])
+    return f"transaction {fields['id']} lacks the votes of {missing}; commit after they have voted"
+
+
+_SENTENCES: refusals.Sentences = {
+    "already-prepared": "a value is already prepared under {key}; commit it or roll it back first",
+    "forgotten": (
+        "transaction {id} has ended and its record has expired; unfinished participants must roll"
+        " back"
+    ),
+    "guard-failed": _guard_failed,
+    "limit-reached:marks": (
+        "{limit} commits have been forgotten, the maximum, and their markers are permanent;"
+        " acknowledge this one instead"
+    ),
+    "limit-reached:results": (
+        "the results of a transaction may have {limit} bytes together; vote with a smaller result"
+    ),
+    "limit-reached:tracked-bytes": (
+        "transactions with ask or callbacks have reached the limit of {limit} bytes; retry later,"
+        " resolve stuck ones, or pass a shorter retention"
+    ),
+    "malformed:abort-on": "abort_on may list only the statuses 400 to 599",
+    "malformed:ask-timeout": "timeout must be 1 ms to 30 days",
+    "malformed:callback-url": "a callback URL may have at most {limit} characters",
+    "malformed:dtm-branch": "this branch_id is taken, with other URLs or data; use a new one",
+    "malformed:dtm-branches": "a dtm transaction may have at most {limit} branches",
+    "malformed:dtm-bytes": (
+        "the payloads, URLs and headers of a dtm transaction may have {limit} bytes together"
+    ),
+    "malformed:dtm-gid": (
+        "the gid belongs to transaction {id}, which has another trans_type or was forgotten"
+    ),
+    "malformed:expire": "expire must be positive and at most 86400 seconds",
+    "malformed:guard": (
+        "a guard must have (lock, token), (ring, version), (ring, key, member) or (session)"
+    ),
+    "malformed:guarded-rings": (
+        "the guards cover keys of {rings} rings; at most {limit} are allowed"
+    ),
+    "malformed:guards": "at most {limit} guards are allowed",
+    "malformed:headers": "the names and values of headers may have {limit} bytes together",
+    "malformed:no-votes": "at least one vote is needed",
+    "malformed:option-seconds": "{field} must be 1 ms to {limit} s",
+    "malformed:participants": "participants must list 1 to 64 distinct names",
+    "malformed:result": "a result may have at most {limit} bytes as JSON",
+    "malformed:result-without-ask": "only a transaction with ask keeps results; omit result",
+    "malformed:retention": "retention must be 1 ms to 30 days",
+    "malformed:retry-intervals": "max_retry_interval must be at least retry_interval",
+    "malformed:rollback-value": 'the value "0" means rollback and cannot be prepared',
+    "malformed:timeout": "timeout must be 1 ms to 86400 s",
+    "malformed:vote-attempts": "vote_attempts must be 1 to {limit}",
+    "not-prepared": "this value is not prepared under {key}",
+    "outcome-lost": (
+        "the outcome of transaction {id} of {cluster} is not in the data that this cluster was"
+        " restored from; check how its participants finished, and finish the rest the same way"
+    ),
+    "transaction-decided": _transaction_decided,
+    "transaction-exists": (
+        "key {key} belongs to transaction {id}, which is {state}; use another key"
+    ),
+    "transaction-open:ack": "transaction {id} is not decided; acknowledge it after the decision",
+    "transaction-open:forget": "transaction {id} is not decided; roll it back first",
+    "transaction-open:retry": "transaction {id} is not decided; there is no decision to send yet",
+    "unknown-participant": "transaction {id} has no participant {participant}",
+    "unknown-participant:begin": "{participant} is not among the participants",
+    "unknown-transaction:dtm-gid": "the gid was never prepared, or its record has expired",
+    "unknown-transaction": (
+        "transaction {id} was never begun in this cluster; do not treat it as aborted"
+    ),
+    "vote-conflict": "{participant} has already voted {vote}; a vote cannot be changed",
+    "votes-missing": _votes_missing,
+}
+refusals.explain(_SENTENCES)

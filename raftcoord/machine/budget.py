@@ -18,19 +18,20 @@ Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory P
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final, Self, get_args
+from typing import Final, Self
 
 from msgspec import Struct
 
 from raftcoord.commands import BudgetSet, Envelope, Limited, SetBudget, bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
+from raftcoord.kinds import LIMITS
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.accounts import Account
 from raftcoord.machine.store.tables import Store
 
 MEMORY: Final = "memory"
-NAMES: Final[tuple[Limited, ...]] = get_args(Limited)
+NAMES: Final[tuple[Limited, ...]] = tuple(LIMITS)
 SHARE: Final = 8
 RESERVE_PERCENT: Final = 10
 RESERVED_FOR: Final = frozenset(("locks", "sessions"))

@@ -60,7 +60,7 @@ from raftcoord.machine.locks.once import Once
 from raftcoord.machine.replays import Replays
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
-from raftcoord.machine.resource import Handler, Resource, handles
+from raftcoord.machine.resource import Gauge, Handler, Resource, handles
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.simple import Simple
@@ -200,6 +200,10 @@ class Machine:
         self._handlers.update(handlers)
         self._resources.append(resource)
         return resource
+
+    def gauges(self) -> list[Gauge]:
+        """Return the metrics of all resources."""
+        return [gauge for resource in self._resources for gauge in resource.gauges()]
 
     @property
     def revision(self) -> int:

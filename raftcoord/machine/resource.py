@@ -7,13 +7,14 @@
 | commands | `@handles` on a method; permissions are `Command.needs` and `Command.used_sessions` |
 | events, and the permission to read | an `events.Collection` in its module |
 | indexes | `rebuild` |
+| metrics | `gauges` |
 | changes in a restore | `inherit` and `public_counters` |
 | holdings of a session | `Sessions.on_end` |
 | replies that a replay must update | `IdempotencyKeys.on_replay` |
 """
 
 from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar, NamedTuple, Self, TypeVar
 
 from raftcoord.commands import Command, Envelope, Reply
 from raftcoord.steps import Steps, as_steps
@@ -26,6 +27,14 @@ A handler that can take long returns its reply in steps.
 
 _T = TypeVar("_T")
 _Method = TypeVar("_Method", bound=Callable[[Any, Any, Envelope], Reply | Steps[Reply]])
+
+
+class Gauge(NamedTuple):
+    """A metric of the replicated state. /metrics puts `raftcoord_` before its name."""
+
+    name: str
+    description: str
+    value: float
 
 
 class Resource:
@@ -49,6 +58,10 @@ class Resource:
     def rebuild(self) -> Iterable[None] | None:
         """Fill the empty indexes from the tables of a snapshot; in steps if that can take long."""
         return None
+
+    def gauges(self) -> Iterable[Gauge]:
+        """Return the resource's metrics. Each must take constant time."""
+        return ()
 
     def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """Adapt the state of a backup to the new cluster; see `successor`.

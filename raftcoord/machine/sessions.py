@@ -15,7 +15,7 @@ ring, id), ("former", ring, version), ("transaction", id) and ("key", key). It i
 other tables. Its order is arbitrary, so resources are sorted before they are ended.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftcoord.commands import (
@@ -33,7 +33,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
 from raftcoord.machine.events import Collection, SessionEvent
-from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
@@ -103,6 +103,10 @@ class Sessions(Resource):
         self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
         self._ends: dict[str, Callable[[list[tuple[Any, ...]]], Steps[None]]] = {}
         deadlines.on("session", self.expire, survives_restore=False)
+
+    def gauges(self) -> Iterator[Gauge]:
+        """See `Resource`."""
+        yield Gauge("sessions", "Open sessions", len(self.table))
 
     def on_end(self, kind: str, end: Callable[..., Steps[None] | None]) -> None:
         """Register the function that ends a resource of this kind when its session ends."""

@@ -24,7 +24,7 @@ from raftcoord.commands.access import OPERATOR, BeginAccess, PutIdentity, PutRol
 from raftcoord.errors import Forbidden
 from raftcoord.machine import COLLECTIONS, Machine, shown
 from raftcoord.machine.events import SHOWN, Collection
-from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
@@ -88,6 +88,9 @@ class Toys(Resource):
     def session_ended(self, name: str) -> None:
         self._store.delete(self.loans, name)
 
+    def gauges(self) -> Iterator[Gauge]:
+        yield Gauge("toys", "Toys", len(self.table))
+
     def rebuild(self) -> None:
         for name, session in self.loans.items():
             self._sessions.holdings[session]["loan", name] = True
@@ -131,6 +134,10 @@ def test_snapshot_has_the_tables_and_rebuilds_the_indexes(machine: ToyMachine) -
     assert (copy.toys.table.rows, copy.toys.loans.rows) == ({"ball": Toy(1)}, {"ball": 1})
     copy.do(CloseSession(1))
     assert not copy.toys.loans.rows
+
+
+def test_metrics_have_the_gauges(machine: ToyMachine) -> None:
+    assert Gauge("toys", "Toys", 1) in machine.gauges()
 
 
 def test_restore_keeps_the_tables_that_survive(machine: ToyMachine) -> None:

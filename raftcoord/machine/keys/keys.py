@@ -37,7 +37,7 @@ from raftcoord.machine.events import Collection
 from raftcoord.machine.keys.conditions import Plan
 from raftcoord.machine.keys.history import History
 from raftcoord.machine.keys.records import ABSENT, NO_ENTRY, Entry, KeyChange, Packed
-from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
@@ -82,6 +82,17 @@ class KeyStore(Resource):
         self.history = History(store, deadlines)
         deadlines.on(_TIMER, self.expire, survives_restore=True)
         sessions.on_end_of_all(HOLDING, self.session_ended)
+
+    def gauges(self) -> Iterator[Gauge]:
+        """See `Resource`."""
+        yield Gauge("keys", "Stored keys", len(self.table))
+        yield Gauge("keys_version", "Version of the keys; each change raises it", self.version)
+        yield Gauge(
+            "keys_oldest_version",
+            "Oldest version from which a watch can resume",
+            self.history.oldest,
+        )
+        yield Gauge("keys_history_changes", "Retained changes of keys", len(self.history.table))
 
     # Reads.
 

@@ -37,7 +37,7 @@ from raftcoord.machine.locks.options import PLAIN, WHOLE, LockOptions, parse_opt
 from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Waiter, WaitingRequest
 from raftcoord.machine.locks.scheduler import MAX_LISTED, LockScheduler
 from raftcoord.machine.requests.dedup import RequestDedup
-from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
@@ -95,6 +95,10 @@ class Locks(Resource):
         deadlines.on("lock", self.scheduler.resume, survives_restore=False)
         sessions.on_end("grant", self.session_ended)
         sessions.on_end("wait", self.waiter_session_ended)
+
+    def gauges(self) -> Iterator[Gauge]:
+        """See `Resource`."""
+        yield Gauge("locks", "Locks and elections with holders or waiters", len(self.table))
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes from the tables, in steps."""

@@ -7,6 +7,7 @@
   so the contents of a version never change.
 """
 
+from collections.abc import Iterator
 from typing import Any, Self
 
 from msgspec.msgpack import Encoder
@@ -39,7 +40,7 @@ from raftcoord.hashring import (
     point_count,
 )
 from raftcoord.machine.events import Collection
-from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.rings.handoff import MemberChange
 from raftcoord.machine.rings.history import unknown_version
 from raftcoord.machine.rings.reads import RingReads
@@ -72,6 +73,10 @@ class Rings(RingReads, Resource):
         super().__init__(store, sessions)
         sessions.on_end("member", self.session_ended)
         sessions.on_end("former", self.former_ended)
+
+    def gauges(self) -> Iterator[Gauge]:
+        """See `Resource`."""
+        yield Gauge("rings", "Rings", len(self.table))
 
     # Commands.
 

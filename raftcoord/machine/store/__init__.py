@@ -11,6 +11,6 @@ To charge a new table to the memory budget:
 1. Give it an `accounts.Cost`; without one, it counts as `other`, with 200 bytes per row. Calibrate
    the cost with a case in `tests/machine/store/test_accounts.py`.
 2. Mark the commands that delete its rows `essential`, so that they work at the limit.
-3. For a limit and an alert of its own, add the feature to `Limited` in `commands.budget`, to
-   `server.routes.budget` and `cli.budget`, and as `feature.NAME` to the console's texts.
+3. For a limit and an alert of its own, add the feature to `LIMITS` in `raftcoord.kinds`, and as
+   `feature.NAME` to the console's texts.
 """

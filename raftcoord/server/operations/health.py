@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Final, Protocol
 
-from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, Kind, bounds
+from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, bounds
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
+from raftcoord.kinds import Kind
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm

@@ -119,7 +119,6 @@ class _NodeCollector(Collector):
         yield from _members(status)
         yield from _waiting(self._context, status)
         yield from _state(self._context)
-        yield from _keys(self._context)
         yield from _memory(self._context)
         yield from _transactions(self._context)
         yield from _callbacks(self._context, self._backlog.failures)
@@ -238,19 +237,9 @@ _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 def _state(context: MetricSources) -> Iterator[Metric]:
     """Yield metrics about the replicated state, which is the same on all up-to-date nodes."""
     machine = context.machine
-    yield _gauge("sessions", "Open sessions", len(machine.sessions.table))
-    yield _gauge("locks", "Locks and elections with holders or waiters", len(machine.locks.table))
-    yield _gauge("rings", "Rings", len(machine.rings.table))
+    for gauge in machine.gauges():
+        yield _gauge(*gauge)
     yield _gauge("alarms", "Retained alarms for entries that hit a bug", len(machine.alarms))
-
-
-def _keys(context: MetricSources) -> Iterator[Metric]:
-    keys = context.machine.key_store
-    yield _gauge("keys", "Stored keys", len(keys.table))
-    yield _gauge("keys_version", "Version of the keys; each change raises it", keys.version)
-    oldest = keys.history.oldest
-    yield _gauge("keys_oldest_version", "Oldest version from which a watch can resume", oldest)
-    yield _gauge("keys_history_changes", "Retained changes of keys", len(keys.history.table))
 
 
 def _memory(context: MetricSources) -> Iterator[Metric]:

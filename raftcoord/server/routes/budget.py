@@ -1,10 +1,13 @@
 """/v1/budget: the memory budget, its use, and changes to its limits."""
 
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
-from raftcoord.commands import BUDGETED, BudgetSet, Command, Kind, Need, SetBudget, bounds
+from msgspec import defstruct
+
+from raftcoord.commands import BUDGETED, BudgetSet, Command, Need, SetBudget, bounds
 from raftcoord.errors import Malformed
 from raftcoord.inputs import parse_size
+from raftcoord.kinds import LIMITS, Kind
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import MEMORY, NAMES
 from raftcoord.machine.requests.lanes import lane_owner
@@ -17,6 +20,7 @@ from raftcoord.server.context import (
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
+from raftcoord.server.handling.meanings import means
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.operations.capacity import Outlook
@@ -48,32 +52,24 @@ def _size(field: str, value: int | str) -> int | str:
 _Limit = Annotated[int | str | None, fields.Allowed(_SIZES, _size)]
 
 
-class _Settings(Fields):
-    """The settings to change. An omitted one stays as it is.
+_Shrink = Annotated[
+    bool | None,
+    fields.Allowed("true lets the oldest finished transactions shrink"),
+    means("whether the oldest finished transactions lose their details when space is short."),
+]
 
-    Attributes:
-        memory: the budget for the whole replicated state.
-        idempotency: the limit for idempotency keys and their responses.
-        slots: the limit for slots.
-        transactions: the limit for transactions, sagas and messages.
-        locks: the limit for locks, elections and their waiters.
-        sessions: the limit for sessions.
-        rings: the limit for rings.
-        keys: the limit for keys and their values.
-        shrink: whether the oldest finished transactions lose their details when space is short.
-    """
-
-    memory: _Limit = None
-    idempotency: _Limit = None
-    slots: _Limit = None
-    transactions: _Limit = None
-    locks: _Limit = None
-    sessions: _Limit = None
-    rings: _Limit = None
-    keys: _Limit = None
-    shrink: Annotated[
-        bool | None, fields.Allowed("true lets the oldest finished transactions shrink")
-    ] = None
+if TYPE_CHECKING:
+    _Settings = Any
+else:
+    _Settings = defstruct(
+        "_Settings",
+        [
+            *((name, Annotated[_Limit, means(it.meaning)], None) for name, it in LIMITS.items()),
+            ("shrink", _Shrink, None),
+        ],
+        bases=(Fields,),
+        namespace={"__doc__": "The settings to change. An omitted one stays as it is."},
+    )
 
 
 async def get_budget(context: AppContext, request: Request, params: ReadQuery) -> Response:

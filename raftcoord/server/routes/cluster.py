@@ -4,10 +4,11 @@ import time
 from functools import partial
 from typing import Annotated
 
-from raftcoord.commands import BackupRecorded, Kind, Need, RecordBackup
+from raftcoord.commands import BackupRecorded, Need, RecordBackup
 from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
+from raftcoord.kinds import Kind
 from raftcoord.server.context import (
     IDEMPOTENCY_KEY,
     AppContext,

@@ -18,8 +18,8 @@ from typing import Any, TypeVar, get_type_hints
 from msgspec import structs
 
 from raftcoord.commands import Need
-from raftcoord.commands.base import Kind
 from raftcoord.errors import Malformed
+from raftcoord.kinds import Kind
 from raftcoord.machine import COLLECTIONS
 from raftcoord.server.context import AppContext, PageQuery, ReadQuery, read, submit, to_response
 from raftcoord.server.gateway.outcomes import CommandResult, too_many

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from raftcoord.commands import Kind, Need
+from raftcoord.commands import Need
 from raftcoord.commands.locks import ELECTION_PREFIX
+from raftcoord.kinds import Kind
 from raftcoord.machine import Machine
 from raftcoord.server.context import (
     AppContext,

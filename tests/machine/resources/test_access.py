@@ -11,12 +11,12 @@ from raftcoord.commands.access import (
     OPERATOR,
     VERBS,
     BeginAccess,
-    Kind,
     PutCredential,
     PutIdentity,
     PutRole,
     Rule,
 )
+from raftcoord.kinds import Kind
 from raftcoord.machine import Machine
 from raftcoord.machine.access import revocation
 from raftcoord.machine.access.access import Role, index_rules
