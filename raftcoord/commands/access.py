@@ -11,7 +11,7 @@ import msgspec
 
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Reply, Verb
-from raftcoord.commands.base import Kind as Kind  # noqa: PLC0414 - re-exported
+from raftcoord.kinds import Kind
 
 VERBS: Final = ("read", "write", "admin")
 """In ascending order: each verb includes the ones before it."""

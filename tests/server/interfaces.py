@@ -13,8 +13,8 @@ from typing import Any
 import click
 
 from raftcoord import cli
+from raftcoord.cli.node import ACCEPTED_KEYS  # the builds define it in different modules
 from raftcoord.errors import ERRORS
-from raftcoord.server.config.sections import ACCEPTED_KEYS
 from raftcoord.server.routes import etcd
 from raftcoord.server.routes.dtm import handlers as dtm
 from raftcoord.testing import MemoryCluster

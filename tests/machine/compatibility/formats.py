@@ -11,7 +11,7 @@ import msgspec
 from msgspec import inspect
 
 from raftcoord.commands import LEVELS, AnyCommand, PutRole, Rule
-from raftcoord.kinds import Kind
+from raftcoord.commands.base import Kind
 
 
 def describe(shape: Any, path: str = "", outer: tuple[type, ...] = ()) -> Iterator[str]:
