@@ -23,8 +23,8 @@ from bench.scenarios.loads import Operation, Where
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System, fetch_json
 from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
-from raftcoord.commands import bounds
-from raftcoord.steps import batches
+from raftcoord.commands import KeyBounds
+from raftcoord.incremental import batches
 
 CALLERS = 64
 COMPARED_KEYS = 1_000
@@ -52,7 +52,7 @@ def fill(system: System, count: int, puts: int = 0) -> None:
         puts: overwrite the keys until there were this many puts.
     """
     port = system.settle().port
-    for numbers in batches(range(max(count, puts)), min(count, bounds.COMMIT_OPERATIONS)):
+    for numbers in batches(range(max(count, puts)), min(count, KeyBounds.COMMIT_OPERATIONS)):
         writes = [{"request_put": {"key": key(at % count), "value": VALUE}} for at in numbers]
         body = msgspec.json.encode({"success": writes})
         if fetch_json("POST", port, "/v3/kv/txn", body, timeout=_TIMEOUT) is None:
@@ -108,7 +108,7 @@ class ManyKeys(Scenario):
             self._clusters[system, count], cluster.idle = cluster, system.idle
             cluster.start()
             # A put costs more once the history is full, so both clusters get the same history.
-            fill(cluster, count, min(plan.keys, bounds.KEY_HISTORY))
+            fill(cluster, count, min(plan.keys, KeyBounds.KEY_HISTORY))
         sample = operation.measure(plan, cluster, number)
         return msgspec.structs.replace(sample, value=sample.cpu or 0.0, cpu=None)
 

@@ -13,7 +13,6 @@ The implementation, from top to bottom:
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
 - `options`: option types and their validation.
-- `results`: types of the dicts that reads return.
 - `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
 - `guards`: the conditions that keys and transactions share.
 - `leases`: sessions and their renewal.
@@ -51,18 +50,6 @@ from raftcoord.client.options import (
     TrackedOptions,
     TransactionFields,
     WaitOptions,
-)
-from raftcoord.client.results import (
-    Attempt,
-    CallbackState,
-    ElectionState,
-    Holder,
-    LockState,
-    MemberState,
-    ParticipantState,
-    TermState,
-    TransactionState,
-    Waiter,
 )
 from raftcoord.client.rings.ranges import Range
 from raftcoord.client.rings.serving import Serving
@@ -109,6 +96,18 @@ from raftcoord.errors import (
     VoteConflict,
     VotesMissing,
     WaitCancelled,
+)
+from raftcoord.results import (
+    Attempt,
+    CallbackState,
+    ElectionState,
+    Holder,
+    LockState,
+    MemberState,
+    ParticipantState,
+    TermState,
+    TransactionState,
+    Waiter,
 )
 
 _logs.escape_names()

@@ -22,7 +22,6 @@ from raftcoord.client.options import (
     parse_transaction_options,
     parse_ttl,
 )
-from raftcoord.client.results import Attempt, TransactionState
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transport.cluster import ClusterConnection
@@ -35,6 +34,7 @@ from raftcoord.errors import (
     TransactionExists,
     VotesMissing,
 )
+from raftcoord.results import Attempt, TransactionState
 
 MAX_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""

@@ -1,6 +1,6 @@
 """The commands in the Raft log and their replies, one module per resource.
 
-`envelope` encodes them, `bounds` has their limits, `refusals` builds their error messages, and
+`envelope` encodes them, `bounds` has shared limits, `refusals` builds their error messages, and
 `versions` has their feature levels.
 
 To add a command:

@@ -13,6 +13,20 @@ from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Reply, Verb
 from raftcoord.kinds import Kind
 
+
+class AccessBounds:
+    """Limits on roles and identities, in the units of `bounds`."""
+
+    ROLES: Final = 1_000
+    RULES: Final = 256
+    """Rules per role."""
+    IDENTITIES: Final = 10_000
+    ROLES_OF_ONE: Final = 64
+    """Roles per identity."""
+    CREDENTIALS: Final = 8
+    """Credentials per identity: one in use, its replacement, and a few forgotten ones."""
+
+
 VERBS: Final = ("read", "write", "admin")
 """In ascending order: each verb includes the ones before it."""
 OPERATOR: Final = "@operator"

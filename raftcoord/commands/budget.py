@@ -1,13 +1,27 @@
 """The command that sets the memory budget; see `machine.budget`."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Final, Literal
 
 from msgspec import field
 
+from raftcoord import kinds
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Need, Reply
 from raftcoord.kinds import LIMITS
+
+
+class BudgetBounds:
+    """Limits on the memory budget, in the units of `bounds`."""
+
+    MEMORY_LIMITS: Final = {
+        name: limit.default for name, limit in kinds.LIMITS.items() if limit.default
+    }
+    """Default budget and limits of features. They replace `IDEMPOTENCY_KEYS`, `IDEMPOTENCY_BYTES`,
+    `SLOTS` and `TRACKED_BYTES` from level 4 on."""
+    MEMORY_LIMIT_MIN: Final = 1 << 20
+    MEMORY_LIMIT_MAX: Final = 1 << 40
+
 
 if TYPE_CHECKING:
     Limited = str

@@ -6,6 +6,16 @@ from typing import ClassVar, Final, Literal
 from msgspec import Struct, field, structs
 
 from raftcoord.commands.base import Command, Need
+from raftcoord.commands.transactions import TransactionBounds
+
+
+class DtmBounds:
+    """Limits on dtm's transactions, in the units of `bounds`."""
+
+    DTM_BRANCHES: Final = TransactionBounds.PARTICIPANTS - 1
+    DTM_BYTES: Final = 128 << 10
+    """Payloads, URLs and headers of one dtm transaction."""
+
 
 DtmType = Literal["saga", "tcc", "msg"]
 

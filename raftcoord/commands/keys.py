@@ -19,7 +19,25 @@ from raftcoord.commands.base import Command, Need, Reply, Verb
 from raftcoord.commands.locks import lock_need
 from raftcoord.commands.transactions import Guard
 
-AFTER_ALL_KEYS: Final = b"\xff" * (bounds.KEY_BYTES + 1)
+
+class KeyBounds:
+    """Limits on keys, in the units of `bounds`."""
+
+    KEY_BYTES: Final = 1_024
+    VALUE_BYTES: Final = 256 << 10
+    """A request body ends at 1 MiB, and may hold a value in base64."""
+    KEY_TTL: Final = 2_592_000_000
+    COMMIT_OPERATIONS: Final = 128
+    """Conditions of a commit of keys, and operations per branch, as in etcd."""
+    COMMIT_KEYS: Final = 4_096
+    COMMIT_BYTES: Final = 16 << 20
+    """Keys that one commit may compare or change, and the size of their present values."""
+    KEY_HISTORY: Final = 100_000
+    """Changes of keys that are kept for watches and for reads at an earlier version."""
+    KEY_HISTORY_BYTES: Final = 32 << 20
+
+
+AFTER_ALL_KEYS: Final = b"\xff" * (KeyBounds.KEY_BYTES + 1)
 """End of a span that has no upper limit."""
 
 KeyField = Literal["version", "created", "writes", "session", "value"]

@@ -17,6 +17,25 @@ from typing import Any, ClassVar, Final, Literal
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
+
+class LockBounds:
+    """Limits on locks, elections and slots, in the units of `bounds`."""
+
+    LOCK_TTL: Final = 86_400_000
+    LOCK_DELAY: Final = 3_600_000
+    SEMAPHORE: Final = 100_000
+    REENTRIES: Final = 256
+    LOCKS_AT_ONCE: Final = 64
+    WAIT: Final = 3_600_000
+    QUEUE: Final = 10_000
+    JOINED_REQUESTS: Final = 64
+    ELECTIONS: Final = 10_000
+    """Leaderless elections that are retained."""
+    ELECTION_MEMORY: Final = 2_592_000_000
+    SLOTS: Final = 100_000
+    SLOT_RETENTION: Final = 2_592_000_000
+
+
 Mode = Literal["exclusive", "shared"]
 
 ELECTION_PREFIX: Final = "\x01"

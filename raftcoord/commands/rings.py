@@ -5,10 +5,29 @@ computes the points.
 """
 
 from collections.abc import Iterable
-from typing import ClassVar, Literal
+from typing import ClassVar, Final, Literal
 
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply
+
+
+class RingBounds:
+    """Limits on rings, in the units of `bounds`."""
+
+    MEMBERS: Final = 1_000
+    VIRTUAL_NODES: Final = 1_024
+    WEIGHT_MIN: Final = 0.01
+    WEIGHT: Final = 100.0
+    RING_VERSIONS: Final = 128
+    RING_POINTS: Final = 1 << 17
+    """Points per ring."""
+    HANDOFF_POINTS: Final = 1_024
+    """Points per member of a handoff ring. Each is a range, and all are handed off in one entry."""
+    HANDOFF_MEMBERS: Final = 16
+    """Members per session in all handoff rings. They all leave in one entry."""
+    LOOKUP_PLACES: Final = 100_000
+    """Keys times members per key, in one lookup."""
+
 
 HashId = Literal["md5", "xxh64", "ketama"]
 """The algorithms of `raftcoord.hashring`."""

@@ -6,10 +6,18 @@ Source: Chubby (OSDI 2006) §2.8, sessions and keepalives.
 """
 
 from collections.abc import Iterable
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
+
+
+class SessionBounds:
+    """Limits on sessions, in the units of `bounds`."""
+
+    SESSION_TTL_MIN: Final = 2_000
+    SESSION_TTL: Final = 86_400_000
+    HOLDINGS: Final = 1_024
 
 
 class OpenSession(Command, frozen=True, tag="session.open"):

@@ -1,9 +1,17 @@
 """The simple protocol's commands: locks and transactions by key and value alone."""
 
 from collections.abc import Iterable
-from typing import ClassVar, Literal
+from typing import ClassVar, Final, Literal
 
 from raftcoord.commands.base import Command, Need, Reply
+
+
+class SimpleBounds:
+    """Limits on the simple protocol, in the units of `bounds`."""
+
+    SIMPLE_EXPIRE: Final = 86_400_000
+    SIMPLE_RETENTION: Final = 600_000
+
 
 SimpleState = Literal["prepared", "committed", "aborted"]
 

@@ -13,6 +13,48 @@ from msgspec import field
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
+
+class TransactionBounds:
+    """Limits on transactions and sagas, in the units of `bounds`."""
+
+    PARTICIPANTS: Final = 64
+    GUARDS: Final = 64
+    GUARDED_RINGS: Final = 4
+    """Rings with key guards per transaction. The cache must hold the points of all of them."""
+    GUARD_KEY: Final = 1_024
+    """Characters in a guarded ring key, which is stored in the log."""
+    CALLBACK_URL: Final = 1_024
+    """Characters in a callback URL."""
+    CALLBACK_ERROR: Final = 200
+    CALLBACK_NOTES: Final = 1_024
+    TRANSACTION_TIMEOUT: Final = 86_400_000
+    ASK_TIMEOUT: Final = 2_592_000_000
+    """Timeout of a transaction in which the leader requests the votes."""
+    RESULT_BYTES: Final = 1_024
+    RESULTS_BYTES: Final = 16_384
+    """Results of all participants of a transaction, as JSON."""
+    TRANSACTION_META_BYTES: Final = 64 << 10
+    STEP_RESULT_BYTES: Final = 16 << 10
+    STEP_RESULTS_BYTES: Final = 64 << 10
+    """These three replace `META_BYTES`, `RESULT_BYTES` and `RESULTS_BYTES` from level 4 on."""
+    KEPT_ATTEMPTS: Final = 8
+    """Latest attempts that are kept per participant."""
+    CALLBACK_HEADERS_BYTES: Final = 8 << 10
+    """Names and values of the `headers` of a transaction."""
+    TRACE_BYTES: Final = 1_024
+    """Names and values of the trace context of a transaction."""
+    VOTE_ATTEMPTS: Final = 1_000_000
+    REQUEST_TIMEOUT: Final = 600_000
+    RETRY_INTERVAL: Final = 86_400_000
+    TRACKED_BYTES: Final = 512 << 20
+    """Memory for all transactions with `ask` or callbacks."""
+    RETENTION: Final = 3_600_000
+    """Default retention of a transaction."""
+    RETENTION_MAX: Final = 2_592_000_000
+    FORGOTTEN_COMMITS: Final = 100_000
+    """Commits that operators may forget. Each leaves a permanent marker."""
+
+
 Vote = Literal["commit", "abort"]
 Decide = Literal["on_request", "auto"]
 TransactionState = Literal["open", "committed", "aborted", "finished"]
@@ -121,7 +163,7 @@ class AttemptReport(
 
     Args:
         status: HTTP status; 0 without a response, and for an in-process step.
-        text: start of the response body, or the error; at most `bounds.CALLBACK_ERROR` characters.
+        text: start of the response body, or the error; see `TransactionBounds.CALLBACK_ERROR`.
         ago: milliseconds from the end of the attempt until the command was sent.
         ongoing: the participant responded that it is still working, which is no failure.
     """
@@ -142,7 +184,7 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
         session: an undecided transaction aborts when this session ends.
         votes: participant → vote, for participants that have already voted.
         retention: milliseconds to keep the record once no participant depends on it; None means
-            `bounds.RETENTION`.
+            `TransactionBounds.RETENTION`.
         guards: at most 64 conditions that must hold now and at commit. If one fails at commit, the
             transaction aborts.
         callbacks: participant → URL to which the leader sends the decision.

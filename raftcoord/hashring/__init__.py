@@ -18,11 +18,21 @@ from raftcoord.hashring.algorithms import (
     position_hex,
 )
 from raftcoord.hashring.ring import DEFAULT_BALANCE, HashRing, Spread
-from raftcoord.hashring.spans import Move, Span, moved, moved_in_steps, owned, owned_in_steps
+from raftcoord.hashring.spans import (
+    Move,
+    Span,
+    moved,
+    moved_incrementally,
+    owned,
+    owned_incrementally,
+)
 from raftcoord.hashring.table import Table
 
 DEFAULT_VIRTUAL_NODES = ALGORITHMS["md5"].virtual_nodes
 """Default number of points of a member of weight 1, with `md5`."""
+
+moved_in_steps = moved_incrementally
+owned_in_steps = owned_incrementally
 
 __all__ = [
     "ALGORITHMS",
@@ -36,8 +46,10 @@ __all__ = [
     "Table",
     "moved",
     "moved_in_steps",
+    "moved_incrementally",
     "owned",
     "owned_in_steps",
+    "owned_incrementally",
     "point_count",
     "points",
     "position",

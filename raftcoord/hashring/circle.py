@@ -10,20 +10,20 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from raftcoord.steps import Steps, batches
+from raftcoord.incremental import Incremental, batches
 
 CHUNK = 128
 SORTED_ABOVE = 8
-STEP = 4_096
+PER_YIELD = 4_096
 """Points that one step hashes, sorts or copies."""
 
 
-def sorted_chunks(points: Iterable[bytes], count: int) -> Steps[list[tuple[bytes, ...]]]:
+def sorted_chunks(points: Iterable[bytes], count: int) -> Incremental[list[tuple[bytes, ...]]]:
     """Sort `count` points. They are hashes, so their first byte splits them into equal groups."""
-    if count <= STEP:
+    if count <= PER_YIELD:
         return [tuple(sorted(points))]
     groups: list[list[bytes]] = [[] for _ in range(256)]
-    for batch in batches(points, STEP):
+    for batch in batches(points, PER_YIELD):
         for point in batch:
             groups[point[0]].append(point)
         yield
@@ -35,7 +35,7 @@ def sorted_chunks(points: Iterable[bytes], count: int) -> Steps[list[tuple[bytes
     return chunks
 
 
-def sorted_in_steps(points: Iterable[bytes], count: int) -> Steps[tuple[bytes, ...]]:
+def sorted_incrementally(points: Iterable[bytes], count: int) -> Incremental[tuple[bytes, ...]]:
     """Sort `count` points into one tuple."""
     return tuple(chain.from_iterable((yield from sorted_chunks(points, count))))
 
@@ -50,7 +50,7 @@ class Circle:
         self._lasts = [chunk[-1] for chunk in self._chunks]
         self.size = sum(map(len, self._chunks))
 
-    def changed(self, gone: Iterable[bytes], come: Iterable[bytes]) -> Steps["Circle"]:
+    def changed(self, gone: Iterable[bytes], come: Iterable[bytes]) -> Incremental["Circle"]:
         """Return a copy without the existing points in `gone`, and with those in `come`."""
         lasts = self._lasts
         if not lasts:
@@ -63,7 +63,7 @@ class Circle:
         chunks = self._chunks.copy()
         for number, (at, (removed, added)) in enumerate(changes.items(), 1):
             chunks[at] = _edited(chunks[at], removed, added)
-            if number % (STEP // CHUNK) == 0:
+            if number % (PER_YIELD // CHUNK) == 0:
                 yield
         return Circle(chunks)
 

@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 from raftcoord.arguments import name, shown
 from raftcoord.errors import Malformed
 from raftcoord.hashring.algorithms import UNENCODABLE, algorithm_of
-from raftcoord.hashring.circle import STEP, Circle, sorted_chunks, sorted_in_steps
-from raftcoord.steps import Steps, finish
+from raftcoord.hashring.circle import PER_YIELD, Circle, sorted_chunks, sorted_incrementally
+from raftcoord.incremental import Incremental, finish
 
 DEFAULT_BALANCE = 1.25
 """Default `balance` of `Spread`."""
@@ -98,11 +98,11 @@ class HashRing:
 
     def changed(self, members: Mapping[str, float], zones: Mapping[str, str]) -> "HashRing":
         """Return a ring with the same settings and these members, reusing unchanged points."""
-        return finish(self.changed_in_steps(members, zones))
+        return finish(self.changed_incrementally(members, zones))
 
-    def changed_in_steps(
+    def changed_incrementally(
         self, members: Mapping[str, float], zones: Mapping[str, str]
-    ) -> Steps["HashRing"]:
+    ) -> Incremental["HashRing"]:
         """Do the same as `changed`, in steps. The arguments must not change meanwhile."""
         result = HashRing((), self.virtual_nodes, self.algorithm.id)
         result._weights, result._zones = dict(members), dict(zones)
@@ -110,9 +110,11 @@ class HashRing:
         result._own, result.circle = yield from self._with_counts(self._counts(members))
         return result
 
+    changed_in_steps = changed_incrementally
+
     def _with_counts(
         self, counts: Mapping[str, int]
-    ) -> Steps[tuple[dict[str, tuple[bytes, ...]], Circle]]:
+    ) -> Incremental[tuple[dict[str, tuple[bytes, ...]], Circle]]:
         """Return each member's points and the circle, with new point counts for some members."""
         own = self._own.copy()
         gone: list[bytes] = []
@@ -128,13 +130,13 @@ class HashRing:
             old = yield from self._make_points(member, count, len(there))
             if not there:
                 own[member] = new
-            elif max(count, len(there)) <= STEP:
+            elif max(count, len(there)) <= PER_YIELD:
                 own[member] = _replaced(there, old, new)
             else:
                 own[member] = yield from self._make_points(member, 0, count)
             come += new
             gone += old
-        if len(gone) + len(come) <= STEP:
+        if len(gone) + len(come) <= PER_YIELD:
             return own, (yield from self.circle.changed(gone, come))
         del gone, come  # or the garbage collector would scan them meanwhile
         size = sum(map(len, own.values()))
@@ -192,7 +194,7 @@ class HashRing:
         """Return a member's sorted entries in `circle`."""
         return list(self._own.get(member, ()))
 
-    def differences(self, other: "HashRing") -> Steps[list[bytes]]:
+    def differences(self, other: "HashRing") -> Incremental[list[bytes]]:
         """Return the entries that are in the `circle` of only one of the two rings."""
         found: list[bytes] = []
         for member in {**self._own, **other._own}:
@@ -204,15 +206,15 @@ class HashRing:
     def _name(self, point: bytes) -> str:
         return point[self.algorithm.width :].decode()
 
-    def _make_points(self, member: str, first: int, end: int) -> Steps[tuple[bytes, ...]]:
+    def _make_points(self, member: str, first: int, end: int) -> Incremental[tuple[bytes, ...]]:
         """Return a member's sorted entries for the points numbered `first` to `end` - 1."""
         name = member.encode()
         made: list[bytes] = []
-        for start in range(first, end, STEP):
-            points = self.algorithm.points(name, start, min(start + STEP, end))
+        for start in range(first, end, PER_YIELD):
+            points = self.algorithm.points(name, start, min(start + PER_YIELD, end))
             made += [point + name for point in points]
             yield
-        return (yield from sorted_in_steps(made, len(made)))
+        return (yield from sorted_incrementally(made, len(made)))
 
     def _from(self, position: bytes) -> list[str]:
         """Return all members that have points, clockwise from a position."""
@@ -263,10 +265,10 @@ def _replaced(
 
 def _add_differences(
     found: list[bytes], mine: tuple[bytes, ...], theirs: tuple[bytes, ...]
-) -> Steps[None]:
+) -> Incremental[None]:
     """Add the points that are in only one of two sorted tuples to `found`."""
     at = there = 0
-    for cut in max(mine, theirs, key=len)[STEP::STEP]:
+    for cut in max(mine, theirs, key=len)[PER_YIELD::PER_YIELD]:
         end, their_end = bisect_left(mine, cut), bisect_left(theirs, cut)
         found += set(mine[at:end]) ^ set(theirs[there:their_end])
         at, there = end, their_end

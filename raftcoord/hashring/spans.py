@@ -11,10 +11,10 @@ to its own points.
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from raftcoord.hashring.circle import sorted_in_steps
+from raftcoord.hashring.circle import sorted_incrementally
 from raftcoord.hashring.ring import HashRing
 
-STEP = 256
+PER_YIELD = 256
 """Points that one step examines, which takes about a millisecond."""
 
 
@@ -39,10 +39,10 @@ class Move(NamedTuple):
 
 def owned(ring: HashRing, member: str) -> Iterator[Span]:
     """Yield a member's ranges in ascending order. Adjacent ranges are not merged."""
-    return filter(None, owned_in_steps(ring, member))
+    return filter(None, owned_incrementally(ring, member))
 
 
-def owned_in_steps(ring: HashRing, member: str) -> Iterator[Span | None]:
+def owned_incrementally(ring: HashRing, member: str) -> Iterator[Span | None]:
     """Do the same as `owned`, and also yield None after each step."""
     for move in _ranges(ring, ring, ring.points_of(member)):
         if move is None:
@@ -56,14 +56,14 @@ def moved(before: HashRing, after: HashRing) -> Iterator[Move]:
 
     Adjacent ranges are not merged. Both rings must use the same algorithm.
     """
-    return filter(None, moved_in_steps(before, after))
+    return filter(None, moved_incrementally(before, after))
 
 
-def moved_in_steps(before: HashRing, after: HashRing) -> Iterator[Move | None]:
+def moved_incrementally(before: HashRing, after: HashRing) -> Iterator[Move | None]:
     """Do the same as `moved`, and also yield None after each step."""
     assert before.algorithm is after.algorithm, "positions of two algorithms have no common order"
     points = yield from before.differences(after)
-    ordered = yield from sorted_in_steps(points, len(points))
+    ordered = yield from sorted_incrementally(points, len(points))
     points.clear()
     for move in _ranges(before, after, ordered):
         if move is None or move.before != move.after:
@@ -88,7 +88,7 @@ def _ranges(before: HashRing, after: HashRing, points: Iterable[bytes]) -> Itera
             former = was[width:].decode() if was else None
             owner = now[width:].decode() if now else None
             yield Move(first, int.from_bytes(position), former, owner)
-        if not number % STEP:
+        if not number % PER_YIELD:
             yield None
     highest = max(before.circle.last or b"", after.circle.last or b"")
     last, end = int.from_bytes(highest[:width]), (1 << 8 * width) - 1

@@ -22,7 +22,7 @@ from typing import Final, Self
 
 from msgspec import Struct
 
-from raftcoord.commands import BudgetSet, Envelope, Limited, SetBudget, bounds
+from raftcoord.commands import BudgetBounds, BudgetSet, Envelope, Limited, SetBudget
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
 from raftcoord.kinds import LIMITS
@@ -67,7 +67,7 @@ class Usage(Struct, frozen=True, gc=False):
 
 def set_default_budget(store: Store) -> None:
     """Give a new cluster its budget."""
-    store.set(store.counters, _BUDGET, bounds.MEMORY_LIMITS[MEMORY])
+    store.set(store.counters, _BUDGET, BudgetBounds.MEMORY_LIMITS[MEMORY])
 
 
 class Budget(Resource):
@@ -104,7 +104,7 @@ class Budget(Resource):
         counters = self._store.counters
         chosen = counters.get(_COUNTERS.get(name, ""))
         if chosen is None and _BUDGET in counters:
-            return bounds.MEMORY_LIMITS.get(name)
+            return BudgetBounds.MEMORY_LIMITS.get(name)
         return chosen or None
 
     def free(self, name: str) -> int | None:
@@ -176,12 +176,16 @@ class Budget(Resource):
     @handles(SetBudget)
     def set(self, command: SetBudget, envelope: Envelope) -> BudgetSet:
         """Change the limits."""
-        store, lowest, highest = self._store, bounds.MEMORY_LIMIT_MIN, bounds.MEMORY_LIMIT_MAX
+        store, lowest, highest = (
+            self._store,
+            BudgetBounds.MEMORY_LIMIT_MIN,
+            BudgetBounds.MEMORY_LIMIT_MAX,
+        )
         for name, limit in command.limits.items():
             if limit and not lowest <= limit <= highest:
                 raise refuse(Malformed, field=name, reason="memory-limit")
         for name, limit in command.limits.items():
-            chosen = bounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
+            chosen = BudgetBounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
             store.set(store.counters, _COUNTERS[name], chosen)
         if command.shrink is not None:
             store.set(store.counters, _SHRINK, int(command.shrink))

@@ -17,6 +17,7 @@ from typing import Any, cast
 from raftcoord.commands import BUDGETED, Batch, BatchDone, Command, Envelope, Replayed, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, LimitReached, RaftcoordError
+from raftcoord.incremental import Incremental, as_incremental
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import AlarmRaised
@@ -27,7 +28,6 @@ from raftcoord.machine.resource import Handler
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import AHEAD, Savepoint, Store
-from raftcoord.steps import Steps, as_steps
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096
@@ -71,7 +71,7 @@ class Executor:
 
     def execute(
         self, index: int, envelope: Envelope | None, revision: int
-    ) -> Steps[tuple[_Outcome, tuple[int, ...]]]:
+    ) -> Incremental[tuple[_Outcome, tuple[int, ...]]]:
         """Execute an entry, which may have no command. The result is that of `execute_batch`."""
         yield from self.run_due(index)
         if envelope is None:
@@ -84,7 +84,7 @@ class Executor:
             self._store.set(counters, AHEAD, counters.get(AHEAD, 0) + len(ends) - 1)
         return reply, ends
 
-    def run_due(self, index: int) -> Steps[None]:
+    def run_due(self, index: int) -> Incremental[None]:
         """Run expired deadlines, within the per-entry limits."""
         store = self._store
         for _ in range(EXPIRIES_PER_ENTRY):
@@ -96,7 +96,7 @@ class Executor:
             (kind, which), events = entry[2], len(store.events)
             savepoint = store.savepoint()
             try:
-                yield from as_steps(self._deadlines.timers[kind].expire(which))
+                yield from as_incremental(self._deadlines.timers[kind].expire(which))
                 self._elections.follow(events)
                 if self._deadlines.is_armed(entry):
                     raise RuntimeError("the handler left its deadline armed")
@@ -105,7 +105,7 @@ class Executor:
                 self._deadlines.disarm(entry[2])
             yield
 
-    def execute_single(self, index: int, envelope: Envelope) -> Steps[Reply | RaftcoordError]:
+    def execute_single(self, index: int, envelope: Envelope) -> Incremental[Reply | RaftcoordError]:
         """Execute an entry with a single command."""
         if envelope.seq:
             known = self._run_guarded(index, self._dedup.begin, envelope)
@@ -118,7 +118,7 @@ class Executor:
 
     def execute_batch(
         self, index: int, envelope: Envelope, first: int
-    ) -> Steps[tuple[Reply | RaftcoordError, tuple[int, ...]]]:
+    ) -> Incremental[tuple[Reply | RaftcoordError, tuple[int, ...]]]:
         """Execute the commands of a batch.
 
         Args:
@@ -146,7 +146,7 @@ class Executor:
 
     def _run_commands(
         self, index: int, commands: Iterable[Envelope], low: int | None
-    ) -> Steps[tuple[list[Reply | RaftcoordError], list[int]]]:
+    ) -> Incremental[tuple[list[Reply | RaftcoordError], list[int]]]:
         """Execute commands. Return their replies, and the cumulative event count after each.
 
         One loop serves all commands of an entry, so that a short command needs no generator.

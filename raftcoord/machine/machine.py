@@ -43,6 +43,7 @@ from raftcoord.errors import (
     NodeTooOld,
     RaftcoordError,
 )
+from raftcoord.incremental import Incremental
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.changes import AccessChanges
 from raftcoord.machine.access.revocation import Revocation
@@ -74,7 +75,6 @@ from raftcoord.machine.transactions.dtm import DtmTransactions
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.reports import Reports
 from raftcoord.machine.transactions.transactions import Transactions
-from raftcoord.steps import Steps
 
 PRIORITY_GRACE = 1_000
 """Milliseconds by which the clock lags behind the time of a priority command."""
@@ -251,7 +251,7 @@ class Machine:
         """
         return self._slices.run(index, lambda: self._apply(index, term, time, payload), is_over)
 
-    def _apply(self, index: int, term: int, time: int, payload: bytes) -> Steps[Applied]:
+    def _apply(self, index: int, term: int, time: int, payload: bytes) -> Incremental[Applied]:
         if index <= self.applied:
             raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
         envelope = decode(payload, self.levels) if payload else None
@@ -339,11 +339,11 @@ class Machine:
         former = Machine.__new__(Machine)
         former.__dict__.update(self.__dict__)
         self.__dict__.update(prepared.__dict__)
-        return former._free_in_steps()
+        return former._free_incrementally()
 
-    def _free_in_steps(self) -> Iterator[None]:
-        yield from self._deadlines.free_in_steps()
-        yield from self._store.free_in_steps()
+    def _free_incrementally(self) -> Iterator[None]:
+        yield from self._deadlines.free_incrementally()
+        yield from self._store.free_incrementally()
 
     def _check_head(self, head: snapshot.Head) -> None:
         level = head.counters.get(LEVEL, 1)
@@ -357,9 +357,9 @@ class Machine:
         store.counters.update(head.counters)
         self.applied = head.applied
         for table in self._tables():
-            yield from table.load_in_steps(contents.rows[table.name])
-        yield from self._deadlines.load_in_steps(contents.armed)
-        yield from self.feed.load_in_steps(head.forgotten, contents.events)
+            yield from table.load_incrementally(contents.rows[table.name])
+        yield from self._deadlines.load_incrementally(contents.armed)
+        yield from self.feed.load_incrementally(head.forgotten, contents.events)
         try:
             for table in self._tables():
                 yield from store.charge_loaded(table)

@@ -17,16 +17,16 @@ from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, NamedTuple, Self, TypeVar
 
 from raftcoord.commands import Command, Envelope, Reply
-from raftcoord.steps import Steps, as_steps
+from raftcoord.incremental import Incremental, as_incremental
 
-Handler = Callable[[Any, Envelope], Reply | Steps[Reply]]
+Handler = Callable[[Any, Envelope], Reply | Incremental[Reply]]
 """Executes a command and returns its reply. It may raise a `RaftcoordError` before any change.
 
 A handler that can take long returns its reply in steps.
 """
 
 _T = TypeVar("_T")
-_Method = TypeVar("_Method", bound=Callable[[Any, Any, Envelope], Reply | Steps[Reply]])
+_Method = TypeVar("_Method", bound=Callable[[Any, Any, Envelope], Reply | Incremental[Reply]])
 
 
 class Gauge(NamedTuple):
@@ -83,6 +83,8 @@ def handles(command: type[Command]) -> Callable[[_Method], _Method]:
     return mark
 
 
-def then(steps: Steps[_T], rest: Callable[[_T], Reply | Steps[Reply]]) -> Steps[Reply]:
+def then(
+    work: Incremental[_T], rest: Callable[[_T], Reply | Incremental[Reply]]
+) -> Incremental[Reply]:
     """Run the steps, and pass their result to the rest of a handler."""
-    return (yield from as_steps(rest((yield from steps))))
+    return (yield from as_incremental(rest((yield from work))))

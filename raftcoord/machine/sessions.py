@@ -25,19 +25,19 @@ from raftcoord.commands import (
     KeptAlive,
     Meta,
     OpenSession,
+    SessionBounds,
     SessionClosed,
     SessionOpened,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
+from raftcoord.incremental import Incremental, as_incremental
 from raftcoord.machine.events import Collection, SessionEvent
 from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
-from raftcoord.steps import Steps, as_steps
 
 Holding = int | tuple[Any, ...]
 END_FIRST = ("wait", "transaction")
@@ -101,24 +101,26 @@ class Sessions(Resource):
             cost=Cost("sessions"),
         )
         self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
-        self._ends: dict[str, Callable[[list[tuple[Any, ...]]], Steps[None]]] = {}
+        self._ends: dict[str, Callable[[list[tuple[Any, ...]]], Incremental[None]]] = {}
         deadlines.on("session", self.expire, survives_restore=False)
 
     def gauges(self) -> Iterator[Gauge]:
         """See `Resource`."""
         yield Gauge("sessions", "Open sessions", len(self.table))
 
-    def on_end(self, kind: str, end: Callable[..., Steps[None] | None]) -> None:
+    def on_end(self, kind: str, end: Callable[..., Incremental[None] | None]) -> None:
         """Register the function that ends a resource of this kind when its session ends."""
 
-        def end_each(holdings: list[tuple[Any, ...]]) -> Steps[None]:
+        def end_each(holdings: list[tuple[Any, ...]]) -> Incremental[None]:
             for which in holdings:
-                yield from as_steps(end(*which))
+                yield from as_incremental(end(*which))
                 yield
 
         self.on_end_of_all(kind, end_each)
 
-    def on_end_of_all(self, kind: str, end: Callable[[list[tuple[Any, ...]]], Steps[None]]) -> None:
+    def on_end_of_all(
+        self, kind: str, end: Callable[[list[tuple[Any, ...]]], Incremental[None]]
+    ) -> None:
         """Do the same as `on_end` for a function that takes the sorted resources together."""
         self._ends[kind] = end
 
@@ -184,12 +186,12 @@ class Sessions(Resource):
 
     def check_capacity(self, number: int, more: int = 1) -> None:
         """Raise LimitReached if the session cannot hold `more` additional resources."""
-        held, most = self.holdings[number], bounds.HOLDINGS - more
+        held, most = self.holdings[number], SessionBounds.HOLDINGS - more
         if len(held) > most and sum(map(bool, held.values())) > most:
             raise refuse(
                 LimitReached,
                 field="holdings",
-                limit=bounds.HOLDINGS,
+                limit=SessionBounds.HOLDINGS,
                 reason="holdings",
                 session=number,
             )
@@ -211,14 +213,14 @@ class Sessions(Resource):
             now, recent = self._store.time, self._recently_revoked(number)
             recent += [Revoked(name, token, now, by) for token in tokens]
             # Keep as many as a session can hold, so that no keepalive misses one.
-            self._store.put(self.revoked, number, tuple(recent[-bounds.HOLDINGS :]))
+            self._store.put(self.revoked, number, tuple(recent[-SessionBounds.HOLDINGS :]))
 
     # Commands.
 
     @handles(OpenSession)
     def open(self, command: OpenSession, envelope: Envelope) -> SessionOpened:
         """Open a session."""
-        if not bounds.SESSION_TTL_MIN <= command.ttl <= bounds.SESSION_TTL:
+        if not SessionBounds.SESSION_TTL_MIN <= command.ttl <= SessionBounds.SESSION_TTL:
             raise refuse(Malformed, field="ttl", reason="session-ttl")
         store = self._store
         number = store.next("session")
@@ -248,16 +250,16 @@ class Sessions(Resource):
         return session.ttl
 
     @handles(CloseSession)
-    def close(self, command: CloseSession, envelope: Envelope) -> Steps[SessionClosed]:
+    def close(self, command: CloseSession, envelope: Envelope) -> Incremental[SessionClosed]:
         """End a session at its client's request."""
         yield from self._end(self.get(command.id), "closed")
         return SessionClosed(command.id)
 
-    def expire(self, number: int) -> Steps[None]:
+    def expire(self, number: int) -> Incremental[None]:
         """End an expired session."""
         yield from self._end(self.table.rows[number], "expired")
 
-    def _end(self, session: Session, reason: str) -> Steps[None]:
+    def _end(self, session: Session, reason: str) -> Incremental[None]:
         store, number = self._store, session.id
         store.delete(self.table, number)
         if self.revoked.get(number) is not None:

@@ -14,13 +14,13 @@ from raftcoord.commands import (
     Released,
     RollbackTransaction,
     SimpleAnswer,
+    SimpleBounds,
     SimpleCommit,
     SimpleLock,
     SimplePrepare,
     SimpleRollback,
     SimpleState,
     SimpleUnlock,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, TransactionDecided
@@ -107,7 +107,7 @@ class Simple(Resource):
                 None,
                 None,
                 self._store.time + command.expire,
-                bounds.SIMPLE_RETENTION,
+                SimpleBounds.SIMPLE_RETENTION,
                 Named(key, value),
             ),
             envelope.identity,
@@ -175,7 +175,7 @@ class Simple(Resource):
         )
 
     def _check_expire(self, expire: int) -> None:
-        if not 0 < expire <= bounds.SIMPLE_EXPIRE:
+        if not 0 < expire <= SimpleBounds.SIMPLE_EXPIRE:
             raise refuse(Malformed, field="expire", reason="expire")
 
 

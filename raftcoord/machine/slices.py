@@ -11,9 +11,9 @@ from typing import Generic, NamedTuple, TypeVar, cast
 
 from msgspec import Struct
 
+from raftcoord.incremental import Incremental
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
-from raftcoord.steps import Steps
 
 _T = TypeVar("_T")
 
@@ -30,7 +30,7 @@ class _Pause(NamedTuple, Generic[_T]):
     """A paused entry, and what is needed to continue it."""
 
     entry: int
-    steps: Steps[_T]
+    work: Incremental[_T]
     moment: _Moment
     redo: Callable[[], None]
 
@@ -54,7 +54,7 @@ class Slices(Generic[_T]):
         return None if first is None else first[0]
 
     def run(
-        self, index: int, begin: Callable[[], Steps[_T]], is_over: Callable[[], bool]
+        self, index: int, begin: Callable[[], Incremental[_T]], is_over: Callable[[], bool]
     ) -> _T | None:
         """Begin or continue an entry. Return its result, or None if it has paused.
 
@@ -67,19 +67,19 @@ class Slices(Generic[_T]):
         if self._pause is None:
             self._before = _Moment(store.clock, store.time, store.digest)
             self._deadline_before = self.next_deadline()
-            steps = begin()
+            work = begin()
         else:
             assert self._pause.entry == index, f"entry {self._pause.entry} is not complete"
-            (_, steps, moment, redo), self._pause = self._pause, None
+            (_, work, moment, redo), self._pause = self._pause, None
             redo()
             self._switch_to(moment)
         try:
-            next(steps)
+            next(work)
             while not is_over():
-                next(steps)
+                next(work)
         except StopIteration as end:
             return cast(_T, end.value)
-        self._pause = _Pause(index, steps, self._switch_to(self._before), store.hide())
+        self._pause = _Pause(index, work, self._switch_to(self._before), store.hide())
         return None
 
     def _switch_to(self, moment: _Moment) -> _Moment:

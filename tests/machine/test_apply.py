@@ -16,6 +16,7 @@ from raftcoord.commands import (
     JoinRing,
     KeepAlive,
     KeptAlive,
+    LockBounds,
     OpenSession,
     Queued,
     ReleaseLock,
@@ -233,8 +234,8 @@ def test_no_more_than_a_hundred_alarms_stay(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_the_queue_of_a_lock_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "QUEUE", 5)
-    monkeypatch.setattr(bounds, "JOINED_REQUESTS", 3)
+    monkeypatch.setattr(LockBounds, "QUEUE", 5)
+    monkeypatch.setattr(LockBounds, "JOINED_REQUESTS", 3)
     driver = Driver()
     driver.do(AcquireLock("a", "w", ttl=60_000))
     for number in range(5):

@@ -16,6 +16,7 @@ from raftcoord.commands import (
     CancelAcquire,
     Envelope,
     Granted,
+    LockBounds,
     OpenSession,
     Part,
     Queued,
@@ -23,7 +24,6 @@ from raftcoord.commands import (
     RefreshLock,
     Released,
     ReleaseLock,
-    bounds,
     decode,
     encode,
     encode_batch,
@@ -39,7 +39,7 @@ from tests.machine.helpers import check_indexes, packed
 from tests.machine.logs import OWNERS, LogMaker
 from tests.seeds import seeds
 
-TTLS = (None, 50, 300, 300, 5_000, 5_000, 5_000, 0, bounds.LOCK_TTL + 1)
+TTLS = (None, 50, 300, 300, 5_000, 5_000, 5_000, 0, LockBounds.LOCK_TTL + 1)
 OPTIONS = (
     {"mode": "shared"},
     {"limit": 2},

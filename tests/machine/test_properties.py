@@ -8,9 +8,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from chaos.simulation.judges.models.log import Models
+from raftcoord.incremental import as_incremental, finish
 from raftcoord.machine import Machine, execution
 from raftcoord.machine.store.tables import Store
-from raftcoord.steps import as_steps, finish
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.logs import Entry, LogMaker, make
 from tests.seeds import seeds
@@ -96,7 +96,7 @@ def apply_with_fault(machine: Machine, entry: Entry, after: int) -> int:
             try:
                 if after == 0:
                     raise FaultError
-                return finish(as_steps(handler(*arguments)))
+                return finish(as_incremental(handler(*arguments)))
             finally:
                 for name in CHANGING:
                     delattr(store, name)
@@ -166,7 +166,7 @@ def _fail_one_expiry(machine: Machine, runs: bool) -> None:
         def run(which: Any) -> None:
             timers.update(originals)
             if runs:
-                finish(as_steps(handler(which)))
+                finish(as_incremental(handler(which)))
             raise FaultError
 
         return run

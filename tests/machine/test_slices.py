@@ -27,11 +27,11 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.hashring import ALGORITHMS, HashRing, circle
+from raftcoord.incremental import finish
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.rings import points
 from raftcoord.machine.transactions import listing
 from raftcoord.machine.transactions.table import Selection
-from raftcoord.steps import finish
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
 from tests.machine.logs import Entry, LogMaker
 from tests.machine.story import Story
@@ -224,9 +224,9 @@ def test_a_command_hashes_a_cold_ring_in_steps(command: str, hashed: list[int]) 
     hashed.clear()
     done = 0
     for _ in pauses(restarted, entry_of(restarted, commands[command])):
-        assert sum(hashed) - done <= circle.STEP
+        assert sum(hashed) - done <= circle.PER_YIELD
         done = sum(hashed)
-    assert done == sum(hashed) > circle.STEP
+    assert done == sum(hashed) > circle.PER_YIELD
 
 
 def test_concurrent_lookups_hash_a_ring_once(hashed: list[int]) -> None:
@@ -262,7 +262,7 @@ def test_queries_keep_their_version_while_the_ring_changes(monkeypatch: pytest.M
 
 
 def test_a_change_of_many_chunks_is_made_in_steps() -> None:
-    points = [number.to_bytes(4) for number in range(4 * circle.STEP)]
+    points = [number.to_bytes(4) for number in range(4 * circle.PER_YIELD)]
     whole, gone = circle.Circle([tuple(points)]), points[:: circle.CHUNK]
     assert len(list(whole.changed(gone, []))) == 4
     assert list(finish(whole.changed(gone, []))) == sorted(set(points) - set(gone))

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftcoord import commands as c
-from raftcoord.commands import bounds
+from raftcoord.commands import BudgetBounds
 from raftcoord.machine.budget import SHARE
 from tests.machine.resources.test_budget import HOUR, Cluster
 from tests.machine.resources.test_finished import DTM
@@ -103,4 +103,4 @@ def test_sizes_and_rates_are_those_of_the_state_machine(record: str) -> None:
 
 def test_default_limits_are_on_the_page() -> None:
     stated = re.findall(r"^\| `(\w+)` \| ([\d,]+) MiB \|", PAGE, re.M)
-    assert {name: number_in(size) << 20 for name, size in stated} == bounds.MEMORY_LIMITS
+    assert {name: number_in(size) << 20 for name, size in stated} == BudgetBounds.MEMORY_LIMITS

@@ -7,10 +7,10 @@ from typing import Any
 from bench.load.keys import VALUE, key
 from bench.scenarios.stalls.routes import COMMIT, DAY, LARGEST_VALUE, text
 from bench.scenarios.stalls.run import EITHER, Call, Run
-from raftcoord.commands import Span, bounds
+from raftcoord.commands import KeyBounds, SessionBounds, Span
+from raftcoord.incremental import batches
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.routes.etcd.results import MAX_KEYS
-from raftcoord.steps import batches
 
 COUNTS = (20_000, 200_000)
 WATCHERS = 2
@@ -41,7 +41,7 @@ async def _list(run: Run, prefix: str, **query: Any) -> int:
 
 
 async def _delete(run: Run, prefix: str) -> None:
-    operation = {"op": "delete_prefix", "prefix": prefix, "limit": bounds.COMMIT_KEYS}
+    operation = {"op": "delete_prefix", "prefix": prefix, "limit": KeyBounds.COMMIT_KEYS}
     is_left = True
     while is_left:
         is_left = (await run.send(Call(COMMIT, body={"operations": [operation]})))["more"]
@@ -62,7 +62,7 @@ async def many_keys(run: Run) -> None:
         keys = [key(number) for number in range(count)]
         follower = run.stop_follower()
         async with run.case(f"{count:,} keys: storing them"):
-            await _put_all(run, keys, bounds.COMMIT_OPERATIONS, value=VALUE)
+            await _put_all(run, keys, KeyBounds.COMMIT_OPERATIONS, value=VALUE)
         async with run.case(f"{count:,} keys: writing a snapshot"):
             await run.send(Call("GET /v1/snapshot"))
         async with run.case(f"{count:,} keys: loading a snapshot at a follower"):
@@ -84,8 +84,8 @@ async def many_keys(run: Run) -> None:
 
 async def large_keys(run: Run) -> None:
     """Make the largest commits, with watchers."""
-    keys = [text(number, bounds.KEY_BYTES).encode() for number in range(bounds.COMMIT_KEYS)]
-    size = bounds.COMMIT_BYTES // bounds.COMMIT_KEYS - 64  # the rest of an entry counts too
+    keys = [text(number, KeyBounds.KEY_BYTES).encode() for number in range(KeyBounds.COMMIT_KEYS)]
+    size = KeyBounds.COMMIT_BYTES // KeyBounds.COMMIT_KEYS - 64  # the rest of an entry counts too
     async with run.case("4,096 of the longest keys are stored and listed, 16 MiB"):
         await _put_all(run, keys, 64, value=b"v" * size)
         await _list(run, '"')
@@ -93,7 +93,10 @@ async def large_keys(run: Run) -> None:
         deletion = {"operations": [{"op": "delete_prefix", "prefix": '"'}]}
         await _watched(run, '"', Call(COMMIT, body=deletion))
 
-    keys = [b"large/%d" % number for number in range(bounds.COMMIT_BYTES // bounds.VALUE_BYTES - 1)]
+    keys = [
+        b"large/%d" % number
+        for number in range(KeyBounds.COMMIT_BYTES // KeyBounds.VALUE_BYTES - 1)
+    ]
     async with run.case("63 of the largest values are stored and listed"):
         await _put_all(run, keys, 1, value=LARGEST_VALUE)
         await _list(run, "large/")
@@ -106,7 +109,7 @@ async def large_keys(run: Run) -> None:
 async def session_keys(run: Run) -> None:
     """End a session with the most keys, which is the largest change of one version."""
     session = (await run.send(Call("POST /v1/sessions", body={"ttl": DAY})))["id"]
-    keys = [text(number, bounds.KEY_BYTES).encode() for number in range(bounds.HOLDINGS)]
+    keys = [text(number, KeyBounds.KEY_BYTES).encode() for number in range(SessionBounds.HOLDINGS)]
     async with run.case("a session gets 1,024 keys of 128 KiB"):
         await _put_all(run, keys, 4, value=b"v" * SESSION_VALUE, lease=session)
         await run.send(Call("POST /v3/lease/timetolive", body={"ID": session, "keys": True}))

@@ -12,7 +12,16 @@ from typing import Any
 
 from bench.errors import BenchError
 from bench.scenarios.stalls.run import EITHER, JSON, MSGPACK, REJECTION, Call, Run
-from raftcoord.commands import bounds
+from raftcoord.commands import (
+    AccessBounds,
+    DtmBounds,
+    KeyBounds,
+    LockBounds,
+    RingBounds,
+    SessionBounds,
+    TransactionBounds,
+    bounds,
+)
 from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.handling.request import MAX_BODY
@@ -39,11 +48,11 @@ def texts(count: int) -> list[str]:
 NAME, LONG_NAME = text(), text(size=bounds.NAME_BYTES + 1)
 META: dict[str, Any] = {"a": [[]] * (bounds.META_BYTES - 6)}
 LONG_META = {"a": [*META["a"], []]}
-TRANSACTION_META: dict[str, Any] = {"a": [[]] * (bounds.TRANSACTION_META_BYTES - 6)}
+TRANSACTION_META: dict[str, Any] = {"a": [[]] * (TransactionBounds.TRANSACTION_META_BYTES - 6)}
 OWNER, BAD_OWNER = {"owner": NAME}, {"owner": LONG_NAME}
-KEY, LONG_KEY = text(size=bounds.KEY_BYTES), text(size=bounds.KEY_BYTES + 1)
+KEY, LONG_KEY = text(size=KeyBounds.KEY_BYTES), text(size=KeyBounds.KEY_BYTES + 1)
 _CONTAINERS = b"[" + b"[0]," * (MAX_CONTAINERS - 1)
-LARGEST_VALUE = _CONTAINERS + b"0," * ((bounds.VALUE_BYTES - len(_CONTAINERS)) // 2 - 1) + b"10]"
+LARGEST_VALUE = _CONTAINERS + b"0," * ((KeyBounds.VALUE_BYTES - len(_CONTAINERS)) // 2 - 1) + b"10]"
 COMMIT = "POST /v1/keys:commit"
 
 
@@ -157,8 +166,10 @@ async def locks(run: Run) -> None:
     for action in ("refresh", "release"):
         await limits(run, Call(f"POST {path}/{action}", names, {**OWNER, **token}), BAD_OWNER)
     await limits(run, Call(f"POST {path}/cancel", names, OWNER), BAD_OWNER)
-    several = Call("POST /v1/locks:acquire", body={**acquire, "names": texts(bounds.LOCKS_AT_ONCE)})
-    granted = await limits(run, several, {"names": texts(bounds.LOCKS_AT_ONCE + 1)})
+    several = Call(
+        "POST /v1/locks:acquire", body={**acquire, "names": texts(LockBounds.LOCKS_AT_ONCE)}
+    )
+    granted = await limits(run, several, {"names": texts(LockBounds.LOCKS_AT_ONCE + 1)})
     release = Call("POST /v1/locks:release", body={**OWNER, "tokens": granted["tokens"]})
     await limits(run, release, {"tokens": {**granted["tokens"], "one more": 1}})
     await limits(run, Call(f"DELETE {path}", names))
@@ -191,19 +202,21 @@ async def slots(run: Run) -> None:
 async def rings(run: Run) -> None:
     """Measure the ring routes on a ring whose one member has the most points that it can have."""
     path, names, member = "/v1/rings/{name}", [NAME], [NAME, NAME]
-    settings = {"virtual_nodes": bounds.VIRTUAL_NODES, "replicas": 10, "hash": "md5"}
-    more = {"virtual_nodes": bounds.VIRTUAL_NODES + 1}
+    settings = {"virtual_nodes": RingBounds.VIRTUAL_NODES, "replicas": 10, "hash": "md5"}
+    more = {"virtual_nodes": RingBounds.VIRTUAL_NODES + 1}
     empty = (await limits(run, Call(f"PUT {path}", names, settings), more))["version"]
     session = (await run.send(Call("POST /v1/sessions", body={"ttl": DAY})))["id"]
-    weight = 5 if run.is_short else bounds.WEIGHT
+    weight = 5 if run.is_short else RingBounds.WEIGHT
     join = {"weight": weight, "address": NAME, "zone": NAME, "meta": META, "session": session}
     await limits(run, Call(f"PUT {path}/members/{{id}}", member, join), {"meta": LONG_META})
     ack = Call(f"POST {path}/members/{{id}}/ack", member, {"version": empty, "session": session})
     await limits(run, ack, {"version": 1 << 63})
     await listing(run, "GET /v1/rings")
     await limits(run, Call(f"GET {path}", names))
-    lookup = {"key": "k" * (REQUEST_LINE - 1_024), "n": bounds.MEMBERS}
-    await limits(run, Call(f"GET {path}/lookup", names, query=lookup), {"n": bounds.MEMBERS + 1})
+    lookup = {"key": "k" * (REQUEST_LINE - 1_024), "n": RingBounds.MEMBERS}
+    await limits(
+        run, Call(f"GET {path}/lookup", names, query=lookup), {"n": RingBounds.MEMBERS + 1}
+    )
     keys = [f"{number:020}" for number in range(LOOKUP_KEYS)]
     await limits(run, Call(f"POST {path}/lookup", names, {"keys": keys}), {"keys": [*keys, "k"]})
     spread = Call(f"POST {path}/lookup", names, {"keys": keys, "loads": {NAME: 1}})
@@ -218,22 +231,25 @@ async def rings(run: Run) -> None:
 
 
 async def transactions(run: Run) -> None:
-    participants, path = texts(bounds.PARTICIPANTS), "/v1/transactions/{id}"
+    participants, path = texts(TransactionBounds.PARTICIPANTS), "/v1/transactions/{id}"
     await run.send(Call("PUT /v1/rings/{name}/members/{id}", ["guarded", NAME], {}))
-    guard = {"ring": "guarded", "key": text(size=bounds.GUARD_KEY), "member": NAME}
+    guard = {"ring": "guarded", "key": text(size=TransactionBounds.GUARD_KEY), "member": NAME}
     body = {
         "participants": participants,
         "timeout": DAY,
         "meta": META,
         "headers": {f"H{number:02}": text(size=125) for number in range(MAX_HEADERS)},
         "votes": {},
-        "guards": [guard] * bounds.GUARDS,
+        "guards": [guard] * TransactionBounds.GUARDS,
         "callbacks": dict.fromkeys(
-            participants[:2], run.callback_url.ljust(bounds.CALLBACK_URL, "a")
+            participants[:2], run.callback_url.ljust(TransactionBounds.CALLBACK_URL, "a")
         ),
     }
     begin = Call("POST /v1/transactions", body=body)
-    one_more = {"participants": [*participants, "p"]}, {"guards": [guard] * (bounds.GUARDS + 1)}
+    one_more = (
+        {"participants": [*participants, "p"]},
+        {"guards": [guard] * (TransactionBounds.GUARDS + 1)},
+    )
     number = [(await limits(run, begin, *one_more))["id"]]
     callbacks = {NAME: run.callback_url}
     saga = {"participants": [NAME], "timeout": DAY, "ask": "in_order", "callbacks": callbacks}
@@ -242,7 +258,7 @@ async def transactions(run: Run) -> None:
     asking = [(await limits(run, large, {"meta": {"a": [*TRANSACTION_META["a"], []]}}))["id"]]
     failure = Call(f"POST {path}/failures", asking, {"participant": NAME, "error": NAME})
     await limits(run, failure, {"participant": LONG_NAME})
-    result: dict[str, Any] = {"a": [[]] * (bounds.STEP_RESULT_BYTES // 3 - 3)}
+    result: dict[str, Any] = {"a": [[]] * (TransactionBounds.STEP_RESULT_BYTES // 3 - 3)}
     vote = {"participant": NAME, "vote": "commit", "result": result}
     await limits(run, Call(f"POST {path}/votes", asking, vote), {"participant": LONG_NAME})
     votes = dict.fromkeys(participants, "commit")
@@ -260,14 +276,14 @@ async def transactions(run: Run) -> None:
 
 
 async def keys(run: Run) -> None:
-    path, value, count = "/v1/keys/{key}", json.loads(LARGEST_VALUE), bounds.COMMIT_OPERATIONS
+    path, value, count = "/v1/keys/{key}", json.loads(LARGEST_VALUE), KeyBounds.COMMIT_OPERATIONS
     put = Call(f"PUT {path}", [KEY], {"value": value, "ttl": DAY})
     await limits(run, put, {"value": [*value, 0]})
-    await limits(run, put._replace(media=MSGPACK), {"value": [[]] * (bounds.VALUE_BYTES - 1)})
+    await limits(run, put._replace(media=MSGPACK), {"value": [[]] * (KeyBounds.VALUE_BYTES - 1)})
     await limits(run, Call(f"GET {path}", [KEY]))
     await listing(run, "GET /v1/keys", prefix=KEY)
     await limits(run, Call("GET /v1/keys:watch", query={"since": 1}), {"prefix": LONG_KEY})
-    names = [text(number, bounds.KEY_BYTES) for number in range(count)]
+    names = [text(number, KeyBounds.KEY_BYTES) for number in range(count)]
     puts = [{"op": "put", "key": name, "value": [0] * 1_200} for name in names]
     conditions = [{"key": name, "version": 0} for name in names]
     # In two bodies: together, they would leave no room for a flood.
@@ -275,7 +291,7 @@ async def keys(run: Run) -> None:
     await limits(run, Call(COMMIT, body=checked), {"conditions": [*conditions, conditions[0]]})
     await limits(run, Call(COMMIT, body={"operations": puts}), {"operations": [*puts, puts[0]]})
     async with run.case(f"{COMMIT}: values with the most items"):
-        zeros = [0] * (bounds.VALUE_BYTES // 2 - 1)
+        zeros = [0] * (KeyBounds.VALUE_BYTES // 2 - 1)
         arrays: list[Any] = [[]] * FLOOD
         for values in ([zeros] * 7, [value] * 3, [arrays]):
             operations = [{**puts[0], "value": one} for one in values]
@@ -299,7 +315,7 @@ async def etcd_keys(run: Run) -> None:
     await post("kv/range", {**everything, "sort_target": "VALUE"}, {"limit": 1 << 63})
     puts = [{"request_put": {**put, "key": b"%d" % number}} for number in range(2)]
     reads = [{"request_range": {**everything, "keys_only": True, "limit": 1}}] * (
-        bounds.COMMIT_OPERATIONS - len(puts)
+        KeyBounds.COMMIT_OPERATIONS - len(puts)
     )
     await post("kv/txn", {"success": [*reads, *puts]}, {"success": [*reads, *puts, reads[0]]})
     await post("watch", {"create_request": {**everything, "start_revision": 1}})
@@ -323,9 +339,9 @@ async def simple(run: Run) -> None:
 
 
 async def dtm(run: Run) -> None:
-    path, count = "/api/dtmsvr", bounds.DTM_BRANCHES
+    path, count = "/api/dtmsvr", DtmBounds.DTM_BRANCHES
     await limits(run, Call(f"GET {path}/newGid"))
-    size = (bounds.DTM_BYTES - (16 << 10)) // count
+    size = (DtmBounds.DTM_BYTES - (16 << 10)) // count
     body = {"steps": [{}] * count, "payloads": [text(size=size)] * count, "branch_headers": {}}
     one_more: dict[str, Any] = {"steps": [{}] * (count + 1)}
     orders = {step: list(range(step)) for step in range(1, count)}
@@ -342,8 +358,8 @@ async def dtm(run: Run) -> None:
     for route in ("registerBranch", "registerTccBranch", "registerXaBranch"):
         tcc = {"gid": route, "trans_type": "tcc"}
         await run.send(Call(f"POST {path}/prepare", body=tcc))
-        branch = {**tcc, "branch_id": NAME, "data": text(size=bounds.DTM_BYTES - 1_024)}
-        too_large = {"data": text(size=bounds.DTM_BYTES + 1)}
+        branch = {**tcc, "branch_id": NAME, "data": text(size=DtmBounds.DTM_BYTES - 1_024)}
+        too_large = {"data": text(size=DtmBounds.DTM_BYTES + 1)}
         await limits(run, Call(f"POST {path}/{route}", body=branch), too_large)
 
 
@@ -354,9 +370,9 @@ async def access(run: Run) -> None:
     run.headers["Authorization"] = admin = f"Bearer {credential}"
     rules = [
         {"verb": "write", "kind": "*", "prefix": text("x", size)}
-        for size in range(1, bounds.RULES + 1)
+        for size in range(1, AccessBounds.RULES + 1)
     ]
-    put_role, roles = "PUT /v1/roles/{name}", texts(bounds.ROLES_OF_ONE)
+    put_role, roles = "PUT /v1/roles/{name}", texts(AccessBounds.ROLES_OF_ONE)
     await limits(run, Call(put_role, [NAME], {"rules": rules}), {"rules": [*rules, rules[0]]})
     async with run.case("64 roles of 256 rules are created"):
         await run.together(Call(put_role, [role], {"rules": rules}) for role in roles[:-1])
@@ -367,12 +383,18 @@ async def access(run: Run) -> None:
     run.headers["Authorization"] = f"Bearer {issued['credential']}"
     await limits(run, Call("GET /v1/access"))
     async with run.case("64 locks are checked against 64 roles"):
-        body = {**OWNER, "ttl": 1, "names": [text(f"{n}y") for n in range(bounds.LOCKS_AT_ONCE)]}
+        body = {
+            **OWNER,
+            "ttl": 1,
+            "names": [text(f"{n}y") for n in range(LockBounds.LOCKS_AT_ONCE)],
+        }
         await run.send(Call("POST /v1/locks:acquire", body=body))
     async with run.case("the holdings of a full session are checked against 64 roles"):
         session = (await run.send(Call("POST /v1/sessions", body={"ttl": DAY})))["id"]
-        for batch in range(1 if run.is_short else bounds.HOLDINGS // bounds.LOCKS_AT_ONCE):
-            names = [text(f"{batch}-{n}y") for n in range(bounds.LOCKS_AT_ONCE)]
+        for batch in range(
+            1 if run.is_short else SessionBounds.HOLDINGS // LockBounds.LOCKS_AT_ONCE
+        ):
+            names = [text(f"{batch}-{n}y") for n in range(LockBounds.LOCKS_AT_ONCE)]
             held = {**OWNER, "session": session, "names": names}
             await run.send(Call("POST /v1/locks:acquire", body=held))
         await run.send(Call("GET /v1/sessions/{id}/holdings", [session]))

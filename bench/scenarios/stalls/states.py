@@ -7,7 +7,7 @@ from typing import Any
 
 from bench.scenarios.stalls.routes import DAY, META, NAME, text, texts
 from bench.scenarios.stalls.run import EITHER, REJECTION, Call, Run
-from raftcoord.commands import bounds
+from raftcoord.commands import LockBounds, RingBounds, SessionBounds, TransactionBounds, bounds
 from raftcoord.machine.locks.deadlocks import MAX_SKIPPED
 from raftcoord.machine.locks.locks import MAX_HOLDERS
 from raftcoord.server.context import MAX_PAGE_SIZE
@@ -15,7 +15,7 @@ from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
 
 RING, MEMBER = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
 ACQUIRE, CLOSE = "POST /v1/locks/{name}/acquire", "DELETE /v1/sessions/{id}"
-FULL_MEMBERS = bounds.RING_POINTS // bounds.VIRTUAL_NODES
+FULL_MEMBERS = RingBounds.RING_POINTS // RingBounds.VIRTUAL_NODES
 LARGE_RINGS = 5
 """Rings of the largest size with the longest member ids; the cache holds one less."""
 SESSIONS = 300
@@ -64,9 +64,9 @@ async def shared_locks(run: Run) -> None:
         await run.send(Call("GET /v1/locks/{name}", ["many"]))
         await run.frame([[0, "GET", "/v1/locks/many"]])
     async with run.case("a search for deadlocks through 50,000 holders"):
-        names = [f"read{number}" for number in range(bounds.LOCKS_AT_ONCE)]
+        names = [f"read{number}" for number in range(LockBounds.LOCKS_AT_ONCE)]
         several = {**shared, "names": names}
-        owners = range(MAX_SKIPPED // bounds.LOCKS_AT_ONCE)
+        owners = range(MAX_SKIPPED // LockBounds.LOCKS_AT_ONCE)
         await run.together(
             Call("POST /v1/locks:acquire", body={**several, "owner": str(n)}) for n in owners
         )
@@ -86,11 +86,11 @@ async def full_sessions(run: Run) -> None:
                 body={
                     "owner": NAME,
                     "session": session,
-                    "names": [f"{session}-{first + n}" for n in range(bounds.LOCKS_AT_ONCE)],
+                    "names": [f"{session}-{first + n}" for n in range(LockBounds.LOCKS_AT_ONCE)],
                 },
             )
             for session in sessions
-            for first in range(0, bounds.HOLDINGS, bounds.LOCKS_AT_ONCE)
+            for first in range(0, SessionBounds.HOLDINGS, LockBounds.LOCKS_AT_ONCE)
         )
         await run.together(Call(CLOSE, [session]) for session in sessions)
 
@@ -99,14 +99,14 @@ async def crowded_ring(run: Run) -> None:
     """Query a ring with the most members, each with the longest id and `meta`."""
     async with run.case("1,000 members with the largest meta join a ring"):
         join = {"meta": TEXT_META, "address": NAME, "zone": NAME}
-        await run.together(Call(f"PUT {MEMBER}", ["c", n], join) for n in texts(bounds.MEMBERS))
+        await run.together(Call(f"PUT {MEMBER}", ["c", n], join) for n in texts(RingBounds.MEMBERS))
     async with run.case("a read of a ring with 1,000 members"):
         await run.send(Call(f"GET {RING}", ["c"]))
         await run.frame([[0, "GET", "/v1/rings/c"]])
     async with run.case("a watch of a ring with 1,000 members"):
         await run.send(Call(f"GET {RING}/watch", ["c"]))
-    for count in (bounds.LOOKUP_PLACES // LOOKUP_KEYS, bounds.MEMBERS):
-        keys = [str(number) for number in range(bounds.LOOKUP_PLACES // count)]
+    for count in (RingBounds.LOOKUP_PLACES // LOOKUP_KEYS, RingBounds.MEMBERS):
+        keys = [str(number) for number in range(RingBounds.LOOKUP_PLACES // count)]
         async with run.case(f"a lookup of {len(keys):,} keys with {count:,} members each"):
             await run.send(Call(f"POST {RING}/lookup", ["c"], {"keys": keys, "n": count}))
     async with run.case("a ring with 1,000 members is deleted"):
@@ -128,7 +128,7 @@ async def large_rings(run: Run) -> None:
         found = await run.together(lookups)
     guards = [
         {"ring": ring, "key": "k", "member": place["members"][0]}
-        for ring, place in zip(rings[: bounds.GUARDED_RINGS], found, strict=False)
+        for ring, place in zip(rings[: TransactionBounds.GUARDED_RINGS], found, strict=False)
     ]
     async with run.case("a restart"):
         run.restart()
@@ -143,7 +143,7 @@ async def large_rings(run: Run) -> None:
         await run.send(
             Call(f"GET {RING}/shares", [ring], query={"version": changed["version"] - 1})
         )
-    for back in (1, bounds.RING_VERSIONS - 1):
+    for back in (1, RingBounds.RING_VERSIONS - 1):
         async with run.case("plans of the largest ring"):
             query = {"from": changed["version"] - back, "to": changed["version"] - (back > 1)}
             await run.send(Call(f"GET {RING}/plan", [ring], query=query))
@@ -162,8 +162,10 @@ async def _join_handoff(run: Run, ring: str, points: int, sessions: list[int]) -
 
 async def full_members(run: Run) -> None:
     async with run.case("128 members of 1,024 points join a handoff ring"):
-        sessions = await open_sessions(run, FULL_MEMBERS // bounds.HANDOFF_MEMBERS)
-        await _join_handoff(run, "full", bounds.HANDOFF_POINTS, sessions * bounds.HANDOFF_MEMBERS)
+        sessions = await open_sessions(run, FULL_MEMBERS // RingBounds.HANDOFF_MEMBERS)
+        await _join_handoff(
+            run, "full", RingBounds.HANDOFF_POINTS, sessions * RingBounds.HANDOFF_MEMBERS
+        )
     async with run.case("the end of a session with 16 full handoff members"):
         await run.send(Call(CLOSE, [sessions[0]]), keyed=True)
     async with run.case("a restart"):
@@ -173,7 +175,7 @@ async def full_members(run: Run) -> None:
 
 
 async def many_sessions(run: Run) -> None:
-    points = bounds.RING_POINTS // SESSIONS
+    points = RingBounds.RING_POINTS // SESSIONS
     async with run.case("300 members fill a handoff ring"):
         sessions = await open_sessions(run, SESSIONS)
         await _join_handoff(run, "closed", points, sessions)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, get_args
 
-from raftcoord.commands import bounds
+from raftcoord.commands import TransactionBounds, bounds
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 
 Kind = Literal["keys", "slots", "sagas"]
@@ -15,7 +15,7 @@ RATES: Final[dict[Kind, int]] = {"keys": 1_000, "slots": 10, "sagas": 150}
 RETENTIONS: Final[dict[Kind, int]] = {
     "keys": bounds.IDEMPOTENCY_RETENTION,
     "slots": DEFAULT_SLOT_RETENTION,
-    "sagas": bounds.RETENTION,
+    "sagas": TransactionBounds.RETENTION,
 }
 """The defaults, in milliseconds."""
 OWNER: Final = "web-17/4711"

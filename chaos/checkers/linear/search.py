@@ -45,7 +45,7 @@ Validity = Literal["linearizable", "not linearizable", "undecided"]
 
 VISITS = 400_000
 """Maximum configurations visited per object, in addition to one per operation."""
-VISITS_PER_STEP = 20_000
+VISITS_PER_YIELD = 20_000
 """Maximum configurations visited from one configuration to apply one operation."""
 KEPT = 128
 """Maximum configurations kept after an operation."""
@@ -220,7 +220,7 @@ class _Search(Generic[S]):
         seen: Configurations[S] = Configurations(self._passive)
         seen.add(state, ahead, trail)
         waiting = deque([(state, ahead, trail)])
-        least = max(self._left - VISITS_PER_STEP, 0)
+        least = max(self._left - VISITS_PER_YIELD, 0)
         while waiting:
             if self._left <= least:
                 # The ways found so far are the shortest, and one of them usually leads on.

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import msgspec
 from msgspec import Struct
 
-from raftcoord.commands import bounds
+from raftcoord.commands import BudgetBounds, KeyBounds, TransactionBounds, bounds
 from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.rules import digests
 from raftcoord.machine.store import snapshot as snapshot_format
@@ -48,10 +48,10 @@ class Sizes(Struct, frozen=True):
     waiting: int = 16_384
     queue: int = 20_000
     window: int = pending_commands.WINDOW
-    retention: int = bounds.RETENTION
-    tracked: int = bounds.MEMORY_LIMITS["transactions"]
-    results: int = bounds.STEP_RESULTS_BYTES
-    key_history: int = bounds.KEY_HISTORY
+    retention: int = TransactionBounds.RETENTION
+    tracked: int = BudgetBounds.MEMORY_LIMITS["transactions"]
+    results: int = TransactionBounds.STEP_RESULTS_BYTES
+    key_history: int = KeyBounds.KEY_HISTORY
 
     @property
     def crowded(self) -> bool:
@@ -72,15 +72,25 @@ class Sizes(Struct, frozen=True):
             patch.object(snapshot_transfer, "CHUNK", self.chunk),
             patch.object(bounds, "STORED_ANSWERS", stored),
             patch.object(pending_commands, "WINDOW", self.window),
-            patch.object(bounds, "RETENTION", self.retention),
-            patch.object(bounds, "TRACKED_BYTES", min(self.tracked, bounds.TRACKED_BYTES)),
-            patch.object(bounds, "RESULTS_BYTES", min(self.results, bounds.RESULTS_BYTES)),
-            patch.object(bounds, "STEP_RESULTS_BYTES", self.results),
+            patch.object(TransactionBounds, "RETENTION", self.retention),
             patch.object(
-                bounds, "MEMORY_LIMITS", bounds.MEMORY_LIMITS | {"transactions": self.tracked}
+                TransactionBounds,
+                "TRACKED_BYTES",
+                min(self.tracked, TransactionBounds.TRACKED_BYTES),
             ),
-            patch.object(bounds, "KEY_HISTORY", self.key_history),
-            patch.object(bounds, "MEMORY_LIMIT_MIN", 1),
+            patch.object(
+                TransactionBounds,
+                "RESULTS_BYTES",
+                min(self.results, TransactionBounds.RESULTS_BYTES),
+            ),
+            patch.object(TransactionBounds, "STEP_RESULTS_BYTES", self.results),
+            patch.object(
+                BudgetBounds,
+                "MEMORY_LIMITS",
+                BudgetBounds.MEMORY_LIMITS | {"transactions": self.tracked},
+            ),
+            patch.object(KeyBounds, "KEY_HISTORY", self.key_history),
+            patch.object(BudgetBounds, "MEMORY_LIMIT_MIN", 1),
             patch.object(snapshot_format, "FRAME_BYTES", self.chunk),
         ):
             yield
@@ -89,8 +99,8 @@ class Sizes(Struct, frozen=True):
 _CHUNKS = (snapshot_transfer.CHUNK, 512, 2_048)
 _CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
 _SNAPSHOTS = ((16 << 10, 40), (16 << 10, 40), (3 << 10, 6))
-_RETENTIONS = (bounds.RETENTION, bounds.RETENTION, 2_000)
-_KEY_HISTORIES = (bounds.KEY_HISTORY, 100, 24)
+_RETENTIONS = (TransactionBounds.RETENTION, TransactionBounds.RETENTION, 2_000)
+_KEY_HISTORIES = (KeyBounds.KEY_HISTORY, 100, 24)
 _CROWDED = 0.2
 """Share of seeds with very low request limits."""
 

@@ -31,7 +31,6 @@ from raftcoord.client.options import (
     parse_lock_options,
     parse_retry_timeout,
 )
-from raftcoord.client.results import TransactionState
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transactions import (
@@ -41,6 +40,7 @@ from raftcoord.client.transactions import (
     fetch_transaction,
 )
 from raftcoord.client.watches import WatchStream
+from raftcoord.results import TransactionState
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -12,10 +12,10 @@ from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.locks import elections
 from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
-from raftcoord.client.results import ElectionState
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.watches import WatchStream
+from raftcoord.results import ElectionState
 
 T = TypeVar("T")
 

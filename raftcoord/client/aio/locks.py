@@ -16,10 +16,10 @@ from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
-from raftcoord.client.results import LockState
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.interpreter import Block, tracked_exit
 from raftcoord.errors import RaftcoordError
+from raftcoord.results import LockState
 
 OnLost = Callable[[Any], object] | None
 

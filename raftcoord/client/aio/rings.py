@@ -19,7 +19,6 @@ from raftcoord.client.options import (
     check_options,
     parse_member_options,
 )
-from raftcoord.client.results import MemberState
 from raftcoord.client.rings.cache import RingCache, RingSnapshot, warn_of_inherited_watch
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
@@ -27,6 +26,7 @@ from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.results import MemberState
 
 
 class AsyncMember(Handle):

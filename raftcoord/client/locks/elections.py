@@ -12,9 +12,9 @@ from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.release import path_of
 from raftcoord.client.options import Duration, check_fields
-from raftcoord.client.results import ElectionState
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import GuardFailed, OutcomeUnknown, RaftcoordError, SlotTaken
+from raftcoord.results import ElectionState
 
 _log = logging.getLogger("raftcoord.client")
 

@@ -18,11 +18,11 @@ from urllib.parse import quote
 from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import check_fields
-from raftcoord.client.results import MemberState
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, UnknownRing
 from raftcoord.hashring import ALGORITHMS, HashRing, Table
+from raftcoord.results import MemberState
 
 CATCH_UP_TIMEOUT: Final = 2.0
 """Seconds to wait for the update with a known change before subscribing anew."""

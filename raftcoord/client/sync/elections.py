@@ -9,12 +9,12 @@ from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.locks import elections
 from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
-from raftcoord.client.results import ElectionState
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.locks import Acquirable, Grant
 from raftcoord.client.sync.watches import Watch
 from raftcoord.client.watches import WatchStream
+from raftcoord.results import ElectionState
 
 T = TypeVar("T")
 

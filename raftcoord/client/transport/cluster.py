@@ -26,9 +26,9 @@ from raftcoord.client.runtime import imports, jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider, peer_url
-from raftcoord.client.transport.lanes import KeyLanes
 from raftcoord.client.transport.retries import (
     Backoff,
+    KeyLanes,
     is_node_specific,
     is_permanent,
     is_timeout,

@@ -38,7 +38,7 @@ KEPT_BYTES = 64 << 20
 """Maximum bytes of entries kept before the last snapshot, for lagging members."""
 SLICE: Final = 0.005
 """Maximum seconds of installation work per turn."""
-STEPS: Final = 32
+MAX_YIELDS: Final = 32
 """Maximum installation steps per turn. Ends the turn even if the clock stands still."""
 
 
@@ -66,22 +66,22 @@ class Installation:
         self.marker = marker
         self.done = done
         self.meta, self._chunks = snapshots.load(marker)
-        self._steps = machine.prepare(self._chunks)
+        self._work = machine.prepare(self._chunks)
 
-    def step(self, now: Callable[[], float]) -> Any:
+    def advance(self, now: Callable[[], float]) -> Any:
         """Run one slice. Return the argument for `StateMachine.become`, or None if unfinished."""
-        return next((made for made in slice_of(self._steps, now) if made is not None), None)
+        return next((made for made in slice_of(self._work, now) if made is not None), None)
 
     def close(self) -> None:
         """Close the file."""
         self._chunks.close()
 
 
-def slice_of(steps: Iterator[Any], now: Callable[[], float]) -> Iterator[Any]:
+def slice_of(work: Iterator[Any], now: Callable[[], float]) -> Iterator[Any]:
     """Yield the results of as many steps as fit into one turn."""
     until = now() + SLICE
-    for step in islice(steps, STEPS):
-        yield step
+    for result in islice(work, MAX_YIELDS):
+        yield result
         if now() >= until:
             return
 
@@ -303,7 +303,7 @@ class Snapshotter:
         with core.stop_on_error():
             # The snapshot is unnecessary if its entries have arrived meanwhile.
             if installation.marker.index > core.commit and core.role != LEADER:
-                prepared = installation.step(core.now)
+                prepared = installation.advance(core.now)
                 if prepared is None:
                     return
                 self._install(installation.marker, installation.meta, prepared)

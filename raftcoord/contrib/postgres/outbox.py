@@ -23,7 +23,7 @@ from raftcoord.client.options import (
     parse_transaction_options,
 )
 from raftcoord.client.transactions import SAGA_TIMEOUT
-from raftcoord.commands import Ask, bounds
+from raftcoord.commands import Ask, TransactionBounds
 from raftcoord.contrib.postgres import drivers, schema
 from raftcoord.contrib.postgres.drivers.base import BaseDriver
 from raftcoord.errors import Malformed
@@ -112,7 +112,7 @@ def saga(
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
     timeout: Duration = SAGA_TIMEOUT,
-    retention: Duration = bounds.RETENTION / 1000,
+    retention: Duration = TransactionBounds.RETENTION / 1000,
     **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga to the connection's transaction, and return its key.
@@ -147,7 +147,7 @@ async def async_saga(
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
     timeout: Duration = SAGA_TIMEOUT,
-    retention: Duration = bounds.RETENTION / 1000,
+    retention: Duration = TransactionBounds.RETENTION / 1000,
     **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga like `saga`, on a connection as for `async_send`."""
@@ -209,8 +209,8 @@ def _saga(
     check_known(options, StepOptions)
     request = _validate(urls, meta, needs_urls=False) | _validate_options(options, "in_order", urls)
     for field, value, low, high in (
-        ("timeout", timeout, 1, bounds.ASK_TIMEOUT),
-        ("retention", retention, MIN_RETENTION, bounds.RETENTION_MAX),
+        ("timeout", timeout, 1, TransactionBounds.ASK_TIMEOUT),
+        ("retention", retention, MIN_RETENTION, TransactionBounds.RETENTION_MAX),
     ):
         seconds = arguments.seconds(field, value)
         request[field] = fields.milliseconds(field, seconds, low, high) / 1000
@@ -237,18 +237,20 @@ def _validate(urls: Any, meta: Any, *, needs_urls: bool) -> dict[str, Any]:
         if not isinstance(value, Mapping):
             text = f"{field} must be a dict, not {type(value).__name__}"
             raise arguments.WrongType(text, field=field, allowed="a dict")
-    fields.number("len(urls)", len(urls), 1, bounds.PARTICIPANTS)
+    fields.number("len(urls)", len(urls), 1, TransactionBounds.PARTICIPANTS)
     for name, url in urls.items():
         fields.name("receiver", arguments.name("receiver", name))
         if url is None and not needs_urls:
             continue
-        fields.number("len(url)", len(arguments.text("url", url)), 1, bounds.CALLBACK_URL)
+        fields.number(
+            "len(url)", len(arguments.text("url", url)), 1, TransactionBounds.CALLBACK_URL
+        )
         try:
             parse(url)
         except InvalidUrl as error:
             text = f"the URL of {name} {error}"
             raise Malformed(text, field="urls", allowed="http and https URLs") from None
-    meta = to_json_value("meta", dict(meta), bounds.TRANSACTION_META_BYTES)
+    meta = to_json_value("meta", dict(meta), TransactionBounds.TRANSACTION_META_BYTES)
     return {"urls": dict(urls), "meta": meta}
 
 

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from raftcoord.commands import Command, Need, Verb, bounds, lock_need
+from raftcoord.commands import AccessBounds, Command, Need, Verb, lock_need
 from raftcoord.commands.access import OPERATOR, VERBS, Rule
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.sessions import KeepAlive
@@ -132,7 +132,7 @@ class Access:
     def _index_of(self, name: str, role: Role) -> RuleIndex:
         found = self._indexes.get(name)
         if found is None or found.of is not role:  # also true after a rollback
-            if len(self._indexes) >= bounds.ROLES:
+            if len(self._indexes) >= AccessBounds.ROLES:
                 self._indexes.clear()
             found = self._indexes[name] = index_rules(role)
         return found

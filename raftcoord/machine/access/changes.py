@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from raftcoord.commands import Envelope, bounds
+from raftcoord.commands import AccessBounds, Envelope
 from raftcoord.commands.access import (
     OPERATOR,
     AccessChanged,
@@ -78,9 +78,9 @@ class AccessChanges(Resource):
         if command.if_exists is True and not exists:
             raise _unknown_role(command.name)
         _check_absent("role", command, exists=exists)
-        _check_capacity(self.roles, command.name, bounds.ROLES, "roles")
-        if len(command.rules) > bounds.RULES:
-            raise refuse(LimitReached, field="rules", limit=bounds.RULES, reason="rules")
+        _check_capacity(self.roles, command.name, AccessBounds.ROLES, "roles")
+        if len(command.rules) > AccessBounds.RULES:
+            raise refuse(LimitReached, field="rules", limit=AccessBounds.RULES, reason="rules")
         self._require_remaining_admin(roles={command.name: Role(command.rules)})
         self._store.put(self.roles, command.name, Role(command.rules))
         self._changed()
@@ -105,9 +105,9 @@ class AccessChanges(Resource):
         if command.if_exists is True and not exists:
             raise _unknown_identity(command.name)
         _check_absent("identity", command, exists=exists)
-        _check_capacity(self.identities, command.name, bounds.IDENTITIES, "identities")
-        if len(command.roles) > bounds.ROLES_OF_ONE:
-            limit = bounds.ROLES_OF_ONE
+        _check_capacity(self.identities, command.name, AccessBounds.IDENTITIES, "identities")
+        if len(command.roles) > AccessBounds.ROLES_OF_ONE:
+            limit = AccessBounds.ROLES_OF_ONE
             raise refuse(LimitReached, field="roles", limit=limit, reason="roles-of-one")
         for role in command.roles:
             if self.roles.get(role) is None:
@@ -136,11 +136,11 @@ class AccessChanges(Resource):
             raise refuse(AccessOpen)
         if self.identities.get(command.identity) is None:
             raise _unknown_identity(command.identity)
-        if len(list(self._access.credentials_of(command.identity))) >= bounds.CREDENTIALS:
+        if len(list(self._access.credentials_of(command.identity))) >= AccessBounds.CREDENTIALS:
             raise refuse(
                 LimitReached,
                 field="credentials",
-                limit=bounds.CREDENTIALS,
+                limit=AccessBounds.CREDENTIALS,
                 reason="credentials",
                 identity=command.identity,
             )

@@ -7,11 +7,11 @@ from raftcoord.commands import (
     Choice,
     Comparison,
     DeleteKeys,
+    KeyBounds,
     KeyOperation,
     PutKey,
     ReadKeys,
     Span,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached
@@ -39,8 +39,8 @@ class Plan:
         self.version = version
         self.actions: list[Action] = []
         self.failed: list[int] = []
-        self.keys_left = bounds.COMMIT_KEYS
-        self.bytes_left = bounds.COMMIT_BYTES
+        self.keys_left = KeyBounds.COMMIT_KEYS
+        self.bytes_left = KeyBounds.COMMIT_BYTES
         self._choose(operations, rows)
 
     def can_spend(self, size: int) -> bool:
@@ -52,9 +52,11 @@ class Plan:
         self.keys_left -= 1
         self.bytes_left -= size
         if self.keys_left < 0:
-            raise refuse(LimitReached, field="keys", limit=bounds.COMMIT_KEYS, reason="commit-keys")
+            raise refuse(
+                LimitReached, field="keys", limit=KeyBounds.COMMIT_KEYS, reason="commit-keys"
+            )
         if self.bytes_left < 0:
-            limit = bounds.COMMIT_BYTES
+            limit = KeyBounds.COMMIT_BYTES
             raise refuse(LimitReached, field="keys", limit=limit, reason="commit-bytes")
 
     def _choose(self, operations: Iterable[KeyOperation], rows: Rows) -> None:

@@ -11,13 +11,13 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from typing import Any, Final
 
-from raftcoord.commands import KEY_STORE, Span, bounds
+from raftcoord.commands import KEY_STORE, KeyBounds, Span
 from raftcoord.errors import RevisionForgotten
+from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.records import KeyChange
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Store
-from raftcoord.steps import Steps
 
 VERSION: Final = "key-version"
 EMPTY_VERSION: Final = 1
@@ -38,7 +38,7 @@ _TRIM: Final = "key-history-trim"
 
 
 class History:
-    """The last `bounds.KEY_HISTORY` changes, limited to `bounds.KEY_HISTORY_BYTES`.
+    """The last `KeyBounds.KEY_HISTORY` changes, limited to `KeyBounds.KEY_HISTORY_BYTES`.
 
     The changes of the latest version are kept whatever their size.
     """
@@ -120,27 +120,27 @@ class History:
         store.put(self.table, number, change)
         store.set(counters, _BYTES, counters.get(_BYTES, 0) + len(self._packed[number]))
 
-    def seal(self, version: int) -> Steps[None]:
+    def seal(self, version: int) -> Incremental[None]:
         """Raise the version after a commit, and drop the oldest changes beyond the limits."""
         self._store.set(self._counters, VERSION, version)
         return self._trim(version)
 
-    def _resume(self, which: int) -> Steps[None]:
+    def _resume(self, which: int) -> Incremental[None]:
         self._deadlines.disarm((_TRIM, which))
         return self._trim(self.version)
 
-    def _trim(self, latest: int) -> Steps[None]:
+    def _trim(self, latest: int) -> Incremental[None]:
         store, counters = self._store, self._counters
         while self._has_too_many() and self._drop_some(latest):
             yield
-        while counters[_BYTES] > bounds.KEY_HISTORY_BYTES and self._drop_some(latest):
+        while counters[_BYTES] > KeyBounds.KEY_HISTORY_BYTES and self._drop_some(latest):
             if store.change_count() >= MAX_CHANGES:
                 self._deadlines.arm_by((_TRIM, 0), store.clock)
                 return
             yield
 
     def _has_too_many(self) -> bool:
-        return self._counters[_LAST] - self._counters.get(_DROPPED, 0) > bounds.KEY_HISTORY
+        return self._counters[_LAST] - self._counters.get(_DROPPED, 0) > KeyBounds.KEY_HISTORY
 
     def _drop_some(self, latest: int) -> bool:
         """Drop a few changes below the latest version. Return whether there were any."""

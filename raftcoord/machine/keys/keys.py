@@ -33,6 +33,7 @@ from raftcoord.errors import (
     UnknownKey,
     UnknownVersion,
 )
+from raftcoord.incremental import Incremental
 from raftcoord.machine.events import Collection
 from raftcoord.machine.keys.conditions import Plan
 from raftcoord.machine.keys.history import History
@@ -43,7 +44,6 @@ from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Store
 from raftcoord.machine.transactions.guards import Guards
-from raftcoord.steps import Steps
 
 KEYS: Final = Collection("keys", has_names=True)
 """Keys have no events in the change feed; their watches read the `history`."""
@@ -125,7 +125,7 @@ class KeyStore(Resource):
     # Commands.
 
     @handles(CommitKeys)
-    def commit(self, command: CommitKeys, envelope: Envelope) -> Steps[KeysCommitted]:
+    def commit(self, command: CommitKeys, envelope: Envelope) -> Incremental[KeysCommitted]:
         """Run the operations of a commit."""
         if command.guards:
             yield from self._guards.prepare(command.guards)
@@ -193,7 +193,7 @@ class KeyStore(Resource):
         self._put(put, identity, plan)
         return total
 
-    def _delete(self, delete: DeleteKeys, plan: Plan) -> Steps[tuple[int, bool]]:
+    def _delete(self, delete: DeleteKeys, plan: Plan) -> Incremental[tuple[int, bool]]:
         """Return the number of deleted keys, and whether further ones remain."""
         found = self.rows(delete.span, min(delete.limit or plan.keys_left, plan.keys_left) + 1)
         keys: list[bytes] = []
@@ -244,11 +244,11 @@ class KeyStore(Resource):
 
     # Lifetimes.
 
-    def expire(self, name: str) -> Steps[None]:
+    def expire(self, name: str) -> Incremental[None]:
         """Delete a key after its TTL."""
         return self.session_ended([(name.encode("latin-1"),)])
 
-    def session_ended(self, holdings: list[tuple[Any, ...]]) -> Steps[None]:
+    def session_ended(self, holdings: list[tuple[Any, ...]]) -> Incremental[None]:
         """Delete the keys of a session, in one version."""
         version = self.version + 1
         for (key,) in holdings:

@@ -9,11 +9,11 @@ The functions take the machine and not its keys, because a snapshot may replace 
 from typing import Final, NamedTuple, Protocol
 
 from raftcoord.commands import Span
+from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.keys import KeyStore
 from raftcoord.machine.keys.records import NO_ENTRY, Packed
-from raftcoord.steps import Steps
 
-ROWS_PER_STEP: Final = 1_024
+ROWS_PER_YIELD: Final = 1_024
 ALL: Final = 1 << 62
 
 
@@ -37,7 +37,7 @@ class Found(NamedTuple):
     rest: Span | None
 
 
-def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) -> Steps[Found]:
+def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) -> Incremental[Found]:
     """Return the keys of a span as they were at a position of the history.
 
     Args:
@@ -51,7 +51,7 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
     while rest is not None and len(rows) < enough:
         if rows:
             yield
-        limit = min(enough - len(rows), ROWS_PER_STEP)
+        limit = min(enough - len(rows), ROWS_PER_YIELD)
         rows |= (part := machine.key_store.rows(rest, limit))
         rest = Span(next(reversed(part)) + b"\0", span.end) if len(part) == limit else None
     if position < machine.key_store.history.end:
@@ -60,13 +60,15 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
     return Found(sorted(rows), rows, rest)
 
 
-def _undo(machine: HasKeys, rows: dict[bytes, Packed], span: Span, position: int) -> Steps[None]:
+def _undo(
+    machine: HasKeys, rows: dict[bytes, Packed], span: Span, position: int
+) -> Incremental[None]:
     """Give each key of the span the entry that it had before its first change since a position."""
     undone: set[bytes] = set()
-    for start in range(position, machine.key_store.history.end, ROWS_PER_STEP):
+    for start in range(position, machine.key_store.history.end, ROWS_PER_YIELD):
         if start > position:
             yield
-        for change in machine.key_store.history.changes(start, ROWS_PER_STEP):
+        for change in machine.key_store.history.changes(start, ROWS_PER_YIELD):
             if (key := change.key) in span and key not in undone:
                 undone.add(key)
                 if change.old == NO_ENTRY:

@@ -18,10 +18,10 @@ from typing import Any, Final
 
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Deadlock, LimitReached
+from raftcoord.incremental import Incremental
 from raftcoord.machine.locks.options import WHOLE
 from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Lock
 from raftcoord.machine.locks.scheduler import LockScheduler
-from raftcoord.steps import Steps
 
 MAX_EDGES: Final = 10_000
 """Edges followed per search, which takes some ten milliseconds."""
@@ -30,7 +30,7 @@ MAX_SKIPPED: Final = 50_000
 MAX_LISTED: Final = 64
 """Waits listed in a deadlock error. Limited because the state machine stores the reply."""
 
-_Step = tuple[Holder, str]
+_Edge = tuple[Holder, str]
 """A waiting holder and the name of the lock."""
 
 
@@ -40,7 +40,7 @@ class Deadlocks:
     def __init__(self, scheduler: LockScheduler) -> None:
         self._scheduler = scheduler
 
-    def check(self, holder: Holder, names: Iterable[str], permits: int) -> Steps[None]:
+    def check(self, holder: Holder, names: Iterable[str], permits: int) -> Incremental[None]:
         """Raise Deadlock if appending the holder to these queues would close a cycle.
 
         Raises:
@@ -64,13 +64,13 @@ class _Search:
         self._queues = scheduler.queues
         self._grants = scheduler.grants
         self._holder = holder
-        self._parents: dict[Holder, _Step] = {}
+        self._parents: dict[Holder, _Edge] = {}
         self._todo: list[Holder] = []
         self._shared: set[int] = set()
         self._edges = 0
         self._skipped = 0
 
-    def run(self, names: Iterable[str], permits: int) -> Steps[None]:
+    def run(self, names: Iterable[str], permits: int) -> Incremental[None]:
         """Run the search; see `Deadlocks.check`."""
         for name in names:
             lock = self._scheduler.table.get(name)
@@ -86,9 +86,9 @@ class _Search:
 
     def _follow(
         self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int
-    ) -> Steps[None]:
+    ) -> Incremental[None]:
         """Record the blockers of a holder that waits directly behind waiter `sequence`."""
-        step = holder, name
+        edge = holder, name
         for blocker in self._blockers(name, lock, holder, permits, sequence):
             yield
             if blocker is None:
@@ -98,9 +98,9 @@ class _Search:
             if self._edges > MAX_EDGES:
                 raise _search_limit(MAX_EDGES)
             if blocker == self._holder:
-                raise _deadlock(_cycle(self._holder, step, self._parents))
+                raise _deadlock(_cycle(self._holder, edge, self._parents))
             if blocker not in self._parents:
-                self._parents[blocker] = step
+                self._parents[blocker] = edge
                 self._todo.append(blocker)
 
     def _blockers(
@@ -152,20 +152,20 @@ def _search_limit(limit: int) -> LimitReached:
     return refuse(LimitReached, field="wait", limit=limit, reason="search")
 
 
-def _cycle(holder: Holder, step: _Step, parents: dict[Holder, _Step]) -> list[_Step]:
+def _cycle(holder: Holder, edge: _Edge, parents: dict[Holder, _Edge]) -> list[_Edge]:
     """Return the waits of the cycle, starting with the holder's own."""
-    steps = [step]
-    while steps[-1][0] != holder:
-        steps.append(parents[steps[-1][0]])
-    return steps[::-1]
+    edges = [edge]
+    while edges[-1][0] != holder:
+        edges.append(parents[edges[-1][0]])
+    return edges[::-1]
 
 
-def _deadlock(steps: list[_Step]) -> Deadlock:
+def _deadlock(edges: list[_Edge]) -> Deadlock:
     cycle = [
         {"session": holder.session, "owner": holder.owner, "name": name}
-        for holder, name in steps[:MAX_LISTED]
+        for holder, name in edges[:MAX_LISTED]
     ]
-    return deadlock_error(cycle, len(steps) - len(cycle))
+    return deadlock_error(cycle, len(edges) - len(cycle))
 
 
 def deadlock_error(cycle: list[dict[str, Any]], others: int) -> Deadlock:

@@ -6,8 +6,8 @@
 - A value survives changes of leader until it is replaced, so a new leader can see the progress of
   the previous one. A campaign may carry a value, which is set on election.
 - If a successor is elected in the same entry, no vacancy is reported.
-- A leaderless election is kept for `bounds.ELECTION_MEMORY`. Beyond `bounds.ELECTIONS` of them, the
-  one that has been vacant longest is evicted.
+- A leaderless election is kept for `LockBounds.ELECTION_MEMORY`. Beyond `LockBounds.ELECTIONS` of
+  them, the one that has been vacant longest is evicted.
 """
 
 from itertools import islice
@@ -15,7 +15,14 @@ from typing import Any, Self
 
 from msgspec import Struct
 
-from raftcoord.commands import Envelope, Meta, Proclaimed, ProclaimValue, ReleaseLock, bounds
+from raftcoord.commands import (
+    Envelope,
+    LockBounds,
+    Meta,
+    Proclaimed,
+    ProclaimValue,
+    ReleaseLock,
+)
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine.locks.events import Elected, Vacant, ValueProclaimed
 from raftcoord.machine.locks.grants import Grant
@@ -224,13 +231,13 @@ class Elections(Resource):
 
     def _vacate(self, name: str, record: Election, reason: str) -> None:
         store, term = self._store, record.term
-        if len(self.vacancies) >= bounds.ELECTIONS:
+        if len(self.vacancies) >= LockBounds.ELECTIONS:
             self._forget_oldest()
         number = store.next("vacancy")
         ended = Term(term.token, term.session, term.owner, term.meta, term.began, store.time)
         store.put(self.vacancies, number, name)
         store.put(self.table, name, Election(ended, record.value, number))
-        self._deadlines.arm(("election", name), store.time + bounds.ELECTION_MEMORY)
+        self._deadlines.arm(("election", name), store.time + LockBounds.ELECTION_MEMORY)
         store.emit("election.vacant", name, Vacant(term.token, reason))
 
     def _end_vacancy(self, name: str, record: Election) -> None:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from raftcoord.commands import bounds
+from raftcoord.commands import LockBounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import (
     AlreadyHeld,
@@ -110,15 +110,15 @@ def session_gone(session: int) -> SessionGone:
 
 
 def queue_full(name: str) -> LimitReached:
-    return refuse(LimitReached, field="queue", limit=bounds.QUEUE, reason="queue", name=name)
+    return refuse(LimitReached, field="queue", limit=LockBounds.QUEUE, reason="queue", name=name)
 
 
 def too_many_joined(name: str) -> LimitReached:
     """Return the error for too many waiting requests of one holder."""
-    limit = bounds.JOINED_REQUESTS
+    limit = LockBounds.JOINED_REQUESTS
     return refuse(LimitReached, field="requests", limit=limit, reason="joined", name=name)
 
 
 def too_many_reentries(name: str) -> LimitReached:
-    limit = bounds.REENTRIES
+    limit = LockBounds.REENTRIES
     return refuse(LimitReached, field="reentrant", limit=limit, reason="reentrant", name=name)

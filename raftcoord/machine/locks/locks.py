@@ -20,15 +20,16 @@ from raftcoord.commands import (
     ForceRelease,
     ForceReleased,
     Granted,
+    LockBounds,
     Queued,
     Refreshed,
     RefreshLock,
     Released,
     ReleaseLock,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
+from raftcoord.incremental import Incremental
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.deadlocks import Deadlocks
@@ -41,7 +42,6 @@ from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
-from raftcoord.steps import Steps
 
 MAX_HOLDERS = 1_000
 """Holders returned by one read of a lock."""
@@ -192,7 +192,7 @@ class Locks(Resource):
     @handles(AcquireLock)
     def acquire(
         self, command: AcquireLock, envelope: Envelope
-    ) -> Granted | Queued | Steps[Granted | Queued]:
+    ) -> Granted | Queued | Incremental[Granted | Queued]:
         """Acquire the lock or queue for it."""
         name, session = command.name, command.session
         holder = self.holder_of(session, envelope.identity, command.owner)
@@ -228,7 +228,7 @@ class Locks(Resource):
         holder: Holder,
         options: LockOptions,
         limit: int,
-    ) -> Steps[Granted | Queued]:
+    ) -> Incremental[Granted | Queued]:
         """Queue for a busy lock, or acquire it if collecting an expired grant or wait frees it."""
         name, pending = command.name, self._waiting_request(command, envelope)
         self.check_queue(name)
@@ -278,7 +278,7 @@ class Locks(Resource):
     @handles(RefreshLock)
     def refresh(self, command: RefreshLock, envelope: Envelope) -> Refreshed:
         """Renew the lease of a grant."""
-        if command.ttl is not None and not 0 < command.ttl <= bounds.LOCK_TTL:
+        if command.ttl is not None and not 0 < command.ttl <= LockBounds.LOCK_TTL:
             raise refuse(Malformed, field="ttl", reason="lock-ttl")
         grant = self._held(command, envelope)
         last = grant.terms.at_most and grant.since + grant.terms.at_most
@@ -341,7 +341,9 @@ class Locks(Resource):
         return AcquireCancelled(name, "nothing")
 
     @handles(ForceRelease)
-    def force_release(self, command: ForceRelease, envelope: Envelope) -> Steps[ForceReleased]:
+    def force_release(
+        self, command: ForceRelease, envelope: Envelope
+    ) -> Incremental[ForceReleased]:
         """Revoke the current grants. Waiters stay queued and may get the lock."""
         name, lock = command.name, self.table.get(command.name)
         if command.token is not None:
@@ -431,7 +433,7 @@ class Locks(Resource):
             raise errors.other_mode(grant.name, command.owner, grant.terms.permits, present)
         if not command.reentrant:
             raise errors.already_held(grant.name, self.grants.view(token, grant, present))
-        if len(grant.again) >= bounds.REENTRIES - 1:
+        if len(grant.again) >= LockBounds.REENTRIES - 1:
             raise errors.too_many_reentries(grant.name)
 
     def _reenter(self, name: str, token: int, grant: Grant, request: RequestId) -> Granted:
@@ -443,7 +445,7 @@ class Locks(Resource):
     def check_queue(self, name: str) -> None:
         """Raise LimitReached if the queue is full."""
         lock = self.table.get(name)
-        if lock is not None and lock.waiting >= bounds.QUEUE:
+        if lock is not None and lock.waiting >= LockBounds.QUEUE:
             raise errors.queue_full(name)
 
     def _join(
@@ -458,7 +460,7 @@ class Locks(Resource):
         lock = self.table.rows[name]
         if waiter.bundle or options.permits != waiter.terms.permits or limit != lock.limit:
             raise errors.other_mode(name, waiter.holder.owner, waiter.terms.permits, lock.limit)
-        if len(waiter.asked) >= bounds.JOINED_REQUESTS:
+        if len(waiter.asked) >= LockBounds.JOINED_REQUESTS:
             raise errors.too_many_joined(name)
         self.queues.set_requests(sequence, waiter, (*waiter.asked, pending))
         return Queued(name, lock.waiting, pending.ends - self._store.time)
@@ -476,7 +478,7 @@ class Locks(Resource):
 
     def _waiting_request(self, command: AcquireLock, envelope: Envelope) -> WaitingRequest:
         return WaitingRequest(
-            request_of(envelope), self._store.time + min(command.wait, bounds.WAIT)
+            request_of(envelope), self._store.time + min(command.wait, LockBounds.WAIT)
         )
 
 
@@ -484,7 +486,7 @@ def check_ttl(session: int | None, ttl: int | None) -> None:
     """Raise Malformed if the TTL is out of range, or missing without a session."""
     if session is None and ttl is None:
         raise refuse(Malformed, field="ttl", reason="no-lease")
-    if ttl is not None and not 0 < ttl <= bounds.LOCK_TTL:
+    if ttl is not None and not 0 < ttl <= LockBounds.LOCK_TTL:
         raise refuse(Malformed, field="ttl", reason="lock-ttl")
 
 

@@ -9,13 +9,14 @@ from raftcoord.commands import (
     AllGranted,
     AllReleased,
     Envelope,
+    LockBounds,
     Queued,
     ReleaseLock,
     ReleaseLocks,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, RaftcoordError
+from raftcoord.incremental import Incremental
 from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
 from raftcoord.machine.locks.options import LockOptions, parse_options
@@ -23,7 +24,6 @@ from raftcoord.machine.locks.queue import Holder, Waiter, WaitingRequest
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
-from raftcoord.steps import Steps
 
 
 class MultiLocks(Resource):
@@ -43,16 +43,18 @@ class MultiLocks(Resource):
             return error
 
     @handles(AcquireLocks)
-    def acquire(self, command: AcquireLocks, envelope: Envelope) -> Steps[AllGranted | Queued]:
+    def acquire(
+        self, command: AcquireLocks, envelope: Envelope
+    ) -> Incremental[AllGranted | Queued]:
         """Acquire all the locks, or queue for all."""
         names, session = command.names, command.session
-        if not 0 < len(names) <= bounds.LOCKS_AT_ONCE or len(set(names)) < len(names):
-            limit = bounds.LOCKS_AT_ONCE
+        if not 0 < len(names) <= LockBounds.LOCKS_AT_ONCE or len(set(names)) < len(names):
+            limit = LockBounds.LOCKS_AT_ONCE
             raise refuse(Malformed, field="names", limit=limit, reason="lock-names")
         holder = self._locks.holder_of(session, envelope.identity, command.owner)
         check_ttl(session, command.ttl)
         options, limit = parse_options(command.single(names[0]))
-        wait = min(command.wait, bounds.WAIT)
+        wait = min(command.wait, LockBounds.WAIT)
         pending = WaitingRequest(request_of(envelope), self._store.time + wait)
         if wait > 0 and (waiters := self._places(names, holder)):
             return self._join(command, options, waiters, pending)
@@ -71,7 +73,7 @@ class MultiLocks(Resource):
         return self._take(command, holder, options, limit, pending)
 
     @handles(ReleaseLocks)
-    def release(self, command: ReleaseLocks, envelope: Envelope) -> Steps[AllReleased]:
+    def release(self, command: ReleaseLocks, envelope: Envelope) -> Incremental[AllReleased]:
         """Release all the locks, or none if one of them is not held."""
         releases = [
             ReleaseLock(name, command.owner, token, command.session)
@@ -121,7 +123,7 @@ class MultiLocks(Resource):
         if queues.names(waiter) != command.names or waiter.terms.permits != options.permits:
             permits = waiter.terms.permits
             raise errors.other_mode(waiter.name, command.owner, permits, lock.limit)
-        if len(waiter.asked) >= bounds.JOINED_REQUESTS:
+        if len(waiter.asked) >= LockBounds.JOINED_REQUESTS:
             raise errors.too_many_joined(waiter.name)
         for sequence, place in places:
             queues.set_requests(sequence, place, (*place.asked, pending))

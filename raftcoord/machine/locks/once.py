@@ -2,14 +2,14 @@
 
 - The first claimant keeps the slot until its retention expires. There is no release.
 - A repeated claim by the same identity and owner gets the original reply. Other claims fail.
-- Slots are never evicted. The memory budget limits them, and below level 4 `bounds.SLOTS`.
+- Slots are never evicted. The memory budget limits them, and below level 4 `LockBounds.SLOTS`.
 """
 
 from itertools import islice
 
 from msgspec import Struct
 
-from raftcoord.commands import BUDGETED, ClaimSlot, Envelope, Meta, SlotClaimed, bounds
+from raftcoord.commands import BUDGETED, ClaimSlot, Envelope, LockBounds, Meta, SlotClaimed
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed, SlotTaken
 from raftcoord.machine.locks.events import Claimed
@@ -96,13 +96,13 @@ class Once(Resource):
             raise known
         if known is not None:
             return known
-        if not 0 < command.retention <= bounds.SLOT_RETENTION:
+        if not 0 < command.retention <= LockBounds.SLOT_RETENTION:
             raise refuse(Malformed, field="retention", reason="slot-retention")
         name, slot, owner = command.name, command.slot, command.owner
         key, store = _key(name, slot), self._store
         is_budgeted = store.level >= BUDGETED
-        if not is_budgeted and len(self.table) >= bounds.SLOTS and self.table.get(key) is None:
-            raise refuse(LimitReached, field="slots", limit=bounds.SLOTS, reason="slots")
+        if not is_budgeted and len(self.table) >= LockBounds.SLOTS and self.table.get(key) is None:
+            raise refuse(LimitReached, field="slots", limit=LockBounds.SLOTS, reason="slots")
         record = Slot(envelope.identity, owner, command.meta, store.time, command.retention)
         store.put(self.table, key, record)
         if is_budgeted:

@@ -7,7 +7,7 @@ permits; a shared holder takes one and an exclusive holder takes all.
 
 from typing import Final
 
-from raftcoord.commands import AcquireLock, bounds
+from raftcoord.commands import AcquireLock, LockBounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed
 from raftcoord.machine.store.tables import Record
@@ -52,8 +52,8 @@ def parse_options(command: AcquireLock) -> tuple[LockOptions, int]:
         permits = 1 if permits is None else permits
         if shared:
             raise refuse(Malformed, field="mode", reason="shared-semaphore")
-        if not 0 < limit <= bounds.SEMAPHORE:
-            raise _out_of_range("limit", bounds.SEMAPHORE)
+        if not 0 < limit <= LockBounds.SEMAPHORE:
+            raise _out_of_range("limit", LockBounds.SEMAPHORE)
         if not 0 < permits <= limit:
             raise _out_of_range("permits", limit)
     elif permits is not None:
@@ -66,9 +66,9 @@ def parse_options(command: AcquireLock) -> tuple[LockOptions, int]:
     return (
         LockOptions(
             permits,
-            min(max(delay, 0), bounds.LOCK_DELAY),
-            min(max(at_least, 0), bounds.LOCK_DELAY),
-            min(max(at_most, 0), bounds.LOCK_TTL),
+            min(max(delay, 0), LockBounds.LOCK_DELAY),
+            min(max(at_least, 0), LockBounds.LOCK_DELAY),
+            min(max(at_most, 0), LockBounds.LOCK_TTL),
         ),
         limit,
     )

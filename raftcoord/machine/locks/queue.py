@@ -19,7 +19,7 @@ from raftcoord.machine.locks.options import LockOptions
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.rows import STEP
+from raftcoord.machine.store.rows import PER_YIELD
 from raftcoord.machine.store.tables import Record, Store, Table
 
 RESERVED_NAMES_END = "\x1f"
@@ -206,7 +206,7 @@ class Queues:
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes and the sessions' holdings from the table, in steps."""
         for at, (sequence, waiter) in enumerate(self.waiters.items()):
-            if not at % STEP:
+            if not at % PER_YIELD:
                 yield
             self._places[waiter.name, waiter.holder] = sequence
             self.waits.setdefault(waiter.holder, {})[sequence] = True

@@ -32,6 +32,7 @@ from raftcoord.commands import (
     Granted,
     KeepAlive,
     Key,
+    LockBounds,
     Queued,
     RefreshLock,
     Replayed,
@@ -44,6 +45,7 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import BUDGETED, KEY_BUCKETS
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
+from raftcoord.incremental import Incremental, as_incremental
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.requests.lanes import Lanes, Position, lane_owner, qualified
@@ -51,7 +53,6 @@ from raftcoord.machine.resource import Handler, Resource, then
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Savepoint, Store
-from raftcoord.steps import Steps, as_steps
 
 Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 """Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has
@@ -125,7 +126,7 @@ class IdempotencyKeys(Resource):
         record = None if number is None else self.table[number]
         return record if record is not None and record.ends > self._store.clock else None
 
-    def once(self, envelope: Envelope, execute: Handler) -> Reply | Steps[Reply]:
+    def once(self, envelope: Envelope, execute: Handler) -> Reply | Incremental[Reply]:
         """Execute the command, or replay the reply stored under its key.
 
         Raises KeyReused, LimitReached, Stale, and errors of the replay (GrantOver) or `execute`.
@@ -231,10 +232,10 @@ class IdempotencyKeys(Resource):
 
     def _join(
         self, number: int, record: KeyRecord, envelope: Envelope, execute: Handler
-    ) -> Steps[Replayed]:
+    ) -> Incremental[Replayed]:
         left = record.ends - self._store.time
         command = msgspec.structs.replace(envelope.command, wait=left)
-        reply = yield from as_steps(execute(command, envelope))
+        reply = yield from as_incremental(execute(command, envelope))
         assert isinstance(reply, Queued), "the same holder joins its own wait"
         self._put(
             number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
@@ -334,7 +335,7 @@ def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[Request
     """Return the attempts with one more request."""
     if UNTRACKED in attempts:
         return attempts
-    return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (UNTRACKED,)
+    return (*attempts, request) if len(attempts) < LockBounds.JOINED_REQUESTS else (UNTRACKED,)
 
 
 def _owner(identity: str, name: str) -> str:

@@ -20,7 +20,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftcoord.hashring import HashRing, moved_in_steps, owned
+from raftcoord.hashring import HashRing, moved_incrementally, owned
+from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.partitions import (
     BUCKETS,
     NO_OWNER,
@@ -32,7 +33,6 @@ from raftcoord.machine.rings.records import Member
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Record, Store, Table
-from raftcoord.steps import Steps
 
 
 class Incarnation(Record, frozen=True):
@@ -174,7 +174,7 @@ class Handoff:
         self._store.unset(self.filled, name)
         self._store.unset(self.known, name)
 
-    def follow(self, name: str, change: MemberChange) -> Steps[None]:
+    def follow(self, name: str, change: MemberChange) -> Incremental[None]:
         """Apply a change of a member to the partitions."""
         was, now = change.was, change.members.get(change.id)
         left, came = _born(was), _born(now)
@@ -183,7 +183,7 @@ class Handoff:
         if now is not None and now.session is not None and came:
             self._add_incarnation(name, change.id, now.session, came)
         moves = []
-        for move in moved_in_steps(change.before, change.after):
+        for move in moved_incrementally(change.before, change.after):
             if move is None:
                 yield
             else:
@@ -241,7 +241,7 @@ class Handoff:
 
     def _reassign(
         self, name: str, version: int, moves: Iterable[tuple[int, int, int]], dead: int
-    ) -> Steps[None]:
+    ) -> Incremental[None]:
         """Assign ranges to new owners.
 
         Args:

@@ -10,8 +10,8 @@ from typing import NamedTuple
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import HashChanged, UnknownVersion, VersionForgotten
 from raftcoord.hashring import HashRing
+from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
-from raftcoord.steps import Steps
 
 
 class RingVersion(NamedTuple):
@@ -102,12 +102,12 @@ def active_members(members: Mapping[str, Member | None]) -> tuple[dict[str, floa
     return weights, zones
 
 
-def points_at(then: RingVersion, near: HashRing) -> Steps[HashRing]:
+def points_at(then: RingVersion, near: HashRing) -> Incremental[HashRing]:
     """Derive the points of one version from those of another, if their settings allow it."""
     settings = then.settings
     if (settings.virtual_nodes, settings.hash) != (near.virtual_nodes, near.algorithm.id):
         near = HashRing((), settings.virtual_nodes, settings.hash)
-    return near.changed_in_steps(*active_members(then.members))
+    return near.changed_incrementally(*active_members(then.members))
 
 
 def check_comparable(name: str, then: RingVersion, now: RingVersion) -> None:

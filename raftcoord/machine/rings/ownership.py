@@ -10,13 +10,13 @@ from itertools import compress, product, repeat
 from operator import is_not
 from typing import NamedTuple, Self
 
-from raftcoord.hashring import ALGORITHMS, HashRing, moved_in_steps, owned_in_steps
+from raftcoord.hashring import ALGORITHMS, HashRing, moved_incrementally, owned_incrementally
+from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.partitions import BUCKETS, NO_OWNER, Partitions
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import Member
-from raftcoord.steps import Steps, batches
 
-BUCKETS_PER_STEP = 32
+BUCKETS_PER_YIELD = 32
 
 Piece = tuple[int, int, int | None]
 """First position, last position and token of a range. Adjacent pieces may have the same token."""
@@ -55,18 +55,18 @@ class Ownership(ABC):
         """Return the version that the cluster waits for a member to acknowledge, or 0."""
 
     @abstractmethod
-    def pieces(self, members: Collection[str]) -> Steps[Pieces]:
+    def pieces(self, members: Collection[str]) -> Incremental[Pieces]:
         """Return all pieces that these members may serve."""
 
     @abstractmethod
-    def since(self, before: Self) -> Steps[Difference]:
+    def since(self, before: Self) -> Incremental[Difference]:
         """Return the difference from an earlier moment with the same settings.
 
         It is valid for the members that have the same incarnation at both moments.
         """
 
 
-def ownership(rings: RingReads, name: str) -> Steps[Ownership]:
+def ownership(rings: RingReads, name: str) -> Incremental[Ownership]:
     """Capture an existing ring in the first step, and return its ownership."""
     if rings.table.rows[name].settings.handoff:
         return _ByPartitions(rings, name)
@@ -83,10 +83,10 @@ class _ByPoints(Ownership):
     def owed(self, member: str) -> int:
         return 0
 
-    def pieces(self, members: Collection[str]) -> Steps[Pieces]:
+    def pieces(self, members: Collection[str]) -> Incremental[Pieces]:
         found: Pieces = defaultdict(list)
         for member in members:
-            for span in owned_in_steps(self.points, member):
+            for span in owned_incrementally(self.points, member):
                 if span is None:
                     yield
                 else:
@@ -94,9 +94,9 @@ class _ByPoints(Ownership):
             yield
         return found
 
-    def since(self, before: Self) -> Steps[Difference]:
+    def since(self, before: Self) -> Incremental[Difference]:
         found = Difference(defaultdict(list), defaultdict(list))
-        for move in moved_in_steps(before.points, self.points):
+        for move in moved_incrementally(before.points, self.points):
             if move is None:
                 yield
                 continue
@@ -130,10 +130,10 @@ class _ByPartitions(Ownership):
         known = None if found is None else self._incarnations[found.born or NO_OWNER]
         return known.lost if known is not None and known.waited_for else 0
 
-    def pieces(self, members: Collection[str]) -> Steps[Pieces]:
+    def pieces(self, members: Collection[str]) -> Incremental[Pieces]:
         found: Pieces = defaultdict(list)
         owners = {self.members[member].born for member in members if member in self.members}
-        for batch in batches(self._numbers() if owners else (), BUCKETS_PER_STEP):
+        for batch in batches(self._numbers() if owners else (), BUCKETS_PER_YIELD):
             for number in batch:
                 if not owners.isdisjoint([part.owner for part in self._buckets[number]]):
                     settled, _ = self._examine(number)
@@ -141,10 +141,10 @@ class _ByPartitions(Ownership):
             yield
         return found
 
-    def since(self, before: Self) -> Steps[Difference]:
+    def since(self, before: Self) -> Incremental[Difference]:
         found = Difference(defaultdict(list), defaultdict(list))
         blockers = dict(before._blockers or {})
-        for batch in batches(sorted(self._changed_buckets(before)), BUCKETS_PER_STEP):
+        for batch in batches(sorted(self._changed_buckets(before)), BUCKETS_PER_YIELD):
             for number in batch:
                 (was, _), (now, formers) = before._examine(number), self._examine(number)
                 before._add(found.lost, was - now)

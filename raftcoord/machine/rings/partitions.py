@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from raftcoord.hashring import Span
-from raftcoord.steps import Steps
+from raftcoord.incremental import Incremental
 
 BUCKETS = 1 << 12
 CROWDED = 512
@@ -109,7 +109,7 @@ class PartitionEditor:
         """Yield (first, last, token, settled) for an incarnation's partitions, None between steps.
 
         Args:
-            spans: the result of `owned_in_steps` for its member.
+            spans: the result of `owned_incrementally` for its member.
         """
         for start, last in filter(None, spans):
             first = start
@@ -134,7 +134,7 @@ class PartitionEditor:
 
     def change(
         self, first: int, last: int, change: Callable[[Partition], Partition]
-    ) -> Steps[None]:
+    ) -> Incremental[None]:
         """Split the partitions at both ends of a range, and apply `change` to those inside."""
         start, end = first.to_bytes(self._width), last.to_bytes(self._width)
         if first > 0:

@@ -9,20 +9,20 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
-from raftcoord.commands import bounds
+from raftcoord.commands import RingBounds, TransactionBounds, bounds
 from raftcoord.hashring import HashRing, position
+from raftcoord.incremental import Incremental, Shared, as_incremental
 from raftcoord.machine.rings.history import active_members
 from raftcoord.machine.rings.records import Member, Ring
-from raftcoord.steps import Shared, Steps, as_steps
 
 POINT_BYTES = 80
 """Memory of a point, without the id of its member."""
 RING_BYTES = 1_024
 """Memory of an empty ring."""
-FREED_PER_STEP = 64
+FREED_PER_YIELD = 64
 """Chunks of points that one step frees."""
-CACHE_BYTES = bounds.GUARDED_RINGS * (
-    bounds.RING_POINTS * (POINT_BYTES + bounds.NAME_BYTES) + RING_BYTES
+CACHE_BYTES = TransactionBounds.GUARDED_RINGS * (
+    RingBounds.RING_POINTS * (POINT_BYTES + bounds.NAME_BYTES) + RING_BYTES
 )
 """Capacity of the cache: all rings that a transaction can guard. With short member ids, these
 168 MiB hold 15 rings of the largest size."""
@@ -50,20 +50,22 @@ class PointCache:
         self._evicted: list[tuple[bytes, ...]] = []
         self.size = 0
 
-    def load(self, name: str, ring: Ring, members: Mapping[str, Member | None]) -> Steps[HashRing]:
+    def load(
+        self, name: str, ring: Ring, members: Mapping[str, Member | None]
+    ) -> Incremental[HashRing]:
         """Return the points of a ring with these members, which may change after this call."""
         cached = self._cached.get(name)
         # Compare records, not versions: a version number is reused after a rollback.
         if cached is not None and cached.ring is ring:
             self._cached[name] = self._cached.pop(name)
-            return as_steps(cached.points)
+            return as_incremental(cached.points)
         if self._last_asked is None or self._last_asked[0] is not ring:
             self._last_asked = ring, *active_members(members)  # once for concurrent lookups
         return self._load(name, *self._last_asked)
 
     def _load(
         self, name: str, ring: Ring, weights: dict[str, float], zones: dict[str, str]
-    ) -> Steps[HashRing]:
+    ) -> Incremental[HashRing]:
         computing = self._computing.get(name)
         entry = self._cached.get(name) if computing is None else (yield from computing.join())
         if entry is None or entry.ring is not ring:
@@ -81,12 +83,12 @@ class PointCache:
         weights: dict[str, float],
         zones: dict[str, str],
         near: _Entry | None,
-    ) -> Steps[_Entry]:
+    ) -> Incremental[_Entry]:
         if near is not None and _alike(near.ring, ring):
             start = near.points
         else:
             start = HashRing((), ring.settings.virtual_nodes, ring.settings.hash)
-        points = yield from start.changed_in_steps(weights, zones)
+        points = yield from start.changed_incrementally(weights, zones)
         self._computing.pop(name, None)
         self.keep(name, ring, points)
         return self._cached[name]
@@ -112,10 +114,10 @@ class PointCache:
             self.size -= cached.size
             self._evicted += cached.points.circle.chunks()
 
-    def free_evicted(self) -> Steps[None]:
+    def free_evicted(self) -> Incremental[None]:
         """Release the points of evicted rings. Freeing the largest one at once takes 50 ms."""
         while self._evicted:
-            del self._evicted[-FREED_PER_STEP:]
+            del self._evicted[-FREED_PER_YIELD:]
             yield
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from raftcoord.hashring import Move
-from raftcoord.steps import Steps
+from raftcoord.incremental import Incremental
 
 Range = tuple[Any, ...]
 """First position, last position, and any fields that describe the owner."""
@@ -25,7 +25,7 @@ class Shares(NamedTuple):
     samples: list[str]
 
 
-def merged(pieces: Iterable[Range | None]) -> Steps[Ranges]:
+def merged(pieces: Iterable[Range | None]) -> Incremental[Ranges]:
     """Collect ranges, merging adjacent ones that have the same owners. None ends a step."""
     found: list[Range] = []
     length = 0
@@ -41,7 +41,7 @@ def merged(pieces: Iterable[Range | None]) -> Steps[Ranges]:
     return Ranges(found, length)
 
 
-def shares(moves: Iterable[Move | None], size: int, samples: int) -> Steps[Shares]:
+def shares(moves: Iterable[Move | None], size: int, samples: int) -> Incremental[Shares]:
     """Sum up the moves from an empty ring of `size` positions. None ends a step."""
     found = Shares(Counter(), [])
     for move in moves:

@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from raftcoord.commands import bounds
+from raftcoord.commands import RingBounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import (
     Malformed,
@@ -21,9 +21,10 @@ from raftcoord.hashring import (
     DEFAULT_BALANCE,
     HashRing,
     Spread,
-    moved_in_steps,
-    owned_in_steps,
+    moved_incrementally,
+    owned_incrementally,
 )
+from raftcoord.incremental import Incremental, Shared, finish
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
 from raftcoord.machine.rings.history import (
     RingVersion,
@@ -48,7 +49,6 @@ from raftcoord.machine.rings.records import (
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Store, Table
-from raftcoord.steps import Shared, Steps, finish
 
 FEW_KEYS = 64
 """Keys up to which a lookup reads their partitions at once, instead of copying all partitions."""
@@ -101,7 +101,7 @@ class RingReads:
         """Return the members of an existing ring, in the order of their ids."""
         return dict(self._present(name))
 
-    def points(self, name: str) -> Steps[HashRing]:
+    def points(self, name: str) -> Incremental[HashRing]:
         """Return the points of a ring's current version. Raises UnknownRing."""
         return self._points.load(name, self._require(name), self._members_by_ring[name])
 
@@ -111,8 +111,8 @@ class RingReads:
         born, loading = self._require_member(name, member_id).born, self.points(name)
         handoff = self.handoff.frozen(name) if ring.settings.handoff else None
 
-        def ranges() -> Steps[Ranges]:
-            spans = owned_in_steps((yield from loading), member_id)
+        def ranges() -> Incremental[Ranges]:
+            spans = owned_incrementally((yield from loading), member_id)
             if handoff is None or born is None:
                 return (yield from merged(spans))
             return (yield from merged(handoff.owned_by(born, spans)))
@@ -143,9 +143,9 @@ class RingReads:
         empty = HashRing((), then.settings.virtual_nodes, then.settings.hash)
         size = 1 << 8 * empty.algorithm.width
 
-        def divide() -> Steps[Shares]:
+        def divide() -> Incremental[Shares]:
             points = yield from points_at(then, (yield from loading))
-            return (yield from shares(moved_in_steps(empty, points), size, samples))
+            return (yield from shares(moved_incrementally(empty, points), size, samples))
 
         return Whole(then.version, size, divide())
 
@@ -155,7 +155,7 @@ class RingReads:
 
     def find(
         self, name: str, keys: tuple[str, ...], count: int | None = None
-    ) -> Steps[list[Found]]:
+    ) -> Incremental[list[Found]]:
         """Return `count` distinct members per key, by default the ring's number of replicas.
 
         Raises:
@@ -164,14 +164,14 @@ class RingReads:
         """
         ring = self._require(name)
         wanted = ring.settings.replicas if count is None else count
-        if len(keys) * wanted > bounds.LOOKUP_PLACES:
-            most = bounds.LOOKUP_PLACES // wanted
+        if len(keys) * wanted > RingBounds.LOOKUP_PLACES:
+            most = RingBounds.LOOKUP_PLACES // wanted
             raise Malformed(
                 f"{len(keys)} keys with {wanted} members each are too many for one lookup;"
                 f" allowed: {most} keys",
                 field="keys",
                 limit=most,
-                allowed=f"keys times n up to {bounds.LOOKUP_PLACES}",
+                allowed=f"keys times n up to {RingBounds.LOOKUP_PLACES}",
             )
         states = self._states(name, ring, keys)
         return _found(self.points(name), zip(keys, states, strict=True), wanted)
@@ -208,7 +208,7 @@ class RingReads:
         keys: Iterable[str],
         loads: dict[str, int],
         balance: float = DEFAULT_BALANCE,
-    ) -> tuple[Steps[dict[str, str | None]], int]:
+    ) -> tuple[Incremental[dict[str, str | None]], int]:
         """Return the member for each key under the caller's loads, and the ring's version.
 
         Raises UnknownRing.
@@ -222,7 +222,7 @@ class RingReads:
             )
         return _placed(self.points(name), keys, loads, balance), ring.version
 
-    def prepare_settled(self, names: list[str]) -> Steps[None]:
+    def prepare_settled(self, names: list[str]) -> Incremental[None]:
         """Load the points that `settled` needs for these rings. They must not change meanwhile."""
         loaded = []
         for name in names:
@@ -273,15 +273,17 @@ class RingReads:
         )
 
 
-def _moves(then: RingVersion, now: RingVersion, current: Steps[HashRing]) -> Steps[Ranges]:
+def _moves(
+    then: RingVersion, now: RingVersion, current: Incremental[HashRing]
+) -> Incremental[Ranges]:
     later = yield from points_at(now, (yield from current))
     earlier = yield from points_at(then, later)
-    return (yield from merged(moved_in_steps(earlier, later)))
+    return (yield from merged(moved_incrementally(earlier, later)))
 
 
 def _found(
-    loading: Steps[HashRing], states: Iterable[tuple[str, Found]], count: int
-) -> Steps[list[Found]]:
+    loading: Incremental[HashRing], states: Iterable[tuple[str, Found]], count: int
+) -> Incremental[list[Found]]:
     """Add `count` members to the state of each key. A single key needs no further step."""
     points = yield from loading
     found: list[Found] = []
@@ -293,8 +295,8 @@ def _found(
 
 
 def _placed(
-    loading: Steps[HashRing], keys: Iterable[str], loads: dict[str, int], balance: float
-) -> Steps[dict[str, str | None]]:
+    loading: Incremental[HashRing], keys: Iterable[str], loads: dict[str, int], balance: float
+) -> Incremental[dict[str, str | None]]:
     spread, placed = Spread((yield from loading), loads, balance), {}
     for key in keys:
         yield

@@ -5,9 +5,9 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from raftcoord.commands import Meta
+from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.ranges import Ranges, Shares
 from raftcoord.machine.store.tables import Record
-from raftcoord.steps import Steps
 
 
 class Settings(Record, frozen=True):
@@ -105,7 +105,7 @@ class Owned(NamedTuple):
 
     version: int
     digits: int
-    ranges: Steps[Ranges]
+    ranges: Incremental[Ranges]
 
 
 class Plan(NamedTuple):
@@ -114,7 +114,7 @@ class Plan(NamedTuple):
     before: int
     after: int
     digits: int
-    ranges: Steps[Ranges]
+    ranges: Incremental[Ranges]
 
 
 class Whole(NamedTuple):
@@ -122,4 +122,4 @@ class Whole(NamedTuple):
 
     version: int
     size: int
-    shares: Steps[Shares]
+    shares: Incremental[Shares]

@@ -19,9 +19,9 @@ from raftcoord.commands import (
     JoinRing,
     LeaveRing,
     PutRing,
+    RingBounds,
     RingChanged,
     RingDeleted,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import (
@@ -39,6 +39,7 @@ from raftcoord.hashring import (
     DEFAULT_VIRTUAL_NODES,
     point_count,
 )
+from raftcoord.incremental import Incremental
 from raftcoord.machine.events import Collection
 from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.rings.handoff import MemberChange
@@ -52,7 +53,6 @@ from raftcoord.machine.rings.records import (
 )
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
-from raftcoord.steps import Steps
 
 _encode = Encoder().encode
 
@@ -110,10 +110,10 @@ class Rings(RingReads, Resource):
         return RingChanged(name, changed.version, True)
 
     @handles(JoinRing)
-    def join(self, command: JoinRing, envelope: Envelope) -> Steps[RingChanged]:
+    def join(self, command: JoinRing, envelope: Envelope) -> Incremental[RingChanged]:
         """Add or update a member."""
         name, member_id, session = command.ring, command.member, command.session
-        if not bounds.WEIGHT_MIN <= command.weight <= bounds.WEIGHT:
+        if not RingBounds.WEIGHT_MIN <= command.weight <= RingBounds.WEIGHT:
             raise refuse(Malformed, field="weight", reason="weight")
         if session is not None:
             self._sessions.require(session)
@@ -147,7 +147,7 @@ class Rings(RingReads, Resource):
             raise refuse(
                 LimitReached,
                 field="members",
-                limit=bounds.MEMBERS,
+                limit=RingBounds.MEMBERS,
                 reason="ring-members",
                 ring=name,
             )
@@ -172,7 +172,7 @@ class Rings(RingReads, Resource):
         return self.handoff.known_as(name, member_id, session) or ring.version + 1
 
     @handles(LeaveRing)
-    def leave(self, command: LeaveRing, envelope: Envelope) -> Steps[RingChanged]:
+    def leave(self, command: LeaveRing, envelope: Envelope) -> Incremental[RingChanged]:
         """Remove a member."""
         ring = self._require(command.ring)
         self._check_version(command.ring, ring, command.if_version)
@@ -203,7 +203,7 @@ class Rings(RingReads, Resource):
         return RingChanged(name, ring.version, released)
 
     @handles(DeleteRing)
-    def delete(self, command: DeleteRing, envelope: Envelope) -> Steps[RingDeleted]:
+    def delete(self, command: DeleteRing, envelope: Envelope) -> Incremental[RingDeleted]:
         """Delete a ring."""
         name, store = command.name, self._store
         ring = self._require(name)
@@ -225,7 +225,7 @@ class Rings(RingReads, Resource):
         yield from self._points.free_evicted()
         return RingDeleted(name, ring.version)
 
-    def session_ended(self, name: str, member_id: str) -> Steps[None]:
+    def session_ended(self, name: str, member_id: str) -> Incremental[None]:
         """Remove a member because its session has ended."""
         yield from self._remove(name, member_id, dead=True)
 
@@ -268,7 +268,7 @@ class Rings(RingReads, Resource):
 
     def _full(self, name: str) -> bool:
         inside = self._members_by_ring[name]
-        return len(inside) >= bounds.MEMBERS and len(self._present(name)) >= bounds.MEMBERS
+        return len(inside) >= RingBounds.MEMBERS and len(self._present(name)) >= RingBounds.MEMBERS
 
     def _make(self, name: str, settings: Settings, points: int = 0) -> Ring:
         version = self._store.counters.get("ring", 0) + 1
@@ -283,7 +283,7 @@ class Rings(RingReads, Resource):
     def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None) -> Ring:
         """Store `ring` as the version after `before`."""
         store, version = self._store, before.version + 1
-        first = max(before.first, version - bounds.RING_VERSIONS + 1)
+        first = max(before.first, version - RingBounds.RING_VERSIONS + 1)
         member = None if member_id is None else self._members_by_ring[name].get(member_id)
         store.put(self.changes, (name, version), Change(member_id, member, before.settings))
         if first > before.first:
@@ -293,7 +293,7 @@ class Rings(RingReads, Resource):
         store.emit("ring.changed", name, version)
         return made
 
-    def _remove(self, name: str, member_id: str, *, dead: bool = False) -> Steps[Ring]:
+    def _remove(self, name: str, member_id: str, *, dead: bool = False) -> Incremental[Ring]:
         ring, member = self.table.rows[name], self.members.rows[name, member_id]
         points = ring.points - _point_count(ring.settings, member.weight)
         return self._change(name, ring, points, member_id, member, None, dead=dead)
@@ -308,7 +308,7 @@ class Rings(RingReads, Resource):
         member: Member | None,
         *,
         dead: bool = False,
-    ) -> Steps[Ring]:
+    ) -> Incremental[Ring]:
         """Change one member, creating the next version.
 
         Args:
@@ -348,17 +348,17 @@ class Rings(RingReads, Resource):
 
     def _check_settings(self, command: PutRing) -> None:
         nodes = command.virtual_nodes
-        if nodes is not None and not 1 <= nodes <= bounds.VIRTUAL_NODES:
+        if nodes is not None and not 1 <= nodes <= RingBounds.VIRTUAL_NODES:
             raise refuse(Malformed, field="virtual_nodes", reason="virtual-nodes")
-        if not 1 <= command.replicas <= bounds.MEMBERS:
+        if not 1 <= command.replicas <= RingBounds.MEMBERS:
             raise refuse(Malformed, field="replicas", reason="replicas")
 
     def _check_points(self, name: str, points: int) -> None:
-        if points > bounds.RING_POINTS:
+        if points > RingBounds.RING_POINTS:
             raise refuse(
                 LimitReached,
                 field="points",
-                limit=bounds.RING_POINTS,
+                limit=RingBounds.RING_POINTS,
                 reason="ring-points",
                 ring=name,
                 points=points,
@@ -389,11 +389,11 @@ class Rings(RingReads, Resource):
                 ring=name,
                 hash=settings.hash,
             )
-        if _point_count(settings, member.weight) > bounds.HANDOFF_POINTS:
+        if _point_count(settings, member.weight) > RingBounds.HANDOFF_POINTS:
             raise refuse(
                 LimitReached,
                 field="points",
-                limit=bounds.HANDOFF_POINTS,
+                limit=RingBounds.HANDOFF_POINTS,
                 reason="handoff-points",
                 ring=name,
             )
@@ -406,11 +406,11 @@ class Rings(RingReads, Resource):
         ending = len(held.get("former", ())) + sum(
             self.table.rows[name].settings.handoff for name, _ in held.get("member", ())
         )
-        if ending >= bounds.HANDOFF_MEMBERS:
+        if ending >= RingBounds.HANDOFF_MEMBERS:
             raise refuse(
                 LimitReached,
                 field="session",
-                limit=bounds.HANDOFF_MEMBERS,
+                limit=RingBounds.HANDOFF_MEMBERS,
                 reason="handoff-members",
                 session=session,
                 members=ending,

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
-from raftcoord.machine.store.rows import STEP, clear_in_steps
+from raftcoord.incremental import Incremental
+from raftcoord.machine.store.rows import PER_YIELD, clear_incrementally
 from raftcoord.machine.store.tables import Store, Survival
-from raftcoord.steps import Steps
 
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]
@@ -26,7 +26,7 @@ MOVED_PER_PUSH = 8
 class Timer(NamedTuple):
     """Declaration of one kind of deadline; see `Deadlines.on`."""
 
-    expire: Callable[[Any], Steps[None] | None]
+    expire: Callable[[Any], Incremental[None] | None]
     survives_restore: Survival
 
 
@@ -48,7 +48,11 @@ class Deadlines:
         self._incomplete = False
 
     def on(
-        self, kind: str, expire: Callable[[Any], Steps[None] | None], *, survives_restore: Survival
+        self,
+        kind: str,
+        expire: Callable[[Any], Incremental[None] | None],
+        *,
+        survives_restore: Survival,
     ) -> None:
         """Declare the deadlines with the keys (kind, id).
 
@@ -123,21 +127,21 @@ class Deadlines:
             if armed.get(entry[2]) is entry:
                 heappush(self.heap, entry)
 
-    def load_in_steps(self, armed: dict[Key, Entry]) -> Iterator[None]:
+    def load_incrementally(self, armed: dict[Key, Entry]) -> Iterator[None]:
         """Replace all deadlines, in steps."""
         self.armed, self.heap, self._former = armed, [], []
         self.not_before = 0
         for at, entry in enumerate(armed.values()):
             heappush(self.heap, entry)
-            if not at % STEP:
+            if not at % PER_YIELD:
                 yield
 
-    def free_in_steps(self) -> Iterator[None]:
+    def free_incrementally(self) -> Iterator[None]:
         """Free the memory in steps. The object must not be used afterwards."""
-        yield from clear_in_steps(self.armed)
+        yield from clear_incrementally(self.armed)
         for heap in (self.heap, self._former):
             while heap:
-                del heap[-STEP:]
+                del heap[-PER_YIELD:]
                 yield
 
     def rebuild(self) -> None:

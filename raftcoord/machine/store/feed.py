@@ -115,7 +115,7 @@ class Feed:
             end = at + size
             yield list(zip(self._revisions[at:end], self._events[at:end], strict=True))
 
-    def load_in_steps(self, forgotten: int, rows: list[tuple[int, bytes]]) -> Iterator[None]:
+    def load_incrementally(self, forgotten: int, rows: list[tuple[int, bytes]]) -> Iterator[None]:
         """Fill an empty feed from a snapshot, in steps."""
         self.forgotten = forgotten
         for at in range(0, len(rows), LOOKED_AT_ONCE):

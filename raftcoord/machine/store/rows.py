@@ -8,14 +8,14 @@ from raftcoord.machine.store.sorted_keys import SortedKeys
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R")
 
-STEP = 256
+PER_YIELD = 256
 """Records per step of an operation that must not block the event loop."""
 
 
-def clear_in_steps(rows: dict[Any, Any]) -> Iterator[None]:
+def clear_incrementally(rows: dict[Any, Any]) -> Iterator[None]:
     """Empty a dict in steps. Freeing a million records at once would block the event loop."""
     while rows:
-        for _ in range(min(len(rows), STEP)):
+        for _ in range(min(len(rows), PER_YIELD)):
             rows.popitem()
         yield
 
@@ -65,14 +65,14 @@ class Rows(Generic[K, R]):
         if self.order is not None:
             self.order = SortedKeys(rows)
 
-    def load_in_steps(self, rows: dict[K, R]) -> Iterator[None]:
+    def load_incrementally(self, rows: dict[K, R]) -> Iterator[None]:
         """Fill an empty table, in steps."""
         self.rows = rows
         if self.order is not None:
             yield from self.order.fill(rows)
 
-    def free_in_steps(self) -> Iterator[None]:
+    def free_incrementally(self) -> Iterator[None]:
         """Free the memory in steps. The table must not be used afterwards."""
-        yield from clear_in_steps(self.rows)
+        yield from clear_incrementally(self.rows)
         if self.order is not None:
-            yield from self.order.free_in_steps()
+            yield from self.order.free_incrementally()

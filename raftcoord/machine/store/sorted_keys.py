@@ -62,7 +62,7 @@ class SortedKeys(Generic[K]):
             self._chunks += chunks
             self._lasts += [chunk[-1] for chunk in chunks]
 
-    def free_in_steps(self) -> Iterator[None]:
+    def free_incrementally(self) -> Iterator[None]:
         """Remove all keys, in steps."""
         self._lasts.clear()
         self._buffered.clear()

@@ -21,7 +21,7 @@ from msgspec import Raw
 
 from raftcoord.machine.events import FIRST_PUBLIC_KEY, Event
 from raftcoord.machine.store.accounts import Account, Cost, payload_bytes
-from raftcoord.machine.store.rows import STEP, Rows, clear_in_steps
+from raftcoord.machine.store.rows import PER_YIELD, Rows, clear_incrementally
 
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R")
@@ -36,7 +36,7 @@ FREED, MAX_UNFREED = 2_048, 65_536
 """Replaced rows that a commit or pause frees, and that it may leave to later ones. Freeing those of
 the largest entry at once takes 55 ms."""
 
-CHARGED_PER_STEP = 1 << 20
+CHARGED_PER_YIELD = 1 << 20
 """Bytes of loaded rows that one step charges. Counting their objects takes about 3 ms."""
 MINOR_GROWTH = 256
 """Bytes by which a row may grow without counting as added, such as by the id of a retry."""
@@ -95,10 +95,10 @@ class Table(Rows[K, R]):
         store.tables[name] = self
 
     def scan(self) -> Iterator[tuple[list[K], list[R]]]:
-        """Yield all keys and their records in batches of `STEP`, in the table's order."""
+        """Yield all keys and their records in batches of `PER_YIELD`, in the table's order."""
         keys, records = iter(self.rows), iter(self.rows.values())
-        while batch := list(islice(keys, STEP)):
-            yield batch, list(islice(records, STEP))
+        while batch := list(islice(keys, PER_YIELD)):
+            yield batch, list(islice(records, PER_YIELD))
 
     def unpack(self, row: Any) -> R:
         """Return the record of a value in `rows`."""
@@ -169,8 +169,8 @@ class PackedTable(Table[K, R]):
         # A batch is decoded as one MessagePack array: one call per record takes twice as long.
         rows: Any = self.rows
         keys, values = iter(rows), iter(rows.values())
-        while batch := list(islice(keys, STEP)):
-            data = ARRAY + len(batch).to_bytes(2) + b"".join(islice(values, STEP))
+        while batch := list(islice(keys, PER_YIELD)):
+            data = ARRAY + len(batch).to_bytes(2) + b"".join(islice(values, PER_YIELD))
             yield batch, self._unpack_all(data)
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
@@ -238,12 +238,12 @@ class Store:
         self._large_indexes.append({})
         return self._large_indexes[-1]
 
-    def free_in_steps(self) -> Iterator[None]:
+    def free_incrementally(self) -> Iterator[None]:
         """Free the memory in steps. The store must not be used afterwards."""
         for table in self.tables.values():
-            yield from table.free_in_steps()
+            yield from table.free_incrementally()
         for index in self._large_indexes:
-            yield from clear_in_steps(index)
+            yield from clear_incrementally(index)
 
     def put(self, table: Table[K, R], key: K, record: R) -> None:
         """Insert or replace a record.
@@ -334,7 +334,7 @@ class Store:
         for keys, records in table.scan() if table.cost.row else ():
             for key, record, row in zip(keys, records, rows, strict=False):
                 self._charge(table, key, record, table.size(key, row), 1)
-                if self.bytes - paused_at > CHARGED_PER_STEP:
+                if self.bytes - paused_at > CHARGED_PER_YIELD:
                     paused_at = self.bytes
                     yield
             yield

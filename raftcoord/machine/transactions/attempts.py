@@ -6,7 +6,7 @@ The history is for operators, so a report is cut to its limits and never rejecte
 from collections.abc import Sequence
 from typing import Final
 
-from raftcoord.commands import AttemptReport, Vote, bounds
+from raftcoord.commands import AttemptReport, TransactionBounds, Vote
 from raftcoord.machine.store.tables import Record
 
 MAX_STATUS: Final = 999
@@ -51,7 +51,10 @@ class History(Record, frozen=True):
             (*self.attempts, *attempts),
             key=lambda one: (one.decision is not None, one.failed is False),
         )
-        dropped, kept = ordered[: -bounds.KEPT_ATTEMPTS], ordered[-bounds.KEPT_ATTEMPTS :]
+        dropped, kept = (
+            ordered[: -TransactionBounds.KEPT_ATTEMPTS],
+            ordered[-TransactionBounds.KEPT_ATTEMPTS :],
+        )
         for vote in dropped:
             if vote.is_vote:  # it has the reason of a refusal, so failing undos must not evict it
                 kept[0] = vote
@@ -72,6 +75,6 @@ def attempt_of(
         decision,
         now - min(max(report.ago, 0), now),
         report.status if 0 <= report.status <= MAX_STATUS else 0,
-        report.text[: bounds.CALLBACK_ERROR] if text else "",
+        report.text[: TransactionBounds.CALLBACK_ERROR] if text else "",
         None if failed and report.ongoing else failed,
     )

@@ -10,7 +10,7 @@ Recording is best effort: an attempt that was not recorded is repeated.
 
 from msgspec.structs import replace
 
-from raftcoord.commands import STEP_DETAILS, CallbackNote, bounds
+from raftcoord.commands import STEP_DETAILS, CallbackNote, TransactionBounds
 from raftcoord.machine.store.tables import Record, Store, Table
 from raftcoord.machine.transactions.owners import Owners
 
@@ -74,7 +74,7 @@ class Callbacks:
         """Record a failed attempt of a pending callback. Return whether it is the first."""
         key = (note.id, note.participant)
         callback = self.table[key]
-        due, error = self._store.time + note.pause, note.error[: bounds.CALLBACK_ERROR]
+        due, error = self._store.time + note.pause, note.error[: TransactionBounds.CALLBACK_ERROR]
         self._store.put(self.table, key, Callback(callback.url, note.attempts, due, error))
         counted = self._store.level >= STEP_DETAILS
         return callback.attempts == 0 < note.attempts if counted else callback.attempts == 0

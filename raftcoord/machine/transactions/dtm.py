@@ -11,14 +11,15 @@ from raftcoord.commands import (
     BeginTransaction,
     CallbackOptions,
     CommitTransaction,
+    DtmBounds,
     DtmOptions,
     DtmType,
     Envelope,
     RegisterDtmBranch,
     RollbackTransaction,
     TransactionAnswer,
+    TransactionBounds,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownTransaction
@@ -185,7 +186,7 @@ class DtmTransactions(Resource):
         """Abort a prepared transaction."""
         number, record, plan, *_ = self._require(command.gid, command.kind)
         if record.decision is None and command.reason:
-            reason = command.reason[: bounds.CALLBACK_ERROR]
+            reason = command.reason[: TransactionBounds.CALLBACK_ERROR]
             self._progress.put_plan(number, replace(plan, reason=reason))
         return self._transactions.rollback(RollbackTransaction(number), envelope)
 
@@ -199,7 +200,7 @@ class DtmTransactions(Resource):
 
 
 def _check_size(plan: DtmPlan) -> None:
-    if len(plan.branches) > bounds.DTM_BRANCHES:
-        raise refuse(Malformed, field="steps", limit=bounds.DTM_BRANCHES, reason="dtm-branches")
-    if len(encode(plan)) > bounds.DTM_BYTES:
-        raise refuse(Malformed, field="payloads", limit=bounds.DTM_BYTES, reason="dtm-bytes")
+    if len(plan.branches) > DtmBounds.DTM_BRANCHES:
+        raise refuse(Malformed, field="steps", limit=DtmBounds.DTM_BRANCHES, reason="dtm-branches")
+    if len(encode(plan)) > DtmBounds.DTM_BYTES:
+        raise refuse(Malformed, field="payloads", limit=DtmBounds.DTM_BYTES, reason="dtm-bytes")

@@ -2,7 +2,7 @@
 
 from msgspec import to_builtins
 
-from raftcoord.commands import bounds
+from raftcoord.commands import TransactionBounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import (
     Forgotten,
@@ -76,4 +76,6 @@ def votes_missing(number: int, missing: list[str]) -> VotesMissing:
 
 def too_many_marks() -> LimitReached:
     """Return the error for reaching the limit on forgotten commits."""
-    return refuse(LimitReached, field="marks", limit=bounds.FORGOTTEN_COMMITS, reason="marks")
+    return refuse(
+        LimitReached, field="marks", limit=TransactionBounds.FORGOTTEN_COMMITS, reason="marks"
+    )

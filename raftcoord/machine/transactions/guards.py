@@ -19,18 +19,18 @@ from raftcoord.commands import (
     Envelope,
     Guard,
     Reply,
+    TransactionBounds,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import GuardFailed, Malformed
+from raftcoord.incremental import Incremental
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.resource import Handler, then
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Table
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.steps import Steps
 
 MAX_LISTED = 10
 """Holders of a lock listed in an error."""
@@ -49,7 +49,9 @@ class Guards:
     ) -> dict[type, Handler]:
         """Make the commands that evaluate guards first load the points of the rings, in steps."""
 
-        def prepared(handler: Handler, command: Any, envelope: Envelope) -> Reply | Steps[Reply]:
+        def prepared(
+            handler: Handler, command: Any, envelope: Envelope
+        ) -> Reply | Incremental[Reply]:
             if isinstance(command, BeginTransaction):
                 guards = command.guards
             else:
@@ -62,9 +64,9 @@ class Guards:
         guarded = (BeginTransaction, VoteTransaction, CommitTransaction)
         return handlers | {kind: partial(prepared, handlers[kind]) for kind in guarded}
 
-    def prepare(self, guards: tuple[Guard, ...]) -> Steps[None]:
+    def prepare(self, guards: tuple[Guard, ...]) -> Incremental[None]:
         """Load the points of the rings that the guards look up, in steps."""
-        if 0 < len(rings := _rings_with_keys(guards)) <= bounds.GUARDED_RINGS:
+        if 0 < len(rings := _rings_with_keys(guards)) <= TransactionBounds.GUARDED_RINGS:
             yield from self._rings.prepare_settled(rings)
 
     def require(self, guards: tuple[Guard, ...]) -> None:
@@ -76,17 +78,17 @@ class Guards:
         """
         if not guards:
             return
-        if len(guards) > bounds.GUARDS:
-            raise refuse(Malformed, field="guards", limit=bounds.GUARDS, reason="guards")
+        if len(guards) > TransactionBounds.GUARDS:
+            raise refuse(Malformed, field="guards", limit=TransactionBounds.GUARDS, reason="guards")
         for guard in guards:
             if not guard.complete:
                 raise refuse(Malformed, field="guards", reason="guard")
         rings = _rings_with_keys(guards)
-        if len(rings) > bounds.GUARDED_RINGS:
+        if len(rings) > TransactionBounds.GUARDED_RINGS:
             raise refuse(
                 Malformed,
                 field="guards",
-                limit=bounds.GUARDED_RINGS,
+                limit=TransactionBounds.GUARDED_RINGS,
                 reason="guarded-rings",
                 rings=len(rings),
             )

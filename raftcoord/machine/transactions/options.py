@@ -4,15 +4,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftcoord.commands import CallbackOptions, bounds
+from raftcoord.commands import CallbackOptions, TransactionBounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed
 
 DEFAULTS: Final = CallbackOptions()
 _DURATIONS: Final = {
-    "retry_interval": bounds.RETRY_INTERVAL,
-    "max_retry_interval": bounds.RETRY_INTERVAL,
-    "request_timeout": bounds.REQUEST_TIMEOUT,
+    "retry_interval": TransactionBounds.RETRY_INTERVAL,
+    "max_retry_interval": TransactionBounds.RETRY_INTERVAL,
+    "request_timeout": TransactionBounds.REQUEST_TIMEOUT,
 }
 
 
@@ -25,16 +25,16 @@ def validated(options: CallbackOptions | None) -> CallbackOptions | None:
             raise refuse(Malformed, field=name, limit=limit // 1000, reason="option-seconds")
     if 0 < options.max_retry_interval < options.retry_interval:
         raise refuse(Malformed, field="max_retry_interval", reason="retry-intervals")
-    if not 0 <= options.vote_attempts <= bounds.VOTE_ATTEMPTS:
-        limit = bounds.VOTE_ATTEMPTS
+    if not 0 <= options.vote_attempts <= TransactionBounds.VOTE_ATTEMPTS:
+        limit = TransactionBounds.VOTE_ATTEMPTS
         raise refuse(Malformed, field="vote_attempts", limit=limit, reason="vote-attempts")
     if not all(400 <= status <= 599 for status in options.abort_on):
         raise refuse(Malformed, field="abort_on", reason="abort-on")
-    if _size(options.headers) > bounds.CALLBACK_HEADERS_BYTES:
-        limit = bounds.CALLBACK_HEADERS_BYTES
+    if _size(options.headers) > TransactionBounds.CALLBACK_HEADERS_BYTES:
+        limit = TransactionBounds.CALLBACK_HEADERS_BYTES
         raise refuse(Malformed, field="headers", limit=limit, reason="headers")
     # A proxy may have added the trace context, so it is no reason to reject the request.
-    trace = options.trace if _size(options.trace) <= bounds.TRACE_BYTES else {}
+    trace = options.trace if _size(options.trace) <= TransactionBounds.TRACE_BYTES else {}
     options = replace(options, abort_on=tuple(dict.fromkeys(options.abort_on)), trace=trace)
     return None if options == DEFAULTS else options
 

@@ -1,8 +1,8 @@
 """Additional state of tracked transactions: those with `ask` or callbacks, from feature level 3 on.
 
 An unreachable participant keeps such a transaction stored indefinitely, so their total size is
-limited: from level 4 on by the memory budget, and at level 3 by `bounds.TRACKED_BYTES`. That level
-reserves the space for the results at the start, so that the limit never rejects a vote.
+limited: from level 4 on by the memory budget, and at level 3 by `TransactionBounds.TRACKED_BYTES`.
+That level reserves the space for the results at the start, so that the limit never rejects a vote.
 """
 
 from operator import attrgetter
@@ -18,8 +18,8 @@ from raftcoord.commands import (
     Ask,
     BeginTransaction,
     CallbackOptions,
+    TransactionBounds,
     Vote,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
@@ -95,7 +95,10 @@ class ProgressTable:
             return Progress(command.ask, self._store.time, command.nonce, 0)
         size = _size(record) + sum(CALLBACK_OVERHEAD + len(u) for u in command.callbacks.values())
         if command.ask is not None:
-            size += min(len(record.participants) * bounds.RESULT_BYTES, bounds.RESULTS_BYTES)
+            size += min(
+                len(record.participants) * TransactionBounds.RESULT_BYTES,
+                TransactionBounds.RESULTS_BYTES,
+            )
         self.require_space(size)
         return Progress(command.ask, self._store.time, command.nonce, size)
 
@@ -117,7 +120,7 @@ class ProgressTable:
 
     def require_space(self, size: int) -> None:
         """Raise LimitReached unless `size` more bytes fit at level 3."""
-        limit = bounds.TRACKED_BYTES
+        limit = TransactionBounds.TRACKED_BYTES
         if self._store.level < BUDGETED and self.bytes + size > limit:
             raise refuse(LimitReached, field="transactions", limit=limit, reason="tracked-bytes")
 
@@ -129,11 +132,18 @@ class ProgressTable:
         if self._store.level >= STEP_DETAILS:
             self.put(number, _with_fitting(progress, results))
             return
-        if any(len(result) > bounds.RESULT_BYTES for result in results.values()):
-            raise refuse(Malformed, field="result", limit=bounds.RESULT_BYTES, reason="result")
+        if any(len(result) > TransactionBounds.RESULT_BYTES for result in results.values()):
+            raise refuse(
+                Malformed, field="result", limit=TransactionBounds.RESULT_BYTES, reason="result"
+            )
         progress = replace(progress, results=(*progress.results, *results.items()))
-        if _results_size(progress) > bounds.RESULTS_BYTES:
-            raise refuse(LimitReached, field="result", limit=bounds.RESULTS_BYTES, reason="results")
+        if _results_size(progress) > TransactionBounds.RESULTS_BYTES:
+            raise refuse(
+                LimitReached,
+                field="result",
+                limit=TransactionBounds.RESULTS_BYTES,
+                reason="results",
+            )
         self.put(number, progress)
 
     def release_reserve(self, number: int, record: Transaction) -> None:
@@ -181,7 +191,7 @@ class ProgressTable:
 
     @property
     def bytes(self) -> int:
-        """Bytes that count against `bounds.TRACKED_BYTES`."""
+        """Bytes that count against `TransactionBounds.TRACKED_BYTES`."""
         return self._total["bytes"]
 
 
@@ -196,7 +206,10 @@ def plan_size(plan: DtmPlan | None) -> int:
 def _with_fitting(progress: Progress, results: dict[str, bytes]) -> Progress:
     """Return the row with more results. One that exceeds a limit becomes `DROPPED_RESULT`."""
     for name, result in results.items():
-        room = min(bounds.STEP_RESULT_BYTES, bounds.STEP_RESULTS_BYTES - _results_size(progress))
+        room = min(
+            TransactionBounds.STEP_RESULT_BYTES,
+            TransactionBounds.STEP_RESULTS_BYTES - _results_size(progress),
+        )
         kept = result if len(result) <= room else DROPPED_RESULT
         progress = replace(progress, results=(*progress.results, (name, kept)))
     return progress

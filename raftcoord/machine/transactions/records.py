@@ -12,9 +12,9 @@ from raftcoord.commands import (
     Guard,
     Meta,
     TransactionAnswer,
+    TransactionBounds,
     TransactionState,
     Vote,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownParticipant
@@ -145,7 +145,7 @@ class Progress(Record, frozen=True):
     Args:
         begun: cluster time of its start.
         nonce: distinguishes it from transactions of other clusters that have the same id.
-        size: bytes that count against `bounds.TRACKED_BYTES`; 0 if it began at level 4.
+        size: bytes that count against `TransactionBounds.TRACKED_BYTES`; 0 if it began at level 4.
         results: pairs of participant and JSON, or `DROPPED_RESULT`.
     """
 
@@ -168,20 +168,20 @@ def new_transaction(command: BeginTransaction, time: int) -> Transaction:
         UnknownParticipant: a vote or callback names an unlisted participant.
     """
     names = command.participants
-    if not 1 <= len(names) <= bounds.PARTICIPANTS or len(set(names)) < len(names):
+    if not 1 <= len(names) <= TransactionBounds.PARTICIPANTS or len(set(names)) < len(names):
         raise refuse(Malformed, field="participants", reason="participants")
-    if command.ask is None and not 0 < command.timeout <= bounds.TRANSACTION_TIMEOUT:
+    if command.ask is None and not 0 < command.timeout <= TransactionBounds.TRANSACTION_TIMEOUT:
         raise refuse(Malformed, field="timeout", reason="timeout")
-    if not 0 < command.timeout <= bounds.ASK_TIMEOUT:
+    if not 0 < command.timeout <= TransactionBounds.ASK_TIMEOUT:
         raise refuse(Malformed, field="timeout", reason="ask-timeout")
-    retention = bounds.RETENTION if command.retention is None else command.retention
-    if not 0 < retention <= bounds.RETENTION_MAX:
+    retention = TransactionBounds.RETENTION if command.retention is None else command.retention
+    if not 0 < retention <= TransactionBounds.RETENTION_MAX:
         raise refuse(Malformed, field="retention", reason="retention")
     for name in (*command.votes, *command.callbacks):
         if name not in names:
             raise refuse(UnknownParticipant, participant=name, reason="begin")
-    if any(len(url) > bounds.CALLBACK_URL for url in command.callbacks.values()):
-        limit = bounds.CALLBACK_URL
+    if any(len(url) > TransactionBounds.CALLBACK_URL for url in command.callbacks.values()):
+        limit = TransactionBounds.CALLBACK_URL
         raise refuse(Malformed, field="callbacks", limit=limit, reason="callback-url")
     return Transaction(
         tuple([Participant(name, None, False) for name in names]),

@@ -9,8 +9,8 @@ from raftcoord.commands import (
     ReportFailure,
     RetryCallbacks,
     TransactionAnswer,
+    TransactionBounds,
     Vote,
-    bounds,
 )
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store
@@ -41,7 +41,9 @@ class Reports(Resource):
     @handles(NoteCallbacks)
     def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
         """Record failed attempts of callbacks."""
-        return CallbacksNoted(sum(map(self._note, command.notes[: bounds.CALLBACK_NOTES])))
+        return CallbacksNoted(
+            sum(map(self._note, command.notes[: TransactionBounds.CALLBACK_NOTES]))
+        )
 
     def _note(self, note: CallbackNote) -> bool:
         """Record a note, and return whether it is current. An obsolete one is only history."""
@@ -82,7 +84,7 @@ class Reports(Resource):
     def _add(
         self, number: int, name: str, decision: Vote | None, *reports: AttemptReport
     ) -> History:
-        now, latest = self._store.time, reports[-bounds.KEPT_ATTEMPTS :]
+        now, latest = self._store.time, reports[-TransactionBounds.KEPT_ATTEMPTS :]
         attempts = [attempt_of(report, decision, now, failed=True) for report in latest]
         return self._transactions.stored.add_attempts(number, name, attempts)
 

@@ -213,7 +213,7 @@ class TransactionTable:
                     listed[state][number] = True
             yield
         for selection, index in self.lists.items():
-            yield from index.load_in_steps(listed[selection])
+            yield from index.load_incrementally(listed[selection])
         for keys in self.finished.named():
             for key, number in keys:
                 self._index_key(key, number)

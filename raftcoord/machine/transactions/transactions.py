@@ -37,9 +37,9 @@ from raftcoord.commands import (
     ForgetTransaction,
     RollbackTransaction,
     TransactionAnswer,
+    TransactionBounds,
     Vote,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed
@@ -233,7 +233,7 @@ class Transactions(TransactionReads, Resource):
             record = self.require(number)
         if record.state != "committed":
             return record.answer(number)
-        if self._store.counters.get("mark", 0) >= bounds.FORGOTTEN_COMMITS:
+        if self._store.counters.get("mark", 0) >= TransactionBounds.FORGOTTEN_COMMITS:
             raise errors.too_many_marks()
         self._store.next("mark")
         self.callbacks.drop(number, record.names())

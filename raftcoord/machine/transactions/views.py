@@ -55,7 +55,7 @@ class ParticipantView(Struct, frozen=True, gc=False):
 
     Args:
         result: JSON or `DROPPED_RESULT`.
-        attempts: the latest `bounds.KEPT_ATTEMPTS`, oldest first.
+        attempts: the latest `TransactionBounds.KEPT_ATTEMPTS`, oldest first.
     """
 
     vote: Vote | None

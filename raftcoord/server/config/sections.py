@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import MISSING, dataclass, field, fields, replace
 from typing import Any, TypeVar
 
-from raftcoord.commands import BRANCH_TIMEOUT, bounds
+from raftcoord.commands import BRANCH_TIMEOUT, TransactionBounds
 from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.keys import Key, Kind
 from raftcoord.server.config.logs import FORMATS, LEVELS
@@ -114,14 +114,14 @@ class DtmConfig:
         "time to wait for a branch's response if the client sets no request_timeout",
         BRANCH_TIMEOUT,
         low=0.001,
-        high=bounds.REQUEST_TIMEOUT // 1000,
+        high=TransactionBounds.REQUEST_TIMEOUT // 1000,
     )
     retention: float = _key(
         "seconds",
         "time for which a finished dtm transaction is kept, so that its gid cannot run again",
-        bounds.RETENTION // 1000,
+        TransactionBounds.RETENTION // 1000,
         low=1,
-        high=bounds.RETENTION_MAX // 1000,
+        high=TransactionBounds.RETENTION_MAX // 1000,
     )
 
 

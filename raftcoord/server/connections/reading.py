@@ -15,10 +15,9 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
-from raftcoord.server.handling.large import encode_ahead, is_large
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import write_in_pieces
+from raftcoord.server.handling.response import encode_ahead, is_large, write_in_pieces
 
 _log = logging.getLogger("raftcoord.hot")
 

@@ -17,10 +17,15 @@ from raftcoord.server.connections.heads import HeadReader
 from raftcoord.server.connections.reading import ReadingConnection, is_supported
 from raftcoord.server.connections.stream import StreamSocket
 from raftcoord.server.gateway.request_ids import given_id
-from raftcoord.server.handling.large import encode_ahead, is_large
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import CLOSE, KEEP_ALIVE, SerializedResponse
+from raftcoord.server.handling.response import (
+    CLOSE,
+    KEEP_ALIVE,
+    SerializedResponse,
+    encode_ahead,
+    is_large,
+)
 from raftcoord.server.handling.streaming import ChunkStream, EventStream, FileStream
 from raftcoord.server.operations.quotas import network
 

@@ -21,15 +21,14 @@ from aiohttp.web import BaseRequest, WebSocketResponse
 from multidict import CIMultiDict
 
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError
+from raftcoord.incremental import Incremental
 from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
 from raftcoord.server.handling import streaming
 from raftcoord.server.handling.auth import HEADER
 from raftcoord.server.handling.encoded import to_msgpack
-from raftcoord.server.handling.large import encode_ahead, is_large
 from raftcoord.server.handling.media import JSON, MSGPACK
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import Response, date
-from raftcoord.steps import Steps
+from raftcoord.server.handling.response import Response, date, encode_ahead, is_large
 
 MAX_FRAME = 1 << 20
 FRAMES_PER_ITERATION = 64
@@ -87,7 +86,7 @@ class Stream:
 
     # Requests.
 
-    def receive(self, data: bytes) -> Steps[None]:
+    def receive(self, data: bytes) -> Incremental[None]:
         """Process a frame from the client. A step ends after each `WORK_PER_ITERATION`.
 
         Raises:

@@ -2,7 +2,7 @@
 
     class _Refresh(Fields):
         owner: fields.Name
-        ttl: Annotated[Milliseconds | None, fields.seconds(1, bounds.LOCK_TTL)] = None
+        ttl: Annotated[Milliseconds | None, fields.seconds(1, LockBounds.LOCK_TTL)] = None
 
 Decoding, validation, error messages and /openapi.json all follow from that. Each field also needs a
 meaning; see `meanings`.

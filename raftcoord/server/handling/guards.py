@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from raftcoord.commands import Guard, bounds
+from raftcoord.commands import Guard, TransactionBounds
 from raftcoord.errors import Malformed
 from raftcoord.server.handling import fields
 
@@ -10,15 +10,17 @@ _GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
 
 
 def _check(field: str, given: tuple[Guard, ...]) -> tuple[Guard, ...]:
-    fields.number(field, len(given), 0, bounds.GUARDS)
+    fields.number(field, len(given), 0, TransactionBounds.GUARDS)
     for guard in given:
         if not guard.complete:
             raise Malformed(f"a guard is one of {_GUARD}", field=field, allowed=_GUARD)
         for name in (guard.lock, guard.ring, guard.member):
             if name is not None:
                 fields.name(field, name)
-        fields.number(field, len(guard.key or ""), 0, bounds.GUARD_KEY)
+        fields.number(field, len(guard.key or ""), 0, TransactionBounds.GUARD_KEY)
     return given
 
 
-Guards = Annotated[tuple[Guard, ...], fields.Allowed(f"up to {bounds.GUARDS} of {_GUARD}", _check)]
+Guards = Annotated[
+    tuple[Guard, ...], fields.Allowed(f"up to {TransactionBounds.GUARDS} of {_GUARD}", _check)
+]

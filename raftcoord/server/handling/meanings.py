@@ -3,7 +3,7 @@
 A body, query or response explains its fields under `Attributes:` in its docstring. A field type
 that several classes share carries its own meaning:
 
-    Wait = Annotated[Milliseconds, fields.seconds(0, bounds.WAIT), means("seconds to queue.")]
+    Wait = Annotated[Milliseconds, fields.seconds(0, LockBounds.WAIT), means("seconds to queue.")]
 
 A docstring overrides that. Docstrings are read only when the document is built.
 """

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TypeVar
 
-from raftcoord.steps import Steps
+from raftcoord.incremental import Incremental
 
 BUDGET = 0.005
 """Seconds after which a turn starts no further step."""
@@ -36,21 +36,21 @@ class Pacer:
         self._queue: deque[asyncio.Future[None]] = deque()
         self._long_jobs = asyncio.Semaphore(LONG_JOBS)
 
-    async def run(self, steps: Steps[_T]) -> _T:
+    async def run(self, work: Incremental[_T]) -> _T:
         """Run a computation and return its result. Its first step never waits."""
-        result = self._advance(steps, -math.inf) or self._advance(steps, await self.next_turn())
+        result = self._advance(work, -math.inf) or self._advance(work, await self.next_turn())
         if not result:
             async with self._long_jobs:
                 while not result:
-                    result = self._advance(steps, await self.next_turn())
+                    result = self._advance(work, await self.next_turn())
         return result[0]
 
-    def _advance(self, steps: Steps[_T], until: float) -> list[_T]:
+    def _advance(self, work: Incremental[_T], until: float) -> list[_T]:
         """Run at least one step, and more until a time. Return the result in a list, if any."""
         try:
-            next(steps)
+            next(work)
             while self._now() < until:
-                next(steps)
+                next(work)
         except StopIteration as end:
             return [end.value]
         return []

@@ -2,12 +2,13 @@
 
 A response is serialized by hand and written in one piece, because building aiohttp's response
 object costs more than the rest of the request (39,000 against 26,000 requests/s with an empty
-handler).
+handler). A ring, the holders of a lock and a lookup have no pages and can be tens of megabytes, so
+`encode_ahead` encodes them incrementally.
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from email.utils import formatdate
 from http import HTTPStatus
 from typing import Any
@@ -16,8 +17,10 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest, StreamResponse
 from msgspec import Struct
 
+from raftcoord.incremental import Incremental, batches
 from raftcoord.server.handling.encoded import to_json, to_msgpack
 from raftcoord.server.handling.media import Headers, wants_msgpack
+from raftcoord.server.handling.pacing import Pacer
 
 JSON = b"application/json"
 PROBLEM = b"application/problem+json"
@@ -38,7 +41,7 @@ _NO_BODY = frozenset((204, 304))
 
 
 class Pieces(list[bytearray]):
-    """The encoded value of a large response; see `large`."""
+    """The encoded value of a large response; see `encode_ahead`."""
 
 
 Rest = Sequence[bytearray]
@@ -186,4 +189,78 @@ def streaming_head(response: Response, kind: bytes, revision: int, ending: bytes
         response.headers,
         _date.line(),
         ending,
+    )
+
+
+PER_YIELD = 15
+"""Maximum entries per step. MessagePack frames up to 15 with one byte, which is easy to strip."""
+MIN_YIELDS = 64
+"""Steps for a shorter collection: each of the 100 keys of a lookup can have 500 KB of members."""
+PIECE = 1 << 20
+"""Bytes that are written in one turn."""
+_COLLECTIONS = frozenset((list, dict))
+_ARRAY_32, _MAP_32 = b"\xdd", b"\xdf"
+
+
+def is_large(response: Response) -> bool:
+    """Return whether the value of a response has a long list or object."""
+    body = response.value
+    if type(body) is dict and not response.problem and "next" not in body:  # pages are bounded
+        for value in body.values():
+            if type(value) in _COLLECTIONS and len(value) > PER_YIELD:
+                return True
+    return False
+
+
+async def encode_ahead(response: Response, pacer: Pacer, msgpack: bool) -> None:
+    """Replace the value of a large response by its encoding."""
+    parts = _as_msgpack(response.value) if msgpack else _as_json(response.value)
+    response.value = await pacer.run(_collect(parts))
+
+
+def _collect(parts: Iterator[bytes]) -> Incremental[Pieces]:
+    """Join parts into pieces. A single buffer of 50 MB would take 60 ms to grow."""
+    pieces = Pieces([bytearray()])
+    for part in parts:
+        if len(pieces[-1]) >= PIECE:
+            pieces.append(bytearray())
+        pieces[-1] += part
+        yield
+    return pieces
+
+
+def _is_long(value: Any) -> bool:
+    return type(value) in _COLLECTIONS and len(value) > PER_YIELD
+
+
+def _as_json(body: dict[str, Any]) -> Iterator[bytes]:
+    for number, (field, value) in enumerate(body.items()):
+        yield (b"," if number else b"{") + to_json(field) + b":"
+        if _is_long(value):
+            start, end = (b"[", b"]") if isinstance(value, list) else (b"{", b"}")
+            for part in _parts(value):
+                yield start + to_json(part)[1:-1]
+                start = b","
+            yield end
+        else:
+            yield to_json(value)
+    yield b"}"
+
+
+def _as_msgpack(body: dict[str, Any]) -> Iterator[bytes]:
+    yield _MAP_32 + len(body).to_bytes(4)
+    for field, value in body.items():
+        yield to_msgpack(field)
+        if _is_long(value):
+            yield (_ARRAY_32 if isinstance(value, list) else _MAP_32) + len(value).to_bytes(4)
+            for part in _parts(value):
+                yield to_msgpack(part)[1:]
+        else:
+            yield to_msgpack(value)
+
+
+def _parts(value: list[Any] | dict[str, Any]) -> Iterator[list[Any] | dict[str, Any]]:
+    size = min(len(value) // MIN_YIELDS + 1, PER_YIELD)
+    return (
+        batches(value, size) if isinstance(value, list) else map(dict, batches(value.items(), size))
     )

@@ -14,7 +14,7 @@ from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.server.gateway.gateway import Gateway
 
-SCAN_STEP: Final = 5_000
+SCAN_BATCH: Final = 5_000
 """Rows examined per iteration of the event loop."""
 ROWS_PER_SECOND: Final = 20_000
 """A survey is reused for one second per this many rows, which take 8 to 60 ms to scan."""
@@ -127,10 +127,10 @@ async def _failures(machine: Machine) -> Failures:
 async def _slices(rows: Mapping[_K, _V], having: str) -> AsyncIterator[Iterator[tuple[_K, _V]]]:
     """Yield the rows whose attribute `having` is true, and run the event loop between slices."""
     keys, values = list(rows), list(rows.values())  # a list of pairs would allocate each pair
-    for start in range(0, len(keys), SCAN_STEP):
+    for start in range(0, len(keys), SCAN_BATCH):
         if start:
             await asyncio.sleep(0)
-        part = slice(start, start + SCAN_STEP)
+        part = slice(start, start + SCAN_BATCH)
         pairs = zip(keys[part], values[part], strict=True)
         yield compress(pairs, map(attrgetter(having), values[part]))
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftcoord.commands import BUDGETED
 from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Usage
 from raftcoord.machine.machine import Machine
-from raftcoord.server.operations.backlog import ROWS_PER_SECOND, SCAN_STEP
+from raftcoord.server.operations.backlog import ROWS_PER_SECOND, SCAN_BATCH
 
 _log = logging.getLogger("raftcoord.capacity")
 
@@ -157,10 +157,10 @@ async def _largest(shares: Mapping[str, int]) -> tuple[str, int] | None:
     """Return the entry with the highest value, and run the event loop between slices."""
     owners, sizes = list(shares), list(shares.values())
     found = None
-    for start in range(0, len(sizes), SCAN_STEP):
+    for start in range(0, len(sizes), SCAN_BATCH):
         if start:
             await asyncio.sleep(0)
-        size = max(sizes[start : start + SCAN_STEP])
+        size = max(sizes[start : start + SCAN_BATCH])
         if found is None or size > found[1]:
             found = owners[sizes.index(size, start)], size
     return found

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Final, Protocol
 
-from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, bounds
+from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, BudgetBounds, TransactionBounds
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
@@ -213,12 +213,12 @@ def memory_problems(context: HealthSources) -> Iterator[str]:
     machine = context.machine
     if machine.level >= BUDGETED:
         yield from map(describe, shortages(context.capacity.outlooks(machine)))
-        if warnings_of(machine) and machine.budget.used > bounds.MEMORY_LIMITS[MEMORY]:
+        if warnings_of(machine) and machine.budget.used > BudgetBounds.MEMORY_LIMITS[MEMORY]:
             yield (
                 "the state has outgrown the default memory budget, and the cluster has none:"
                 f" {_SET_ONE}"
             )
-    elif (used := machine.transactions.bytes / bounds.TRACKED_BYTES) > NEARLY_FULL:
+    elif (used := machine.transactions.bytes / TransactionBounds.TRACKED_BYTES) > NEARLY_FULL:
         yield (
             f"transactions use {used * 100:.0f} % of their size limit, at which new ones are"
             " rejected: repair failing participants, or shorten the retention"

@@ -15,9 +15,10 @@ from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from raftcoord.commands import BUDGETED, bounds
+from raftcoord.commands import BUDGETED, TransactionBounds
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
+from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.aliases import aliases_of
@@ -36,7 +37,6 @@ from raftcoord.server.operations.health import (
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
-from raftcoord.steps import Steps
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
@@ -76,7 +76,7 @@ async def render(context: MetricSources) -> bytes:
     return await context.pacer.run(_as_text(metrics))
 
 
-def _as_text(metrics: list[Any]) -> Steps[bytes]:
+def _as_text(metrics: list[Any]) -> Incremental[bytes]:
     """Format metrics in steps: the histograms of all routes together take 70 ms."""
     parts = []
     for before, metric in pairwise([None, *metrics]):
@@ -264,7 +264,7 @@ def _memory(context: MetricSources) -> Iterator[Metric]:
             gauge.add_metric((outlook.usage.name,), inf if value is None else value)
         yield gauge
     size = machine.transactions.bytes
-    space: float = bounds.TRACKED_BYTES
+    space: float = TransactionBounds.TRACKED_BYTES
     if is_budgeted:
         (usage,) = (it.usage for it in outlooks if it.usage.name == "transactions")
         space = inf if usage.free is None else min(size + usage.free, usage.limit or inf)

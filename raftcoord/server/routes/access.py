@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Annotated, Any
 
-from raftcoord.commands import bounds
+from raftcoord.commands import AccessBounds
 from raftcoord.commands.access import (
     OPERATOR,
     AccessChanged,
@@ -145,7 +145,7 @@ def put_identity(context: AppContext, request: Request, body: _Identity) -> PutI
     """Create an identity or replace its roles."""
     exists, roles = _exists(request), tuple(dict.fromkeys(body.roles))
     # One entry too many is enough for the state machine to reject the command.
-    roles = tuple([fields.name("roles", role) for role in roles[: bounds.ROLES_OF_ONE + 1]])
+    roles = tuple([fields.name("roles", role) for role in roles[: AccessBounds.ROLES_OF_ONE + 1]])
     return PutIdentity(request.names[0], roles, exists)
 
 
@@ -156,7 +156,7 @@ def delete_identity(context: AppContext, request: Request) -> DeleteIdentity:
 
 def put_role(context: AppContext, request: Request, body: _Role) -> PutRole:
     """Create a role or replace its rules."""
-    exists, rules = _exists(request), body.rules[: bounds.RULES + 1]  # see `put_identity`
+    exists, rules = _exists(request), body.rules[: AccessBounds.RULES + 1]  # see `put_identity`
     for rule in rules:
         if rule.prefix:
             fields.text("rules.prefix", rule.prefix)

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from msgspec import defstruct
 
-from raftcoord.commands import BUDGETED, BudgetSet, Command, Need, SetBudget, bounds
+from raftcoord.commands import BUDGETED, BudgetBounds, BudgetSet, Command, Need, SetBudget
 from raftcoord.errors import Malformed
 from raftcoord.inputs import parse_size
 from raftcoord.kinds import LIMITS, Kind
@@ -42,7 +42,7 @@ def _size(field: str, value: int | str) -> int | str:
     size = 0 if text == "none" else parse_size(text)
     if size is None or size < 0:
         shown = repr(str(value)[: fields.MAX_QUOTED])
-    elif not size or bounds.MEMORY_LIMIT_MIN <= size <= bounds.MEMORY_LIMIT_MAX:
+    elif not size or BudgetBounds.MEMORY_LIMIT_MIN <= size <= BudgetBounds.MEMORY_LIMIT_MAX:
         return size
     else:
         shown = f"{size:,} bytes"

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Annotated, Any
 
+from raftcoord import results
 from raftcoord.commands import (
     AcquireCancelled,
     AcquireLock,
@@ -133,7 +134,7 @@ def proclaim(context: AppContext, request: Request, body: _Proclaim) -> Proclaim
     return ProclaimValue(request.names[0], body.owner, body.token, body.value, body.session)
 
 
-def get_election(context: AppContext, request: Request) -> Callable[[], schemas.Election]:
+def get_election(context: AppContext, request: Request) -> Callable[[], results.ElectionState]:
     """Get the leader, value and waiting candidates of an election."""
     return lambda: _view(context, context.machine.elections.get(request.names[0]))
 
@@ -154,7 +155,7 @@ def _lock(request: Request) -> str:
 
 
 def _elected(reply: Granted) -> schemas.Elected:
-    leader: schemas.Owner = {"owner": reply.owner}
+    leader: results.Owner = {"owner": reply.owner}
     if reply.session is not None:
         leader["session"] = reply.session
     return {
@@ -190,9 +191,9 @@ def _proclaimed(reply: Proclaimed) -> schemas.Led:
     return {"name": reply.name, "token": reply.token}
 
 
-def _view(context: AppContext, election: ElectionView) -> schemas.Election:
+def _view(context: AppContext, election: ElectionView) -> results.ElectionState:
     value_age = election.value_ago
-    view: schemas.Election = {
+    view: results.ElectionState = {
         "name": election.name,
         "leader": None if election.leader is None else _term(context, election.leader),
         "last": None if election.last is None else _term(context, election.last),
@@ -206,8 +207,8 @@ def _view(context: AppContext, election: ElectionView) -> schemas.Election:
     return view
 
 
-def _term(context: AppContext, term: TermView) -> schemas.Term:
-    view: schemas.Term = {
+def _term(context: AppContext, term: TermView) -> results.TermState:
+    view: results.TermState = {
         "owner": term.owner,
         "token": term.token,
         "elected_ago": seconds_ago(context, term.elected_ago),
@@ -229,7 +230,7 @@ _of_elections = declare.collection("elections", name="The name of the election. 
 
 ROUTES = _of_elections(
     declare.route("GET", "/v1/elections", list_elections, schemas.Elections),
-    declare.query("GET", _ELECTION, get_election, schemas.Election),
+    declare.query("GET", _ELECTION, get_election, results.ElectionState),
     declare.write("DELETE", _ELECTION, depose, schemas.Deposed, _deposed),
     declare.write("POST", f"{_ELECTION}/campaign", campaign, schemas.Elected, _elected),
     declare.write("POST", f"{_ELECTION}/refresh", refresh, schemas.Refreshed, _refreshed),

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from raftcoord.commands import Need
 from raftcoord.commands.locks import ELECTION_PREFIX
+from raftcoord.incremental import Incremental
 from raftcoord.kinds import Kind
 from raftcoord.machine import Machine
 from raftcoord.server.context import (
@@ -18,7 +19,6 @@ from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import as_text
 from raftcoord.server.routes.sessions import of_sessions, session_id
 from raftcoord.server.schemas import locks as schemas
-from raftcoord.steps import Steps
 
 _LISTS = ("locks", "elections", "waits", "members", "former_members", "transactions", "keys")
 
@@ -77,7 +77,9 @@ def _kind_and_name(lock: str) -> tuple[Kind, str]:
     return kind, lock.removeprefix(ELECTION_PREFIX)
 
 
-def _readable(context: AppContext, identity: str, held: list[_Holding]) -> Steps[dict[str, Any]]:
+def _readable(
+    context: AppContext, identity: str, held: list[_Holding]
+) -> Incremental[dict[str, Any]]:
     """Build the response body, in steps: each of 1,024 names may be checked against 64 roles."""
     lists: dict[str, list[Any]] = {field: [] for field in _LISTS}
     for field, entry, need in held:

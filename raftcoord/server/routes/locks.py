@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from raftcoord import results
 from raftcoord.commands import (
     AcquireCancelled,
     AcquireLock,
@@ -12,13 +13,14 @@ from raftcoord.commands import (
     ForceRelease,
     ForceReleased,
     Granted,
+    LockBounds,
     Refreshed,
     RefreshLock,
     Released,
     ReleaseLock,
-    bounds,
 )
 from raftcoord.errors import Malformed
+from raftcoord.incremental import Incremental, finish
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
 from raftcoord.machine.locks.queue import Holder
@@ -40,18 +42,17 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
-from raftcoord.steps import Steps, finish
 
 FEW_HOLDERS = 8
 SMALL_META = 128
 HOLDER_BYTES = 256
 """Bytes of a page that each further holder of a lock counts for, besides its own."""
 
-_TTL = fields.seconds(1, bounds.LOCK_TTL)
-_LIMIT = f"1 to {bounds.SEMAPHORE}, the permits of a semaphore"
+_TTL = fields.seconds(1, LockBounds.LOCK_TTL)
+_LIMIT = f"1 to {LockBounds.SEMAPHORE}, the permits of a semaphore"
 
 _Lease = Annotated[Milliseconds | None, _TTL]
-_Closed = Annotated[Milliseconds, fields.seconds(0, bounds.LOCK_DELAY)]
+_Closed = Annotated[Milliseconds, fields.seconds(0, LockBounds.LOCK_DELAY)]
 Owner = Annotated[
     fields.Name,
     means("your name for the thread or task. With `session`, it identifies the holder."),
@@ -70,7 +71,7 @@ MaxHold = Annotated[
 ]
 Wait = Annotated[
     Milliseconds,
-    fields.seconds(0, bounds.WAIT),
+    fields.seconds(0, LockBounds.WAIT),
     means("seconds to wait in the queue, first in, first out. With 0, fail at once if it is held."),
 ]
 Delay = Annotated[
@@ -173,7 +174,7 @@ def _permits(body: _Acquire) -> int | None:
     if body.mode != "exclusive":
         allowed = "omit it if limit is set"
         raise Malformed("a semaphore cannot have the mode shared", field="mode", allowed=allowed)
-    fields.number("limit", body.limit, 1, bounds.SEMAPHORE)
+    fields.number("limit", body.limit, 1, LockBounds.SEMAPHORE)
     permits = 1 if body.permits is None else body.permits
     fields.number("permits", permits, 1, body.limit)
     return permits
@@ -237,13 +238,13 @@ async def get_lock(context: AppContext, request: Request, params: ReadQuery) -> 
     return Response(lock, revision, headers=result.headers)
 
 
-def _short_view(context: AppContext, name: str) -> schemas.Lock | None:
+def _short_view(context: AppContext, name: str) -> results.LockState | None:
     """Build the response body for a read of a lock; None if it has many holders."""
     lock = context.machine.locks.get(name, FEW_HOLDERS + 1)
     return view(context, lock) if len(lock.holders) <= FEW_HOLDERS else None
 
 
-def _unpack_meta(holders: list[Any]) -> Steps[None]:
+def _unpack_meta(holders: list[Any]) -> Incremental[None]:
     """Decode each holder's `meta`. A large one is encoded again, to spare the garbage collector."""
     for holder in holders:
         packed = holder.pop("meta")
@@ -260,7 +261,7 @@ async def list_locks(context: AppContext, request: Request, params: ListQuery) -
     def rows(prefix: str, after: str | None, limit: int) -> Iterator[LockView]:
         return context.machine.locks.scan(prefix, after, packed_meta=True)
 
-    def entry(context: AppContext, lock: LockView) -> schemas.Lock:
+    def entry(context: AppContext, lock: LockView) -> results.LockState:
         shown = view(context, lock)
         finish(_unpack_meta(shown["holders"]))
         return shown
@@ -271,7 +272,7 @@ async def list_locks(context: AppContext, request: Request, params: ListQuery) -
     return await list_by_name(context, request, params, "locks", rows, entry, surcharge)
 
 
-def owner_of(holder: Granted | Holder) -> schemas.Owner:
+def owner_of(holder: Granted | Holder) -> results.Owner:
     """Return the name and session of a holder or waiter."""
     if holder.session is None:
         return {"owner": holder.owner}
@@ -309,10 +310,10 @@ def _refreshed(reply: Refreshed) -> schemas.Refreshed:
     return {"name": reply.name, "token": reply.token, "expires_in": seconds(reply.expires_in)}
 
 
-def view(context: AppContext, lock: LockView) -> schemas.Lock:
+def view(context: AppContext, lock: LockView) -> results.LockState:
     """Build the response body for a read of a lock."""
     holders = [_holder(context, holder) for holder in lock.holders]
-    view: schemas.Lock = {"name": lock.name, "holders": holders, "queue": lock.queue}
+    view: results.LockState = {"name": lock.name, "holders": holders, "queue": lock.queue}
     if lock.waiters:
         view["waiters"] = [owner_of(waiter) for waiter in lock.waiters]
     if lock.taken is not None:
@@ -324,8 +325,8 @@ def view(context: AppContext, lock: LockView) -> schemas.Lock:
     return view
 
 
-def _holder(context: AppContext, holder: HolderView) -> schemas.Holder:
-    view: schemas.Holder = {
+def _holder(context: AppContext, holder: HolderView) -> results.Holder:
+    view: results.Holder = {
         "owner": holder.owner,
         "token": holder.token,
         "mode": holder.mode,
@@ -347,7 +348,7 @@ of_locks = declare.collection("locks", name="The name of the lock. It needs no s
 
 ROUTES = of_locks(
     declare.route("GET", "/v1/locks", list_locks, schemas.Locks),
-    declare.route("GET", _LOCK, get_lock, schemas.Lock),
+    declare.route("GET", _LOCK, get_lock, results.LockState),
     declare.write("POST", f"{_LOCK}/acquire", acquire, schemas.Granted, _granted),
     declare.write("POST", f"{_LOCK}/release", release, schemas.Released, _released),
     declare.write("POST", f"{_LOCK}/refresh", refresh, schemas.Refreshed, _refreshed),

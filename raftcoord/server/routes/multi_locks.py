@@ -2,12 +2,13 @@
 
 from typing import Annotated
 
+from raftcoord import results
 from raftcoord.commands import (
     AcquireLocks,
     AllGranted,
     AllReleased,
+    LockBounds,
     ReleaseLocks,
-    bounds,
 )
 from raftcoord.errors import Malformed
 from raftcoord.server.context import AppContext, seconds
@@ -18,8 +19,8 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import declare, locks
 from raftcoord.server.schemas import locks as schemas
 
-_NAMES = f"1 to {bounds.LOCKS_AT_ONCE} different names"
-_TOKENS = f"1 to {bounds.LOCKS_AT_ONCE} names with the tokens of their grants"
+_NAMES = f"1 to {LockBounds.LOCKS_AT_ONCE} different names"
+_TOKENS = f"1 to {LockBounds.LOCKS_AT_ONCE} names with the tokens of their grants"
 
 
 class _Acquire(Fields):
@@ -80,13 +81,13 @@ def release(context: AppContext, request: Request, body: _Release) -> ReleaseLoc
 
 
 def _check_count(field: str, count: int, different: int, allowed: str) -> None:
-    if not 0 < count <= bounds.LOCKS_AT_ONCE or different < count:
+    if not 0 < count <= LockBounds.LOCKS_AT_ONCE or different < count:
         text = f"{field} has {count} entries, {different} different ones; allowed: {allowed}"
-        raise Malformed(text, field=field, limit=bounds.LOCKS_AT_ONCE, allowed=allowed)
+        raise Malformed(text, field=field, limit=LockBounds.LOCKS_AT_ONCE, allowed=allowed)
 
 
 def _granted(reply: AllGranted) -> schemas.AllGranted:
-    holder: schemas.Owner = {"owner": reply.owner}
+    holder: results.Owner = {"owner": reply.owner}
     if reply.session is not None:
         holder["session"] = reply.session
     return {"tokens": reply.tokens, "holder": holder, "expires_in": seconds(reply.expires_in)}

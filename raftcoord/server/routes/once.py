@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Annotated, Any
 
-from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
+from raftcoord.commands import ClaimSlot, LockBounds, SlotClaimed
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
@@ -41,7 +41,7 @@ class _Claim(Fields):
     """
 
     owner: fields.Name
-    retention: Annotated[Milliseconds, fields.seconds(1, bounds.SLOT_RETENTION)] = (
+    retention: Annotated[Milliseconds, fields.seconds(1, LockBounds.SLOT_RETENTION)] = (
         DEFAULT_SLOT_RETENTION // 1000
     )
     meta: fields.Metadata = None

@@ -10,8 +10,9 @@ from typing import Any, Final, get_args, get_type_hints, is_typeddict
 
 import msgspec
 
-from raftcoord import __version__
-from raftcoord.commands import bounds
+from raftcoord import __version__, results
+from raftcoord.commands import KeyBounds
+from raftcoord.incremental import Incremental, finish
 from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext
 from raftcoord.server.handling import fields, meanings
 from raftcoord.server.handling.bodies import Body
@@ -23,14 +24,20 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route, Untyped
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
-from raftcoord.steps import Steps, finish
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _INTEGER: Final = {"type": "integer", "minimum": 0}
 _TEXT: Final = {"type": "string"}
-_KEY: Final = {**_TEXT, "minLength": 1, "maxLength": bounds.KEY_BYTES}
+_KEY: Final = {**_TEXT, "minLength": 1, "maxLength": KeyBounds.KEY_BYTES}
 _NAME: Final = {**_TEXT, "minLength": 1, "maxLength": 256}
 _MEDIA: Final = (JSON, MSGPACK)
+_API_NAMES: Final = {
+    form.format(name=name): form.format(name=name.removesuffix("State"))
+    for name in vars(results)
+    for form in ("{name}", _REFERENCE)
+    if name.endswith("State")
+}
+"""In Python, `Lock` is the lock and `LockState` its description. The API has only the latter."""
 _CONDITIONS: Final = {
     "If-Match": 'Run only if the resource has this version, such as "7"; with *, if it exists.',
     "If-None-Match": 'A PUT with * only creates. A GET with the current version, "7", gets 304.',
@@ -59,14 +66,14 @@ def document(routes: tuple[Route, ...]) -> dict[str, Any]:
     return finish(_build(routes))
 
 
-def _build(routes: tuple[Route, ...]) -> Steps[dict[str, Any]]:
+def _build(routes: tuple[Route, ...]) -> Incremental[dict[str, Any]]:
     """Build the OpenAPI document in steps: in one, it would stall the node for 0.1 s."""
     responses = {route.response for route in routes if route.response is not None}
     named = sorted((*responses, Problem), key=lambda schema: str(schema.__name__))
     json_schemas: dict[str, Any] = {}
     for schema in named:
         yield
-        json_schemas |= _schemas(schema)[1]
+        json_schemas |= _renamed(_schemas(schema)[1])
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         yield
@@ -151,6 +158,15 @@ def _schemas(root: type) -> tuple[dict[str, Any], dict[str, Any]]:
     return schema, parts
 
 
+def _renamed(schema: Any) -> Any:
+    """Return a copy of a schema in which the types of `results` have their names in the API."""
+    if isinstance(schema, list):
+        return [_renamed(item) for item in schema]
+    if isinstance(schema, dict):
+        return {_renamed(key): _renamed(item) for key, item in schema.items()}
+    return _API_NAMES.get(schema, schema)
+
+
 def _classes(root: type) -> set[type]:
     """Return the structs and typed dicts in a class, at any depth, and the class itself."""
     found: set[type] = set()
@@ -196,7 +212,7 @@ def _responses(route: Route) -> dict[str, Any]:
         media, description, status = route.untyped
         content: dict[str, Any] = {} if media is None else {"content": {media: {}}}
         return {str(status): {"description": description, **content}}
-    schema = {"$ref": _REFERENCE.format(name=route.response.__name__)}
+    schema = _renamed({"$ref": _REFERENCE.format(name=route.response.__name__)})
     description = meanings.parse(route.response.__doc__).summary
     responses: dict[str, Any] = {
         "200": {

@@ -3,17 +3,19 @@
 from collections import Counter
 from collections.abc import Iterator
 
+from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.partitions import BUCKETS, NO_OWNER, PartitionEditor
 from raftcoord.machine.rings.ranges import Range, merged
 from raftcoord.server.context import AppContext
 from raftcoord.server.schemas import rings as schemas
-from raftcoord.steps import Steps
 
 LISTED = 100
 """Ranges in a response. `/ranges` lists all of them, member by member."""
 
 
-def moving(context: AppContext, name: str, size: int, samples: int) -> Steps[schemas.Moving] | None:
+def moving(
+    context: AppContext, name: str, size: int, samples: int
+) -> Incremental[schemas.Moving] | None:
     """Capture the pending handoffs of an existing ring, and return steps that describe them.
 
     Args:
@@ -42,7 +44,7 @@ def moving(context: AppContext, name: str, size: int, samples: int) -> Steps[sch
             "to": owners.get(owner),
         }
 
-    def describe() -> Steps[schemas.Moving]:
+    def describe() -> Incremental[schemas.Moving]:
         ranges, length = yield from merged(_moving_partitions(partitions))
         lengths = Counter[int]()
         around: list[int] = []

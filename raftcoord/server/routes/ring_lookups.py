@@ -10,8 +10,9 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta
 
-from raftcoord.commands import bounds
+from raftcoord.commands import RingBounds
 from raftcoord.errors import Malformed
+from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.ranges import Ranges
 from raftcoord.machine.rings.records import Found, Owned, Plan, Whole
 from raftcoord.server.context import (
@@ -29,7 +30,6 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare, ring_handoffs
 from raftcoord.server.schemas import rings as schemas
-from raftcoord.steps import Steps
 
 LOOKUP_KEYS = 10_000
 DEFAULT_BALANCE = 1.25
@@ -57,7 +57,7 @@ class _Lookup(Fields):
     """
 
     keys: Annotated[list[str], Allowed(f"a list of at most {LOOKUP_KEYS} strings")]
-    n: Annotated[int | None, fields.count(bounds.MEMBERS)] = None
+    n: Annotated[int | None, fields.count(RingBounds.MEMBERS)] = None
     loads: Annotated[
         dict[str, Annotated[int, Meta(ge=0, le=1 << 53)]] | None,
         Allowed("an object: member → a whole number, 0 or more"),
@@ -74,7 +74,7 @@ class _Key(ReadQuery):
     """
 
     key: Annotated[str, queries.TEXT]
-    n: Annotated[int | None, queries.integer(1, bounds.MEMBERS)] = None
+    n: Annotated[int | None, queries.integer(1, RingBounds.MEMBERS)] = None
 
 
 async def look_up(context: AppContext, request: Request, params: _Key) -> Response:
@@ -256,7 +256,7 @@ async def shares(context: AppContext, request: Request, params: _Shares) -> Resp
     """Get each member's share of a ring."""
     name = request.names[0]
 
-    def query() -> tuple[Whole, Steps[schemas.Moving] | None]:
+    def query() -> tuple[Whole, Incremental[schemas.Moving] | None]:
         whole = context.machine.rings.whole(name, params.version, SAMPLES)
         if params.version is not None:
             return whole, None

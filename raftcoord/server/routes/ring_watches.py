@@ -7,6 +7,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any, Final
 
+from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.ownership import Difference, Ownership, Piece, ownership
 from raftcoord.machine.rings.records import Member, Settings
 from raftcoord.server.context import AppContext
@@ -20,9 +21,8 @@ from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.rings import member_view, of_rings
 from raftcoord.server.routes.watch import HEARTBEAT
-from raftcoord.steps import Steps, batches
 
-PIECES_PER_STEP = 512
+PIECES_PER_YIELD = 512
 _NO_RING: Final = Settings(virtual_nodes=1, replicas=1, hash="md5", handoff=False)
 """The settings shown with version 0, while the ring does not exist."""
 _ALL: Final = ""
@@ -91,7 +91,7 @@ class _Members(_RingTopic):
     async def advance(self, following: Collection[str], starting: Collection[str]) -> Round:
         return await self._context.pacer.run(self._advance(bool(following), bool(starting)))
 
-    def _advance(self, has_following: bool, has_starting: bool) -> Steps[Round]:
+    def _advance(self, has_following: bool, has_starting: bool) -> Incremental[Round]:
         rings = self._context.machine.rings
         ring = rings.table.get(self._name)
         version, settings = (0, _NO_RING) if ring is None else (ring.version, ring.settings)
@@ -137,7 +137,7 @@ class _Ranges(_RingTopic):
     async def advance(self, following: Collection[str], starting: Collection[str]) -> Round:
         return await self._context.pacer.run(self._advance(following, starting))
 
-    def _advance(self, following: Collection[str], starting: Collection[str]) -> Steps[Round]:
+    def _advance(self, following: Collection[str], starting: Collection[str]) -> Incremental[Round]:
         rings, before = self._context.machine.rings, self._last
         if rings.table.get(self._name) is None:
             self._last, absent = None, _message(None, "", [], [], whole=True)
@@ -176,9 +176,9 @@ def _is_affected(key: str, before: Ownership, now: Ownership, difference: Differ
     )
 
 
-def _views(pieces: list[Piece], digits: int) -> Steps[list[dict[str, Any]]]:
+def _views(pieces: list[Piece], digits: int) -> Incremental[list[dict[str, Any]]]:
     views: list[dict[str, Any]] = []
-    for batch in batches(pieces, PIECES_PER_STEP):
+    for batch in batches(pieces, PIECES_PER_YIELD):
         views += [
             {"first": f"{first:0{digits}x}", "last": f"{last:0{digits}x}", "token": token}
             for first, last, token in batch

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 
 from msgspec.structs import replace
 
+from raftcoord import results
 from raftcoord.commands import (
     AcknowledgeRing,
     Command,
@@ -12,9 +13,9 @@ from raftcoord.commands import (
     JoinRing,
     LeaveRing,
     PutRing,
+    RingBounds,
     RingChanged,
     RingDeleted,
-    bounds,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.rings import HashId, MemberState
@@ -65,8 +66,8 @@ class _Put(Fields):
             must acknowledge the keys that they lose.
     """
 
-    virtual_nodes: Annotated[int | None, fields.count(bounds.VIRTUAL_NODES)] = None
-    replicas: Annotated[int, fields.count(bounds.MEMBERS)] = 1
+    virtual_nodes: Annotated[int | None, fields.count(RingBounds.VIRTUAL_NODES)] = None
+    replicas: Annotated[int, fields.count(RingBounds.MEMBERS)] = 1
     hash: Annotated[HashId, Allowed("md5, xxh64, ketama")] = "md5"
     handoff: Annotated[bool, Allowed("true, false")] = False
 
@@ -83,7 +84,7 @@ class _Join(Fields):
         state: a draining member stays in the ring but gets no keys.
     """
 
-    weight: Annotated[float, fields.between(bounds.WEIGHT_MIN, bounds.WEIGHT)] = 1.0
+    weight: Annotated[float, fields.between(RingBounds.WEIGHT_MIN, RingBounds.WEIGHT)] = 1.0
     address: Annotated[str | None, Allowed(fields.NAME_ALLOWED, fields.text)] = None
     meta: fields.Metadata = None
     session: fields.Session = None
@@ -300,9 +301,9 @@ def _view(ring: RingView) -> schemas.Ring:
     }
 
 
-def member_view(name: str, member: Member | MemberView) -> schemas.Member:
+def member_view(name: str, member: Member | MemberView) -> results.MemberState:
     """Return the API form of a member."""
-    view: schemas.Member = {"id": name, "weight": member.weight, "state": member.state}
+    view: results.MemberState = {"id": name, "weight": member.weight, "state": member.state}
     if member.address is not None:
         view["address"] = member.address
     if member.zone is not None:

@@ -10,9 +10,9 @@ from raftcoord.commands import (
     KeepAlive,
     KeptAlive,
     OpenSession,
+    SessionBounds,
     SessionClosed,
     SessionOpened,
-    bounds,
 )
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import UnknownSession
@@ -44,7 +44,9 @@ class _Open(Fields):
             it.
     """
 
-    ttl: Annotated[Milliseconds, fields.seconds(bounds.SESSION_TTL_MIN, bounds.SESSION_TTL)]
+    ttl: Annotated[
+        Milliseconds, fields.seconds(SessionBounds.SESSION_TTL_MIN, SessionBounds.SESSION_TTL)
+    ]
     meta: fields.Metadata = None
 
 

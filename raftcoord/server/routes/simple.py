@@ -9,12 +9,12 @@ from urllib.parse import parse_qsl, quote
 from raftcoord.commands import (
     Granted,
     SimpleAnswer,
+    SimpleBounds,
     SimpleCommit,
     SimpleLock,
     SimplePrepare,
     SimpleRollback,
     SimpleUnlock,
-    bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.context import (
@@ -201,8 +201,8 @@ def _required(params: dict[str, str], field: str) -> str:
 def _expire(given: str | float) -> int:
     """Return `expire` in milliseconds; 0 for any spelling of zero."""
     if isinstance(given, str):
-        return fields.duration("expire", given, 0, bounds.SIMPLE_EXPIRE)
-    return fields.milliseconds("expire", given, 0, bounds.SIMPLE_EXPIRE)
+        return fields.duration("expire", given, 0, SimpleBounds.SIMPLE_EXPIRE)
+    return fields.milliseconds("expire", given, 0, SimpleBounds.SIMPLE_EXPIRE)
 
 
 def _resource(number: int | None) -> str:

@@ -10,7 +10,15 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from raftcoord.commands import DROPPED_RESULT, STEP_DETAILS, Ask, CallbackOptions, Vote, bounds
+from raftcoord.commands import (
+    DROPPED_RESULT,
+    STEP_DETAILS,
+    Ask,
+    CallbackOptions,
+    TransactionBounds,
+    Vote,
+    bounds,
+)
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.server.saga_callbacks.retries import MIN_BACKOFF, Backoff
@@ -133,7 +141,9 @@ class NativeDialect:
             vote = "abort" if status in attempt.options.abort_on else _VOTES.get(status)
             if vote is not None:
                 large = self._machine.level >= STEP_DETAILS
-                limit = bounds.STEP_RESULT_BYTES if large else bounds.RESULT_BYTES
+                limit = (
+                    TransactionBounds.STEP_RESULT_BYTES if large else TransactionBounds.RESULT_BYTES
+                )
                 return Verdict(vote, _result(response.body, limit))
             if status == 202:
                 raise InProgress(problem)

@@ -14,7 +14,13 @@ from typing import NamedTuple, Protocol
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from raftcoord.commands import AnyCommand, AttemptReport, CallbackNote, NoteCallbacks, bounds
+from raftcoord.commands import (
+    AnyCommand,
+    AttemptReport,
+    CallbackNote,
+    NoteCallbacks,
+    TransactionBounds,
+)
 from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
 from raftcoord.server.gateway.outcomes import CommandResult
@@ -54,7 +60,9 @@ class _Unwritten(NamedTuple):
         return replace(self.note, pause=_ms(self.due - now), reports=reports)
 
     def following(self, earlier: "_Unwritten") -> "_Unwritten":
-        return self._replace(reports=(*earlier.reports, *self.reports)[-bounds.KEPT_ATTEMPTS :])
+        return self._replace(
+            reports=(*earlier.reports, *self.reports)[-TransactionBounds.KEPT_ATTEMPTS :]
+        )
 
 
 class NoteWriter:
@@ -124,7 +132,7 @@ class NoteWriter:
                 note = self._unwritten[key].at(now)
                 taken[key] = self._unwritten[key], note
                 size += len(encode(note))
-            if len(taken) == bounds.CALLBACK_NOTES or size >= ENTRY_BYTES:
+            if len(taken) == TransactionBounds.CALLBACK_NOTES or size >= ENTRY_BYTES:
                 break
         prioritized = dict.fromkeys(key for key in taken if key in self._prioritized)
         for key in taken:

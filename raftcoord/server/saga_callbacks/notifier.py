@@ -31,8 +31,8 @@ from raftcoord.commands import (
     AnyCommand,
     AttemptReport,
     CallbackNote,
+    TransactionBounds,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.commands.dtm import BRANCH_TIMEOUT
 from raftcoord.errors import LimitReached, RaftcoordError
@@ -378,7 +378,9 @@ class DecisionNotifier:
             if not problem or not self._is_wanted(key, plan):
                 return None
             plan.unrecorded += 1
-            report = AttemptReport(outcome.report.status, problem[: bounds.CALLBACK_ERROR])
+            report = AttemptReport(
+                outcome.report.status, problem[: TransactionBounds.CALLBACK_ERROR]
+            )
             outcome = outcome._replace(problem=report.text, report=report)
         pause = attempt.backoff.first
         if not outcome.report.ongoing:

@@ -6,7 +6,7 @@ The PostgreSQL outbox checks its arguments here too, because it cannot ask the c
 import re
 from typing import Annotated, Final
 
-from raftcoord.commands import Ask, CallbackOptions, Undo, bounds
+from raftcoord.commands import Ask, CallbackOptions, TransactionBounds, Undo
 from raftcoord.errors import Malformed
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
@@ -18,7 +18,8 @@ MAX_HEADERS: Final = 64
 _STATUSES: Final = range(400, 600)
 _ABORT_ON: Final = "a list of HTTP statuses, 400 to 599"
 _HEADERS: Final = (
-    f"an object: name → value in printable ASCII, {bounds.CALLBACK_HEADERS_BYTES} bytes together"
+    "an object: name → value in printable ASCII,"
+    f" {TransactionBounds.CALLBACK_HEADERS_BYTES} bytes together"
 )
 _TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]*")  # RFC 9110 §5.6.2
 _RESERVED: Final = re.compile(
@@ -53,8 +54,10 @@ def _headers(field: str, given: dict[str, str]) -> dict[str, str]:
             raise invalid(f"has a value for {shown} that is not printable ASCII; percent-encode it")
         headers[name] = value
     size = sum(len(name) + len(value) for name, value in headers.items())
-    if size > bounds.CALLBACK_HEADERS_BYTES:
-        raise invalid(f"has {size} bytes, at most {bounds.CALLBACK_HEADERS_BYTES} are allowed")
+    if size > TransactionBounds.CALLBACK_HEADERS_BYTES:
+        raise invalid(
+            f"has {size} bytes, at most {TransactionBounds.CALLBACK_HEADERS_BYTES} are allowed"
+        )
     return headers
 
 
@@ -66,7 +69,9 @@ def _statuses(field: str, given: list[int]) -> list[int]:
     return sorted(set(given))
 
 
-_Interval = Annotated[Milliseconds | None, fields.seconds(MIN_INTERVAL, bounds.RETRY_INTERVAL)]
+_Interval = Annotated[
+    Milliseconds | None, fields.seconds(MIN_INTERVAL, TransactionBounds.RETRY_INTERVAL)
+]
 
 
 class OptionFields(Fields, kw_only=True):
@@ -87,10 +92,10 @@ class OptionFields(Fields, kw_only=True):
 
     retry_interval: _Interval = None
     max_retry_interval: _Interval = None
-    vote_attempts: Annotated[int | None, fields.count(bounds.VOTE_ATTEMPTS)] = None
-    request_timeout: Annotated[Milliseconds | None, fields.seconds(1, bounds.REQUEST_TIMEOUT)] = (
-        None
-    )
+    vote_attempts: Annotated[int | None, fields.count(TransactionBounds.VOTE_ATTEMPTS)] = None
+    request_timeout: Annotated[
+        Milliseconds | None, fields.seconds(1, TransactionBounds.REQUEST_TIMEOUT)
+    ] = None
     headers: Annotated[dict[str, str] | None, Allowed(_HEADERS, _headers)] = None
     abort_on: Annotated[list[int] | None, Allowed(_ABORT_ON, _statuses)] = None
     undo: Annotated[Undo | None, Allowed("overtake, in_order")] = None

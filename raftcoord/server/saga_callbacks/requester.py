@@ -5,7 +5,7 @@ import logging
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from raftcoord.commands import AttemptReport, bounds
+from raftcoord.commands import AttemptReport, TransactionBounds
 from raftcoord.network import retry_after
 from raftcoord.server.saga_callbacks import urls
 from raftcoord.server.saga_callbacks.limits import Health
@@ -22,7 +22,7 @@ MIN_SECRET = 4
 _REDIRECTS = (307, 308)
 """The redirects that keep the method and body (RFC 9110 §15.4)."""
 _OVERLOAD = (408, 429, 502, 503, 504)
-_QUOTED_BYTES = 4 * bounds.CALLBACK_ERROR + bounds.CALLBACK_HEADERS_BYTES
+_QUOTED_BYTES = 4 * TransactionBounds.CALLBACK_ERROR + TransactionBounds.CALLBACK_HEADERS_BYTES
 """Start of a body that is searched for header values, so that none is cut before it is hidden."""
 
 
@@ -128,4 +128,4 @@ def _quoted(text: str, secrets: Iterable[str]) -> str:
         if len(part) >= MIN_SECRET:
             text = text.replace(part, HIDDEN)
     # An error may quote bytes of a malformed response, which the log could not encode.
-    return text[: bounds.CALLBACK_ERROR].encode(errors="replace").decode()
+    return text[: TransactionBounds.CALLBACK_ERROR].encode(errors="replace").decode()

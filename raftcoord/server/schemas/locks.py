@@ -1,15 +1,15 @@
 """Response bodies for sessions, locks, elections and once slots."""
 
-from typing import Annotated, Any, NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
+from raftcoord.results import ElectionState, Holder, LockState, Owner
 from raftcoord.server.handling.meanings import means
-from raftcoord.server.schemas.common import ExpiresIn, Metadata, Next, SessionId
+from raftcoord.server.schemas.common import ExpiresIn, Metadata, Next
 
 _Token = Annotated[int, means("the fencing token. A later grant has a higher one.")]
 _Tokens = Annotated[dict[str, int], means("the fencing token of each lock, by name.")]
 _Ttl = Annotated[float, means("seconds that the session lasts after each keepalive.")]
 _Kind = Annotated[str, means("`locks` or `elections`.")]
-_Queue = Annotated[int, means("the number of waiters.")]
 
 # Sessions.
 
@@ -120,16 +120,6 @@ class Holdings(TypedDict):
 # Locks.
 
 
-class Owner(TypedDict):
-    """The name of a holder or waiter, and its session if it has one."""
-
-    owner: str
-    session: NotRequired[SessionId]
-
-
-_Waiters = Annotated[list[Owner], means("the first three waiters, in order.")]
-
-
 class Granted(TypedDict):
     """A granted lock.
 
@@ -188,48 +178,10 @@ class ForceReleased(TypedDict):
     more: bool
 
 
-class Holder(TypedDict):
-    """A holder of a lock, with its mode and lease.
-
-    Attributes:
-        mode: `exclusive`, `shared` or `semaphore`.
-        held_for: seconds since the grant.
-        permits: the permits that it holds of a semaphore.
-    """
-
-    owner: str
-    token: _Token
-    mode: str
-    expires_in: ExpiresIn
-    held_for: float
-    permits: NotRequired[int]
-    session: NotRequired[SessionId]
-    meta: NotRequired[Metadata]
-
-
-class Lock(TypedDict):
-    """The state of a lock; a free lock has no holders.
-
-    Attributes:
-        holders: the first 1,000 holders; in a list of locks, the first 16.
-        taken: the permits of a semaphore that are in use, or the number of shared holders.
-        limit: the total permits of a semaphore.
-        opens_in: seconds until a lock that `delay` or `hold_at_least` has closed can be acquired.
-    """
-
-    name: str
-    holders: list[Holder]
-    queue: _Queue
-    waiters: NotRequired[_Waiters]
-    taken: NotRequired[int]
-    limit: NotRequired[int]
-    opens_in: NotRequired[float]
-
-
 class Locks(TypedDict):
     """A page of locks."""
 
-    locks: list[Lock]
+    locks: list[LockState]
     next: Next[str]
 
 
@@ -290,48 +242,10 @@ class Deposed(TypedDict):
     token: int | None
 
 
-class Term(TypedDict):
-    """One leader's term.
-
-    Attributes:
-        elected_ago: seconds since the term began.
-        ended_ago: seconds since the term ended, if it has.
-    """
-
-    owner: str
-    token: _Token
-    elected_ago: float
-    expires_in: NotRequired[ExpiresIn]
-    ended_ago: NotRequired[float]
-    session: NotRequired[SessionId]
-    meta: NotRequired[Metadata]
-
-
-class Election(TypedDict):
-    """The state of an election.
-
-    Attributes:
-        leader: the current term; null if the election is vacant.
-        last: the previous term, while the election is vacant.
-        value: the value that a leader has published last. It outlives the term.
-        value_token: the token of the term that set the value.
-        value_ago: seconds since the value was set.
-    """
-
-    name: str
-    leader: Term | None
-    last: Term | None
-    value: Any
-    value_token: int | None
-    value_ago: float | None
-    queue: _Queue
-    waiters: NotRequired[_Waiters]
-
-
 class Elections(TypedDict):
     """A page of elections."""
 
-    elections: list[Election]
+    elections: list[ElectionState]
     next: Next[str]
 
 

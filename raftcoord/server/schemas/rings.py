@@ -2,8 +2,9 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
+from raftcoord.results import MemberState
 from raftcoord.server.handling.meanings import means
-from raftcoord.server.schemas.common import Metadata, Next, SessionId
+from raftcoord.server.schemas.common import Next
 
 State = Literal["advice", "settled", "moving"]
 """Whether a member owns a key exclusively: never (advice), now (settled) or not yet (moving)."""
@@ -41,25 +42,6 @@ class RingVersion(TypedDict):
     version: _Version
 
 
-class Member(TypedDict):
-    """A member of a ring.
-
-    Attributes:
-        weight: multiplies its points, and so its share of the keys.
-        state: `active`, or `draining` if it gets no keys.
-        address: where clients reach it.
-        zone: its failure domain.
-    """
-
-    id: str
-    weight: float
-    state: str
-    address: NotRequired[str]
-    zone: NotRequired[str]
-    session: NotRequired[SessionId]
-    meta: NotRequired[Metadata]
-
-
 class Ring(TypedDict):
     """One version of a ring.
 
@@ -76,7 +58,7 @@ class Ring(TypedDict):
     replicas: int
     hash: str
     handoff: bool
-    members: list[Member]
+    members: list[MemberState]
 
 
 class Rings(TypedDict):

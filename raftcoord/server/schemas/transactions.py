@@ -1,11 +1,11 @@
 """Response bodies for transactions."""
 
-from typing import Annotated, Any, NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
-from raftcoord.commands import Ask, Decide, Guard, TransactionState, Undo, Vote
-from raftcoord.machine.transactions.views import ShownState
+from raftcoord import results
+from raftcoord.commands import Guard, TransactionState, Undo, Vote
 from raftcoord.server.handling.meanings import means
-from raftcoord.server.schemas.common import Metadata, Next, SessionId
+from raftcoord.server.schemas.common import Next
 
 _Decision = Annotated[Vote | None, means("null while it is open. A decision never changes.")]
 _Reason = Annotated[
@@ -32,43 +32,6 @@ class Decided(TypedDict):
     guard: NotRequired[_FailedGuard]
 
 
-class Callback(TypedDict):
-    """Pending requests to a participant.
-
-    Attributes:
-        attempts: the number of failed requests.
-        next_in: seconds until the next request; 0 if one may be in progress.
-        error: the error of the last request.
-        active: false while it is not this participant's turn.
-    """
-
-    url: str
-    attempts: int
-    next_in: float
-    error: str | None
-    active: bool
-
-
-class Attempt(TypedDict):
-    """An attempt to get a vote or to apply the decision.
-
-    Attributes:
-        decision: the decision that the participant was to apply; null for a vote.
-        ago: seconds since the attempt ended.
-        failed: it produced no vote or acknowledgement, and is not `ongoing`.
-        ongoing: the participant responded that it is still working.
-        status: the HTTP status of the response; null if there was none.
-        text: the first 200 characters of the response body or the error; empty after a success.
-    """
-
-    decision: Vote | None
-    ago: float
-    failed: bool
-    ongoing: bool
-    status: int | None
-    text: str
-
-
 class Options(TypedDict, total=False):
     """The options of a transaction that differ from their defaults. `headers` are never shown.
 
@@ -89,63 +52,15 @@ class Options(TypedDict, total=False):
     undo: Undo
 
 
-class Participant(TypedDict):
-    """A participant's vote and acknowledgement.
+class Transaction(results.TransactionFields):
+    """`results.TransactionState`, with the structure of its guards and options."""
 
-    Attributes:
-        vote: null until it has voted.
-        acked: whether it has acknowledged the decision.
-        callback: the leader's requests to its URL, until it acknowledges.
-        result: the result that came with its vote.
-        result_dropped: it had a result, which was too large to keep.
-        attempts: its latest 8 attempts, oldest first.
-    """
-
-    vote: Vote | None
-    acked: bool
-    callback: NotRequired[Callback]
-    result: NotRequired[Any]
-    result_dropped: NotRequired[bool]
-    attempts: NotRequired[list[Attempt]]
-
-
-class Transaction(TypedDict):
-    """A transaction.
-
-    Attributes:
-        decide: whether a `commit` request decides (`on_request`), or the last vote (`auto`).
-        participants: by name.
-        key: the client's own name for it.
-        guards: its conditions, as far as the caller may read them.
-        expires_in: seconds until it aborts, while it is open.
-        session: the id of the session whose end aborts it while it is open.
-        ask: `in_order` for a saga, `at_once` for TCC.
-        uid: identifies it even if the cluster is recreated under the same name.
-        age: seconds since it began.
-        step: the participant that a saga waits for, to do its step or to undo it.
-        undoing: it has aborted, and participants have work left to undo.
-        shrunk: its participants and `meta` have been deleted to free memory.
-    """
-
-    id: int
-    state: Annotated[ShownState, _STATE]
-    decision: _Decision
-    decide: Decide
-    participants: dict[str, Participant]
-    reason: NotRequired[_Reason]
-    key: NotRequired[str]
     guards: NotRequired[list[Guard]]
-    guard: NotRequired[_FailedGuard]
-    expires_in: NotRequired[float]
-    session: NotRequired[SessionId]
-    meta: NotRequired[Metadata]
-    ask: NotRequired[Ask]
-    uid: NotRequired[str]
-    age: NotRequired[float]
-    step: NotRequired[str]
-    undoing: NotRequired[bool]
+    guard: NotRequired[Guard]
     options: NotRequired[Options]
-    shrunk: NotRequired[bool]
+
+
+Transaction.__doc__ = results.TransactionState.__doc__
 
 
 class Transactions(TypedDict):

@@ -16,7 +16,6 @@ from raftcoord.commands import (
     KeysCommitted,
     PutKey,
     Span,
-    bounds,
 )
 from raftcoord.commands.access import (
     OPERATOR,
@@ -29,6 +28,7 @@ from raftcoord.commands.access import (
 from raftcoord.errors import LimitReached
 from raftcoord.machine import Machine
 from tests.chaos.judges.harness import Step, cases, check_script
+from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import check_indexes
 from tests.machine.logs import LogMaker
 
@@ -48,7 +48,7 @@ def test_batches_of_commits_follow_the_model(
     seed: int, limits: dict[str, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, limit in limits.items():
-        monkeypatch.setattr(bounds, name, limit)
+        monkeypatch.setattr(owner_of_bound(name), name, limit)
     machine, models = Machine(), Models()
     maker = KeyLogMaker(Random(seed), machine)
     for number in range(60):

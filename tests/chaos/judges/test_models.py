@@ -29,6 +29,7 @@ from raftcoord.commands import (
     SimplePrepare,
     SimpleRollback,
     TransactionAnswer,
+    TransactionBounds,
     VoteTransaction,
     bounds,
     encode_reply,
@@ -187,7 +188,9 @@ SAGAS = {
     "result is too large": (
         [
             Step(SAGA, version=2),
-            Step(replace(VOTE, results={"a": b"1" * (bounds.RESULTS_BYTES + 1)}), IS_OPEN),
+            Step(
+                replace(VOTE, results={"a": b"1" * (TransactionBounds.RESULTS_BYTES + 1)}), IS_OPEN
+            ),
         ],
         "of results",
     ),

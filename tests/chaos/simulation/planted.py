@@ -17,7 +17,7 @@ class HopelessSearch(Locks):
     """A linearizability search that reaches its limit at once."""
 
     async def step(self) -> None:
-        search.VISITS_PER_STEP = 0
+        search.VISITS_PER_YIELD = 0
         await super().step()
 
 

@@ -11,7 +11,7 @@ import pytest
 from raftcoord.client import Client, KeyChange, Misused
 from raftcoord.client.keys import replica as mirrors
 from raftcoord.client.keys import store
-from raftcoord.commands import bounds
+from raftcoord.commands import KeyBounds
 from raftcoord.server.gateway import key_watches
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
@@ -114,7 +114,7 @@ def test_a_mirror_is_stale_without_a_leader_and_recovers(
 def test_on_change_gets_the_difference_after_a_gap(
     cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 1)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 1)
     monkeypatch.setattr(mirrors, "STALE_AFTER", 3_600)
     calls: queue.Queue[list[KeyChange]] = queue.Queue()
     with cluster.client() as writer, FaultyProxy(cluster.address) as proxy:

@@ -24,7 +24,7 @@ from raftcoord.client import (
     UpgradeUnfinished,
 )
 from raftcoord.client.keys import store
-from raftcoord.commands import bounds
+from raftcoord.commands import KeyBounds
 from raftcoord.server import app
 from raftcoord.server.routes import keys as routes
 from tests.client.harness import Driver, InspectedCluster
@@ -244,7 +244,7 @@ def test_values_come_back_in_the_types_of_json(cluster: InspectedCluster) -> Non
             (b"", b""),
             ([2**64 - 1, -(2**63)], [2**64 - 1, -(2**63)]),
             (nested(16), nested(16)),
-            (bytes(bounds.VALUE_BYTES), bytes(bounds.VALUE_BYTES)),
+            (bytes(KeyBounds.VALUE_BYTES), bytes(KeyBounds.VALUE_BYTES)),
         ]:
             client.keys.put("a", value)
             assert repr(client.keys.get("a")) == repr(stored)
@@ -265,7 +265,7 @@ def test_invalid_arguments_are_rejected_with_their_cause(cluster: InspectedClust
             ("\ud800", "UTF-8"),
             (nested(17), "nested"),
             (cycle, "itself"),
-            ("a" * (2 << 20), str(bounds.VALUE_BYTES)),
+            ("a" * (2 << 20), str(KeyBounds.VALUE_BYTES)),
         ]:
             with pytest.raises(Malformed, match=cause):
                 keys.put("a", value)
@@ -321,7 +321,7 @@ def test_a_watch_resumes_without_losing_a_change(driver: Driver) -> None:
 def test_a_watch_reports_a_gap_and_goes_on(
     cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 1)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 1)
     with cluster.client() as writer, FaultyProxy(cluster.address) as proxy:
         with Client(proxy.address) as reader:  # server-sent events, with bytes in base64
             watch = reader.keys.watch().ready()

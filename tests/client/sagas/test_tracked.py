@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Malformed, Message, TransactionDecided, TransactionExists, receive
-from raftcoord.commands import bounds
+from raftcoord.commands import TransactionBounds
 from raftcoord.errors import Forbidden
 from raftcoord.server.saga_callbacks.urls import AllowList, InvalidUrl
 from tests.client.harness import Driver
@@ -167,7 +167,7 @@ def test_the_callers_trace_reaches_the_participant(driver: Driver, service: Serv
 
 def test_large_results_never_block_a_vote(driver: Driver, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(d: Driver) -> None:
-        meta, largest = {"cart": "\x01" * 65_000}, "x" * (bounds.STEP_RESULT_BYTES - 2)
+        meta, largest = {"cart": "\x01" * 65_000}, "x" * (TransactionBounds.STEP_RESULT_BYTES - 2)
         saga = await d.call(d.client.saga(dict.fromkeys("ab"), meta=meta))
         await d.call(saga.vote("a", result=largest))
         await d.call(saga.vote("b", result="x" * (2 << 20)))

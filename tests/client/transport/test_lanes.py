@@ -1,16 +1,16 @@
 """The client's idempotency keys take no space over time."""
 
-from raftcoord.client.transport import lanes
+from raftcoord.client.transport import retries
 from raftcoord.commands import bounds
 from tests.client.harness import Driver
 
 
 def test_client_and_cluster_agree_on_the_prefix() -> None:
-    assert lanes.PREFIX == bounds.LANE_PREFIX
+    assert retries.LANE_PREFIX == bounds.LANE_PREFIX
 
 
 def test_concurrent_requests_use_different_lanes() -> None:
-    source = lanes.KeyLanes()
+    source = retries.KeyLanes()
     with source.key() as first, source.key() as second:
         assert first.rpartition(":")[0] != second.rpartition(":")[0]
     assert {source.take(), source.take()} == {first[:-1] + "2", second[:-1] + "2"}

@@ -11,7 +11,7 @@ from tests.consensus.raft.test_snapshots import VALUES, arrives, behind, until_c
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Spread a state of sixty entries over thirty turns."""
-    monkeypatch.setattr(snapshotter, "STEPS", 1)
+    monkeypatch.setattr(snapshotter, "MAX_YIELDS", 1)
 
 
 def begun(*, steps: int = 5) -> World:

@@ -13,6 +13,7 @@ import sys
 
 import msgspec
 
+from raftcoord import commands
 from raftcoord.commands import bounds
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Machine
@@ -25,9 +26,16 @@ def slug_of(error: RaftcoordError) -> str:
     return error.slug
 
 
+def owner_of_bound(name: str) -> object:
+    """Return the class or module that declares a bound. Releases have all of them in `bounds`."""
+    classes = [kind for kind_name, kind in vars(commands).items() if kind_name.endswith("Bounds")]
+    (owner,) = (owner for owner in (bounds, *classes) if hasattr(owner, name))
+    return owner
+
+
 if __name__ == "__main__":
     for name, value in json.loads(sys.stdin.readline()).items():
-        setattr(bounds, name, value)
+        setattr(owner_of_bound(name), name, value)
     for line in sys.stdin:
         machine, events = Machine(), hashlib.sha256()
         for text in line.split():

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 from raftcoord import hashring
-from raftcoord.commands import LEVELS, AnyCommand, bounds
+from raftcoord.commands import LEVELS, AnyCommand
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.machine import budget, execution, founding, successor
 from raftcoord.machine import machine as state
@@ -15,6 +15,7 @@ from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
 from raftcoord.machine.requests import idempotency
 from raftcoord.machine.store import expiries
 from raftcoord.machine.transactions import transactions
+from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.story import tag_of
 from tests.released import (
     FIRST,
@@ -76,7 +77,8 @@ def test_limits_match_the_release(release: Release) -> None:
     """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
     was = output_of(released_build(release), "-c", PRINT_BOUNDS)
     assert len(was) > 50
-    assert {name: getattr(bounds, RENAMED_BOUNDS.get(name, name)) for name in was} == was
+    renamed = {RENAMED_BOUNDS.get(name, name): value for name, value in was.items()}
+    assert {name: getattr(owner_of_bound(name), name) for name in renamed} == renamed
 
 
 def test_constants_that_shape_the_state_keep_their_released_values() -> None:

@@ -19,6 +19,7 @@ from raftcoord.commands import (
     AcquireLock,
     BeginAccess,
     BeginTransaction,
+    BudgetBounds,
     ClaimSlot,
     CommitKeys,
     DeleteCredential,
@@ -39,6 +40,7 @@ from raftcoord.commands import (
     RecordBackup,
     Rule,
     SetBudget,
+    TransactionBounds,
     bounds,
     encode,
     keyed,
@@ -46,6 +48,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import LimitReached, Unauthenticated, UnknownCredential
 from raftcoord.machine import Machine
+from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import Driver
 from tests.machine.logs import Entry, LogMaker
 from tests.machine.resources.test_tracked import random_command
@@ -75,7 +78,6 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
         changed: new values of bounds, by their names in the releases.
     """
     renamed = {RENAMED_BOUNDS.get(name, name): value for name, value in changed.items()}
-    assert renamed.keys() <= vars(bounds).keys()
     lines = [
         " ".join(f"{index},{term},{time},{data.hex()}" for index, term, time, data in log)
         for log in logs
@@ -245,7 +247,8 @@ def test_random_logs_leave_the_same_state(
     release: Release, level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in SMALL.items():
-        monkeypatch.setattr(bounds, RENAMED_BOUNDS.get(name, name), value)
+        present = RENAMED_BOUNDS.get(name, name)
+        monkeypatch.setattr(owner_of_bound(present), present, value)
     logs = [random_log(10 * level + seed, level) for seed in range(3)]
     old, new = states(release, logs, **SMALL)
     assert old == new
@@ -288,10 +291,12 @@ def budget_log(seed: int, level: int) -> list[Entry]:
 
     send(FoundCluster(random.getrandbits(48), first_token=700))
     send(RaiseLevel(level))
-    send(SetBudget({"memory": bounds.MEMORY_LIMIT_MIN}, shrink=bool(seed % 2)))
+    send(SetBudget({"memory": BudgetBounds.MEMORY_LIMIT_MIN}, shrink=bool(seed % 2)))
     send(PutRole("r", (Rule("read", "keys"), Rule("admin", "backups"))))
     for number in range(1, 1_000):
-        driver.time += random.choices((0, 10, 700, 70_000, bounds.RETENTION), (99, 99, 90, 9, 1))[0]
+        driver.time += random.choices(
+            (0, 10, 700, 70_000, TransactionBounds.RETENTION), (99, 99, 90, 9, 1)
+        )[0]
         put = PutKey(b"%d" % random.randrange(200), bytes(random.choice((1, 3_000, 40_000))))
         weighted = [
             (random_command(random, driver), 12),

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.commands import bounds
+from raftcoord.commands import BudgetBounds, LockBounds, TransactionBounds, bounds
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError, Stale
 from raftcoord.machine import Machine
 from raftcoord.machine.budget import SHARE
@@ -169,7 +169,7 @@ def test_keyed_renewals_stop_at_the_share_of_their_caller() -> None:
 
 
 def test_results_are_dropped_far_beyond_the_budget() -> None:
-    cluster, result = Cluster(memory=MIB), b"1" * bounds.STEP_RESULT_BYTES
+    cluster, result = Cluster(memory=MIB), b"1" * TransactionBounds.STEP_RESULT_BYTES
     begun = [cluster.call(c.BeginTransaction(("a",), HOUR, ask="at_once")) for _ in range(100)]
     for one in begun:
         reply = cluster.call(c.VoteTransaction(one.id, {"a": "commit"}, {"a": result}))
@@ -200,15 +200,15 @@ def test_slot_claimed_again_outlives_its_first_expiry() -> None:
 
 def test_fixed_limits_end_with_level_4(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "IDEMPOTENCY_KEYS", 1)
-    monkeypatch.setattr(bounds, "SLOTS", 1)
+    monkeypatch.setattr(LockBounds, "SLOTS", 1)
     cluster = Cluster()
     assert all(isinstance(cluster.claim("a", key=key), c.SlotClaimed) for key in "xyz")
 
 
 def test_only_a_new_cluster_starts_with_a_budget() -> None:
     new = Cluster(slots=2 * MIB)
-    assert new.machine.budget.limit("memory") == bounds.MEMORY_LIMITS["memory"]
-    assert copy_of(new.machine).budget.limit("memory") == bounds.MEMORY_LIMITS["memory"]
+    assert new.machine.budget.limit("memory") == BudgetBounds.MEMORY_LIMITS["memory"]
+    assert copy_of(new.machine).budget.limit("memory") == BudgetBounds.MEMORY_LIMITS["memory"]
     upgraded, restored = Driver(), Driver()
     upgraded.do(c.RaiseLevel(c.BUDGETED))
     restored.machine = successor_of(new.machine)
@@ -218,14 +218,14 @@ def test_only_a_new_cluster_starts_with_a_budget() -> None:
     assert restored.machine.budget.limit("slots") == 2 * MIB
     assert upgraded.machine.budget.limit("slots") is None
     upgraded.do(c.SetBudget({"memory": 4_096 * MIB}))
-    assert upgraded.machine.budget.limit("slots") == bounds.MEMORY_LIMITS["slots"]
+    assert upgraded.machine.budget.limit("slots") == BudgetBounds.MEMORY_LIMITS["slots"]
 
 
 def test_limits_can_be_removed_and_reset() -> None:
     cluster = Cluster(slots=0, locks=MIB, memory=8 * MIB)
     assert cluster.machine.budget.limit("slots") is None
     reply = cluster.call(c.SetBudget({"slots": None, "locks": None, "memory": None}, shrink=True))
-    assert reply == c.BudgetSet(bounds.MEMORY_LIMITS, shrink=True)
+    assert reply == c.BudgetSet(BudgetBounds.MEMORY_LIMITS, shrink=True)
     assert isinstance(cluster.call(c.SetBudget({"locks": MIB, "slots": 1_000})), Malformed)
     assert cluster.machine.budget.limit("locks") is None
 
@@ -246,7 +246,7 @@ def test_lane_keeps_its_latest_key_and_rejects_late_duplicates() -> None:
     assert isinstance(cluster.call(command, "other", lane(1)), c.SessionOpened)
     cluster.time = 2 * bounds.IDEMPOTENCY_RETENTION + 1_000
     cluster.tick()
-    assert cluster.machine.budget.free("idempotency") == bounds.MEMORY_LIMITS["idempotency"]
+    assert cluster.machine.budget.free("idempotency") == BudgetBounds.MEMORY_LIMITS["idempotency"]
 
 
 def test_lane_rejects_duplicates_after_its_latest_wait_has_failed() -> None:

@@ -13,11 +13,11 @@ from raftcoord.commands import (
     AnyCommand,
     CloseSession,
     Granted,
+    LockBounds,
     OpenSession,
     Proclaimed,
     ProclaimValue,
     ReleaseLock,
-    bounds,
 )
 from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.errors import RaftcoordError
@@ -202,7 +202,7 @@ TestElections = pytest.mark.slow(ElectionsAgainstModel.TestCase)
 def test_longest_vacant_election_is_evicted_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bounds, "ELECTIONS", 3)
+    monkeypatch.setattr(LockBounds, "ELECTIONS", 3)
     driver = Driver()
     for name in ("e1", "e2", "e3", "e4", "e5"):
         token = driver.send(campaign(name, "w", ttl=60_000, value=name)).reply
@@ -222,14 +222,14 @@ def test_longest_vacant_election_is_evicted_first(
 
 
 def test_vacant_elections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "ELECTIONS", 100)
+    monkeypatch.setattr(LockBounds, "ELECTIONS", 100)
     driver = Driver()
     for number in range(3):
-        for _ in range(bounds.ELECTIONS // 2):
+        for _ in range(LockBounds.ELECTIONS // 2):
             name = f"{number}/{driver.machine.applied}"
             reply = driver.send(campaign(name, "w", ttl=60_000)).reply
             assert isinstance(reply, Granted)
             driver.send(ReleaseLock(ELECTION_PREFIX + name, "w", reply.token))
-    assert len(driver.machine.elections.table) == bounds.ELECTIONS
-    assert len(driver.machine.elections.vacancies) == bounds.ELECTIONS
+    assert len(driver.machine.elections.table) == LockBounds.ELECTIONS
+    assert len(driver.machine.elections.vacancies) == LockBounds.ELECTIONS
     assert len(driver.machine.locks.table) == 0

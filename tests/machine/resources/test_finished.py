@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftcoord import commands as c
-from raftcoord.commands import bounds
+from raftcoord.commands import BudgetBounds, SimpleBounds, TransactionBounds
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.errors import Forgotten, LimitReached, TransactionDecided, TransactionExists
 from raftcoord.machine import Applied
@@ -89,7 +89,7 @@ def test_forget_shrinks_until_the_retention_ends(level: int) -> None:
     before = transactions.bytes
     assert sagas.do(c.ForgetTransaction(1)).decision == "commit"
     assert transactions.bytes < before - 2_000
-    sagas.time = bounds.RETENTION - 1
+    sagas.time = TransactionBounds.RETENTION - 1
     sagas.do(c.ForgetTransaction(1))
     view = sagas.view()
     assert (view.shrunk, view.key, view.meta, view.participants) == (True, "order/1", None, {})
@@ -155,15 +155,15 @@ def test_shrunk_prepare_keeps_its_decision() -> None:
     sagas.do(c.SimpleCommit("key", "value"))
     sagas.do(c.ForgetTransaction(1))
     assert isinstance(sagas.do(c.SimpleRollback("key")), TransactionDecided)
-    sagas.time = 2 * bounds.SIMPLE_RETENTION
+    sagas.time = 2 * SimpleBounds.SIMPLE_RETENTION
     sagas.tick()
     assert sagas.machine.transactions.bytes == 0
 
 
 def test_key_is_free_before_its_transaction_is_collected() -> None:
     sagas = Sagas()
-    run(sagas, retention=bounds.RETENTION)
-    sagas.time = bounds.RETENTION
+    run(sagas, retention=TransactionBounds.RETENTION)
+    sagas.time = TransactionBounds.RETENTION
     assert run(sagas, retention=1) == 2
     sagas.time += 5
     assert run(sagas, key="other") == 3
@@ -188,7 +188,7 @@ def test_oldest_shrink_under_pressure_only_if_the_operator_allows_it() -> None:
     transactions = driver.machine.transactions
     for _ in range(100):
         run(driver, large)
-    driver.do(c.SetBudget({"transactions": bounds.MEMORY_LIMIT_MIN}))
+    driver.do(c.SetBudget({"transactions": BudgetBounds.MEMORY_LIMIT_MIN}))
     assert all(isinstance(driver.do(large), LimitReached) for _ in range(10))
     assert not transactions.get(1).shrunk
 
@@ -216,6 +216,6 @@ def test_full_budget_accepts_the_submit_of_a_prepared_transaction() -> None:
     driver.do(c.RegisterDtmBranch("g", DTM.branches[0]))
     for _ in range(20):
         run(driver, key=None, meta={"cart": "x" * 65_000})
-    driver.do(c.SetBudget({"transactions": bounds.MEMORY_LIMIT_MIN}))
+    driver.do(c.SetBudget({"transactions": BudgetBounds.MEMORY_LIMIT_MIN}))
     assert isinstance(driver.do(replace(tcc, gid="other")), LimitReached)
     assert driver.do(replace(tcc, submit=True)).decision == "commit"

@@ -27,13 +27,13 @@ from raftcoord.commands import (
     LeaveRing,
     OpenSession,
     PutRing,
+    RingBounds,
     RingChanged,
-    bounds,
     encode,
 )
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError, RingInUse, SessionGone
+from raftcoord.incremental import finish
 from raftcoord.machine import Machine
-from raftcoord.steps import finish
 from tests.machine.resources.test_hashring import walked
 
 KEYS = tuple(f"key-{number}" for number in range(16))
@@ -311,7 +311,7 @@ def test_handoff_members_per_session_are_limited() -> None:
     for _ in range(2):
         do(OpenSession(TTL))
     do(PutRing("r", handoff=True))
-    for number in range(bounds.HANDOFF_MEMBERS):
+    for number in range(RingBounds.HANDOFF_MEMBERS):
         assert do(JoinRing("r", f"m{number}", session=1)).changed
     assert isinstance(do(JoinRing("r", "more", session=1)), LimitReached)
     do(LeaveRing("r", "m0"))

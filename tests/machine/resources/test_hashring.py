@@ -21,7 +21,7 @@ from raftcoord.commands import (
     JoinRing,
     LeaveRing,
     PutRing,
-    bounds,
+    RingBounds,
     encode,
 )
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError
@@ -367,9 +367,9 @@ def test_ring_points_are_limited() -> None:
     *made, refused = apply(machine, PutRing("r", 128), *joins)
     assert isinstance(refused, LimitReached)
     assert refused.fields["field"] == "points"
-    assert refused.fields["limit"] == bounds.RING_POINTS
+    assert refused.fields["limit"] == RingBounds.RING_POINTS
     assert not any(isinstance(reply, RaftcoordError) for reply in made)
-    assert bounds.MEMBERS * 128 <= bounds.RING_POINTS < 11 * 12_800
+    assert RingBounds.MEMBERS * 128 <= RingBounds.RING_POINTS < 11 * 12_800
 
 
 def cached_rings(machine: Machine) -> dict[str, int]:

@@ -24,6 +24,7 @@ from raftcoord.commands import (
     Envelope,
     Granted,
     KeepAlive,
+    LockBounds,
     OpenSession,
     Queued,
     RaiseLevel,
@@ -31,6 +32,7 @@ from raftcoord.commands import (
     ReleaseLock,
     Replayed,
     Reply,
+    SessionBounds,
     bounds,
     decode_reply,
     encode,
@@ -343,7 +345,7 @@ def with_buckets() -> Machine:
 
 UNTIMED = KeepAlive((7,))
 """A command that succeeds and arms no deadline."""
-LASTING = OpenSession(bounds.SESSION_TTL)
+LASTING = OpenSession(SessionBounds.SESSION_TTL)
 
 
 def test_one_expiry_collects_one_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -430,7 +432,7 @@ def test_all_keys_together_have_a_bound_in_bytes(monkeypatch: pytest.MonkeyPatch
 
 def test_grant_with_too_many_attempts_cannot_be_cancelled() -> None:
     machine, command = Machine(), AcquireLock("a", "w", ttl=9_000)
-    count = bounds.JOINED_REQUESTS + 2
+    count = LockBounds.JOINED_REQUESTS + 2
     for seq in range(1, count + 1):
         send_keyed(machine, seq, command, "k")
     assert machine.locks.grants.table[1].requests == (UNTRACKED,)

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.commands import Span, bounds
+from raftcoord.commands import KeyBounds, SessionBounds, Span
 from raftcoord.errors import (
     GuardFailed,
     LimitReached,
@@ -14,11 +14,12 @@ from raftcoord.errors import (
     SessionGone,
     UnknownKey,
 )
+from raftcoord.incremental import finish
 from raftcoord.machine import execution
 from raftcoord.machine.keys import history, reads
 from raftcoord.machine.keys.records import unpack
 from raftcoord.machine.successor import LEAP
-from raftcoord.steps import finish
+from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.resources.test_budget import HOUR, MIB, Cluster
 from tests.machine.store.test_successor import successor_of
@@ -180,7 +181,7 @@ def test_keys_end_with_their_session_in_one_version(keys, expires):
 
 
 def test_a_full_session_can_still_replace_its_keys(keys, monkeypatch):
-    monkeypatch.setattr(bounds, "HOLDINGS", 1)
+    monkeypatch.setattr(SessionBounds, "HOLDINGS", 1)
     session = keys.session()
     keys.put(b"a", session=session)
     assert keys.put(b"b", session=session).fields["field"] == "holdings"
@@ -191,7 +192,7 @@ def test_a_full_session_can_still_replace_its_keys(keys, monkeypatch):
 def test_a_large_deletion_is_rejected_whole_unless_it_has_a_limit(keys, monkeypatch, bound, limit):
     for number in range(5):
         keys.put(b"%d" % number, bytes(1_000))
-    monkeypatch.setattr(bounds, bound, limit)
+    monkeypatch.setattr(owner_of_bound(bound), bound, limit)
     everything = c.Comparison(ALL, "version", ">", (0,))
     for operation in (delete(b""), c.Choice((everything,))):
         assert keys.commit(operation).fields["limit"] == limit
@@ -216,7 +217,7 @@ def test_a_full_store_accepts_deletions_and_values_of_the_same_size():
 
 @pytest.mark.parametrize(("bound", "limit"), [("KEY_HISTORY", 40), ("KEY_HISTORY_BYTES", 10_000)])
 def test_the_history_drops_its_oldest_changes(keys, monkeypatch, bound, limit):
-    monkeypatch.setattr(bounds, bound, limit)
+    monkeypatch.setattr(owner_of_bound(bound), bound, limit)
     states = {keys.put(b"%d" % (n % 7), b"%100d" % n).version: keys.values() for n in range(100)}
     keys.machine = copy_of(keys.machine)
     oldest = keys.machine.key_store.history.oldest
@@ -228,7 +229,7 @@ def test_the_history_drops_its_oldest_changes(keys, monkeypatch, bound, limit):
 
 
 def test_a_large_commit_displaces_many_small_changes_over_several_entries(keys, monkeypatch):
-    monkeypatch.setattr(bounds, "KEY_HISTORY_BYTES", 100_000)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY_BYTES", 100_000)
     monkeypatch.setattr(history, "MAX_CHANGES", 100)
     monkeypatch.setattr(execution, "CHANGES_PER_ENTRY", 50)
     for number in range(1_000):
@@ -246,7 +247,7 @@ def test_a_large_commit_displaces_many_small_changes_over_several_entries(keys, 
 
 
 def test_the_history_keeps_all_of_the_latest_version(keys, monkeypatch):
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 2)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 2)
     version = keys.commit(*(c.PutKey(b"%d" % number, b"") for number in range(100))).version
     assert len(keys.changes(version - 1)) == 100
     keys.put(b"later")
@@ -255,7 +256,7 @@ def test_the_history_keeps_all_of_the_latest_version(keys, monkeypatch):
 
 
 def test_a_read_in_steps_ignores_writes_and_snapshots_in_between(keys, monkeypatch):
-    monkeypatch.setattr(reads, "ROWS_PER_STEP", 2)
+    monkeypatch.setattr(reads, "ROWS_PER_YIELD", 2)
     keys.commit(*(c.PutKey(b"%d" % number, b"old") for number in range(10)))
     before = keys.values()
     steps = reads.read_span(keys.machine, ALL, keys.machine.key_store.history.end)

@@ -19,7 +19,7 @@ from raftcoord.commands import (
     RaiseLevel,
     ReleaseLock,
     RollbackTransaction,
-    bounds,
+    SessionBounds,
 )
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import LimitReached
@@ -51,7 +51,7 @@ def two_sessions() -> Driver:
 def test_each_kind_of_resource_counts_towards_the_limit(
     last: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bounds, "HOLDINGS", 6)
+    monkeypatch.setattr(SessionBounds, "HOLDINGS", 6)
     driver = two_sessions()
     for number, resource in enumerate(RESOURCES.values()):
         assert not isinstance(driver.send(resource(number)).reply, LimitReached)

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.commands import bounds
+from raftcoord.commands import TransactionBounds
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.errors import LimitReached, Malformed
 from raftcoord.machine import Applied
@@ -62,12 +62,12 @@ def test_reads_show_options_without_headers_and_trace() -> None:
     "options",
     [
         {"retry_interval": -1},
-        {"max_retry_interval": bounds.RETRY_INTERVAL + 1},
+        {"max_retry_interval": TransactionBounds.RETRY_INTERVAL + 1},
         {"max_retry_interval": 10, "retry_interval": 11},
-        {"request_timeout": bounds.REQUEST_TIMEOUT + 1},
+        {"request_timeout": TransactionBounds.REQUEST_TIMEOUT + 1},
         {"vote_attempts": -1},
         {"abort_on": (200,)},
-        {"headers": {"a": "x" * bounds.CALLBACK_HEADERS_BYTES}},
+        {"headers": {"a": "x" * TransactionBounds.CALLBACK_HEADERS_BYTES}},
     ],
 )
 def test_option_out_of_range_is_rejected(options: dict[str, Any]) -> None:
@@ -95,8 +95,8 @@ def test_failing_undos_do_not_evict_the_refusal() -> None:
     for attempts in range(1, 12):
         sagas.fail("a", attempts, voting=False)
     first, *undos = sagas.view().participants["a"].attempts
-    assert (first.status, first.text) == (409, "x" * bounds.CALLBACK_ERROR)
-    assert [undo.decision for undo in undos] == ["abort"] * (bounds.KEPT_ATTEMPTS - 1)
+    assert (first.status, first.text) == (409, "x" * TransactionBounds.CALLBACK_ERROR)
+    assert [undo.decision for undo in undos] == ["abort"] * (TransactionBounds.KEPT_ATTEMPTS - 1)
 
 
 def test_last_failed_vote_attempt_aborts_and_undoes_the_step() -> None:
@@ -126,7 +126,7 @@ def test_reported_failures_count_as_vote_attempts() -> None:
 
 
 def test_result_over_a_limit_does_not_block_its_vote() -> None:
-    sagas, largest = Sagas(), b"1" * bounds.STEP_RESULT_BYTES
+    sagas, largest = Sagas(), b"1" * TransactionBounds.STEP_RESULT_BYTES
     sagas.do(c.BeginTransaction(tuple("abcdef"), 60_000, "auto", ask="in_order"))
     for name, result in zip("abcdef", (largest + b"1", *[largest] * 4, b"1"), strict=True):
         answer = sagas.vote(name, results={name: result})
@@ -181,9 +181,9 @@ def test_repr_of_options_hides_header_values() -> None:
 def test_fixed_byte_limit_ends_with_level_3(monkeypatch: pytest.MonkeyPatch) -> None:
     sagas, saga = Sagas(c.TRACKED), c.BeginTransaction(NAMES, 60_000, ask="in_order")
     sagas.do(saga)
-    monkeypatch.setattr(bounds, "TRACKED_BYTES", sagas.machine.transactions.bytes)
+    monkeypatch.setattr(TransactionBounds, "TRACKED_BYTES", sagas.machine.transactions.bytes)
     assert isinstance(sagas.do(saga), LimitReached)
     assert sagas.do(c.BeginTransaction(NAMES, 60_000)).state == "open"
-    assert sagas.vote("a", results={"a": b"1" * bounds.RESULT_BYTES}).state == "open"
+    assert sagas.vote("a", results={"a": b"1" * TransactionBounds.RESULT_BYTES}).state == "open"
     sagas.do(RaiseLevel(c.BUDGETED))
     assert sagas.do(saga).state == "open"

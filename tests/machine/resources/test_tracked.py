@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftcoord import commands as c
+from raftcoord.commands import TransactionBounds
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.machine import Applied, Machine, execution
 from raftcoord.machine.successor import Successor
@@ -159,7 +160,7 @@ def drain(replicas: Replicas) -> None:
                 replicas.send(c.AcknowledgeTransaction(number, name))
     for number in list(transactions.lost.rows):
         replicas.send(c.ForgetTransaction(number))
-    replicas.advance(2 * c.bounds.RETENTION)
+    replicas.advance(2 * TransactionBounds.RETENTION)
 
 
 @pytest.mark.parametrize("seed", [0, 3, 5, 6, 9, 12, 13])
@@ -167,10 +168,12 @@ def test_random_transactions_drain(seed: int, monkeypatch: pytest.MonkeyPatch) -
     if seed & 1:  # commands then meet records that have expired but are not collected
         monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 1)
     if seed & 2:
-        monkeypatch.setattr(c.bounds, "TRACKED_BYTES", 40_000)
+        monkeypatch.setattr(TransactionBounds, "TRACKED_BYTES", 40_000)
     random, replicas = Random(seed), Replicas()
     for step in range(300):
-        replicas.time += random.choices((10, 1_500, 40_000, c.bounds.RETENTION), (90, 6, 2, 2))[0]
+        replicas.time += random.choices(
+            (10, 1_500, 40_000, TransactionBounds.RETENTION), (90, 6, 2, 2)
+        )[0]
         replicas.send(random_command(random, replicas))
         if step == 40 and seed & 8:
             replicas.send(RaiseLevel(c.STEP_DETAILS))

@@ -19,8 +19,8 @@ from raftcoord.commands import (
     ReleaseLock,
     RollbackTransaction,
     TransactionAnswer,
+    TransactionBounds,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine import execution
@@ -285,7 +285,7 @@ def test_unfinished_transactions_are_indexed() -> None:
 
 
 def test_forgotten_commits_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "FORGOTTEN_COMMITS", 1)
+    monkeypatch.setattr(TransactionBounds, "FORGOTTEN_COMMITS", 1)
     driver = Driver()
     for _ in range(2):
         driver.do(BeginTransaction(("p",), 9_000, "auto", votes={"p": "commit"}))
@@ -299,7 +299,7 @@ def test_forgotten_commits_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_page_ends_after_many_participants() -> None:
     """A thousand transactions with 64 callback URLs each would make a 64 MB response."""
     driver = Driver()
-    names = tuple([f"p{number}" for number in range(bounds.PARTICIPANTS)])
+    names = tuple([f"p{number}" for number in range(TransactionBounds.PARTICIPANTS)])
     for _ in range(100):
         driver.do(BeginTransaction(names, 60_000))
     table, after = driver.machine.transactions, None
@@ -315,7 +315,7 @@ def test_guarded_rings_are_limited() -> None:
     """Computing the points of 64 large rings in one entry would block every node for ten
     seconds."""
     driver = Driver()
-    for number in range(bounds.GUARDED_RINGS + 1):
+    for number in range(TransactionBounds.GUARDED_RINGS + 1):
         driver.do(JoinRing(f"r{number}", "a"))
     guards = [Guard(ring=f"r{number}", key="k", member="a") for number in range(5)]
     assert isinstance(driver.do(BeginTransaction(("p",), 9_000, guards=tuple(guards))), Malformed)

@@ -8,6 +8,7 @@ from uuid import UUID
 import pytest
 
 from raftcoord import commands as c
+from raftcoord.commands import KeyBounds
 from raftcoord.machine import Machine
 from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.feed import Feed
@@ -71,7 +72,7 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_counted_bytes_are_within_a_quarter(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Feed, "add", lambda *arguments: None)  # it has a fixed limit of its own
-    monkeypatch.setattr(c.bounds, "KEY_HISTORY", 1)  # and so has the history of keys
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 1)  # and so has the history of keys
     cluster = Cluster()
     gc.collect()
     blocks = sys.getallocatedblocks()

@@ -21,7 +21,7 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.machine import Machine
-from raftcoord.machine.store.rows import STEP
+from raftcoord.machine.store.rows import PER_YIELD
 
 HOUR = 3_600_000
 BYTES = 500
@@ -106,36 +106,36 @@ def allocated() -> int:
 
 
 def test_no_step_of_an_install_grows_with_the_state() -> None:
-    loaded = LoadedMachine(10 * STEP, 20)
+    loaded = LoadedMachine(10 * PER_YIELD, 20)
     chunks = list(loaded.machine.pack())
     copy = Machine()
-    steps = copy.prepare(chunks)
+    work = copy.prepare(chunks)
     most, prepared = 0, None
     while prepared is None:
         made: list[Machine | None] = []
-        most = max(most, calls_in(lambda: made.append(next(steps))))  # noqa: B023
+        most = max(most, calls_in(lambda: made.append(next(work))))  # noqa: B023
         prepared = made[0]
         assert copy.applied == 0, "it stays as it is"
-    assert most < 10 * STEP
+    assert most < 10 * PER_YIELD
     copy.become(prepared)
     assert copy.digest() == loaded.machine.digest()
     assert b"".join(copy.pack()) == b"".join(chunks)
     former = copy.become(Machine())
     assert copy.applied == 0
-    assert max(counted(former)) < 3 * STEP
+    assert max(counted(former)) < 3 * PER_YIELD
     assert not len(prepared.locks.table)
 
 
-def counted(steps: Iterator[None]) -> Iterator[int]:
+def counted(work: Iterator[None]) -> Iterator[int]:
     """Yield the number of calls in each step."""
     left = True
 
-    def step() -> None:
+    def advance() -> None:
         nonlocal left
-        left = next(steps, ...) is None
+        left = next(work, ...) is None
 
     while left:
-        yield calls_in(step)
+        yield calls_in(advance)
 
 
 @pytest.mark.slow

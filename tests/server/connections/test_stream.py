@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from bench.stream_client import Reply, StreamClient
+from raftcoord.incremental import finish
 from raftcoord.server.connections import stream
 from raftcoord.server.routes import sessions
-from raftcoord.steps import finish
 from tests.server.connections.wire import Wire
 from tests.server.harness import TIMEOUT, Harness, in_loop, sent, served, until
 

@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from raftcoord.commands import SetBudget, bounds
+from raftcoord.commands import BudgetBounds, SetBudget
 from raftcoord.machine.store.accounts import Account
 from raftcoord.server.operations import capacity
 from raftcoord.server.operations.capacity import INTERVAL, QUIET, Outlook
@@ -142,7 +142,7 @@ async def test_missing_budget_is_a_warning_until_the_operator_chooses() -> None:
         view = (await server.get("/v1/cluster")).json()
         assert view["problems"] == []
         assert "`raftcoord budget set --memory SIZE`" in view["warnings"][0]
-        server.machine._store.bytes = bounds.MEMORY_LIMITS["memory"] + 1
+        server.machine._store.bytes = BudgetBounds.MEMORY_LIMITS["memory"] + 1
         assert "outgrown the default memory budget" in (await problems(server))[0]
         await server.post("/v1/budget", {"memory": "none"})
         view = (await server.get("/v1/cluster")).json()
@@ -171,7 +171,7 @@ async def test_metrics_show_each_account() -> None:
 async def test_many_owners_are_scanned_in_slices_and_the_result_is_reused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(capacity, "SCAN_STEP", 10)
+    monkeypatch.setattr(capacity, "SCAN_BATCH", 10)
     monkeypatch.setattr(capacity, "ROWS_PER_SECOND", 1)
     async with served() as server:
         owners = Slots(server).account.by_owner

@@ -13,7 +13,7 @@ from raftcoord.commands import (
     CallbackNote,
     NoteCallbacks,
     RecordBackup,
-    bounds,
+    TransactionBounds,
 )
 from raftcoord.machine.machine import Machine
 from raftcoord.server.config.sections import HealthConfig
@@ -264,5 +264,7 @@ async def every_state_problem() -> list[str]:
         found += await problems(server)
     async with served(level=3) as server:  # where transactions have a fixed limit
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(type(server.machine.transactions.progress), "bytes", bounds.TRACKED_BYTES)
+            patch.setattr(
+                type(server.machine.transactions.progress), "bytes", TransactionBounds.TRACKED_BYTES
+            )
             return found + await problems(server)

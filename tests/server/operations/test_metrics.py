@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftcoord.commands import BeginTransaction, bounds
+from raftcoord.commands import BeginTransaction, KeyBounds
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from raftcoord.server.operations import backlog, metrics
@@ -79,7 +79,7 @@ async def test_the_state_is_counted() -> None:
 
 @in_loop
 async def test_keys_and_their_history_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 4)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 4)
     async with served() as server:
         for key in "abcaba":
             put = {"op": "put", "key": key, "value": 1}
@@ -159,7 +159,7 @@ async def test_transaction_ages_are_reported_by_state() -> None:
 
 @in_loop
 async def test_stuck_sagas_are_counted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backlog, "SCAN_STEP", 2)
+    monkeypatch.setattr(backlog, "SCAN_BATCH", 2)
     async with served() as server:
         stuck_sagas(server)
         object.__setattr__(server.context, "callback_attempts", {("abort", "failed"): 7})

@@ -13,6 +13,7 @@ from multidict import CIMultiDict
 
 from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
+from raftcoord.incremental import Incremental
 from raftcoord.server import context
 from raftcoord.server.handling import pacing, streaming
 from raftcoord.server.handling.bodies import MAX_LIST, Body
@@ -21,7 +22,6 @@ from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.server.routes.transactions import begin
-from raftcoord.steps import Steps
 from tests.server.harness import in_loop, served, until
 
 META = {"text": "x" * 300}
@@ -171,7 +171,7 @@ async def test_all_computations_share_one_budget_per_turn() -> None:
     steps_done = 0
     pacer = Pacer(lambda: steps_done * pacing.BUDGET / 9.5)
 
-    def job(number: int) -> Steps[int]:
+    def job(number: int) -> Incremental[int]:
         nonlocal steps_done
         for _ in range(25):
             yield

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.commands import AcquireLock, SetBudget, bounds
+from raftcoord.commands import AcquireLock, BudgetBounds, SetBudget
 from raftcoord.machine.budget import NAMES
 from raftcoord.testing.server import InMemoryServer
 from tests.server.handling.test_access import identity, locked_down
@@ -53,7 +53,7 @@ async def test_sizes_are_accepted_as_people_type_them() -> None:
         **dict.fromkeys(("1.5gb", "1500 MB", "1500000000B"), 1_500_000_000),
         **dict.fromkeys(("None", 0, "0"), None),
         ".5g": 512 * MIB,
-        "DEFAULT": bounds.MEMORY_LIMITS["transactions"],
+        "DEFAULT": BudgetBounds.MEMORY_LIMITS["transactions"],
     }
     async with served() as server:
         for given, expected in sizes.items():

@@ -6,7 +6,7 @@ from base64 import b64decode, b64encode
 
 import pytest
 
-from raftcoord.commands import bounds
+from raftcoord.commands import KeyBounds
 from raftcoord.errors import NoLeader
 from raftcoord.server.app import build
 from raftcoord.server.handling.request import Request
@@ -184,8 +184,8 @@ def nested(depth):
     [
         ("kv/put", {}, (400, 3)),
         ("kv/put", {"key": "?"}, (400, 3)),
-        ("kv/put", {"key": bytes(bounds.KEY_BYTES + 1)}, (400, 3)),
-        ("kv/put", {"key": b"a", "value": bytes(bounds.VALUE_BYTES + 1)}, (400, 3)),
+        ("kv/put", {"key": bytes(KeyBounds.KEY_BYTES + 1)}, (400, 3)),
+        ("kv/put", {"key": b"a", "value": bytes(KeyBounds.VALUE_BYTES + 1)}, (400, 3)),
         ("kv/put", {"key": b"a", "ignore_value": True}, (400, 3)),
         ("kv/put", {"key": b"a", "lease": 2**63}, (400, 3)),
         ("kv/put", {"key": b"a", "lease": -7}, (404, 5)),
@@ -289,7 +289,7 @@ async def test_a_watch_sends_one_message_per_chunk_from_its_start_revision():
 @in_loop
 async def test_a_large_revision_is_one_message():
     async with served() as server:
-        etcd, value = Etcd(server), bytes(bounds.VALUE_BYTES)
+        etcd, value = Etcd(server), bytes(KeyBounds.VALUE_BYTES)
         message = await etcd.watch(**ALL)
         await message()
         await etcd(
@@ -311,7 +311,7 @@ async def test_a_native_watch_gets_json_that_was_stored_with_line_breaks():
 @pytest.mark.parametrize("by_request", [True, False])
 @in_loop
 async def test_a_watch_from_a_compacted_revision_is_cancelled(monkeypatch, by_request):
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 100 if by_request else 1)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 100 if by_request else 1)
     async with served() as server:
         etcd = Etcd(server)
         first, last = await etcd.put(b"a"), await etcd.put(b"a")

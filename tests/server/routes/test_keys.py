@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.commands import bounds
+from raftcoord.commands import KeyBounds
 from raftcoord.server.gateway import key_watches, read_batcher
 from tests.machine.helpers import copy_of
 from tests.server.handling.test_access import identity, locked_down
@@ -206,10 +206,10 @@ async def test_all_pages_at_a_version_show_the_same_moment():
 async def test_a_page_of_large_values_ends_early_unless_it_has_only_sizes():
     async with served() as server:
         for key in "abcde":
-            await put(server, key, "x" * (bounds.VALUE_BYTES - 2))
+            await put(server, key, "x" * (KeyBounds.VALUE_BYTES - 2))
         assert await listed(server) == ["a", "b", "c"]
         sizes = (await server.get("/v1/keys?values=false")).json()["keys"]
-        assert [entry["size"] for entry in sizes] == [bounds.VALUE_BYTES] * 5
+        assert [entry["size"] for entry in sizes] == [KeyBounds.VALUE_BYTES] * 5
 
 
 @in_loop
@@ -228,7 +228,7 @@ async def test_keys_that_are_not_text_are_hidden():
     [
         ("PUT", "/k", {}, "value"),
         ("PUT", "/k", {"value": 1, "data": ""}, "value"),
-        ("PUT", "/k", {"value": "x" * bounds.VALUE_BYTES}, "value"),
+        ("PUT", "/k", {"value": "x" * KeyBounds.VALUE_BYTES}, "value"),
         ("PUT", "/k", {"value": [0] * 300_000}, "value"),
         ("PUT", "/k", {"value": 2**64}, "value"),
         ("PUT", "/k", {"value": [[]] * 50_000}, "value"),
@@ -289,7 +289,7 @@ async def test_a_watch_delivers_each_commit_once_and_resumes():
 
 @in_loop
 async def test_an_idle_watch_outlasts_the_history(monkeypatch):
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 2)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 2)
     async with served() as server:
         watcher = await watching(server, "prefix=quiet")
         await watcher.next(), await watcher.next()
@@ -325,7 +325,7 @@ async def test_changes_of_other_keys_do_not_delay_the_heartbeat():
 
 @in_loop
 async def test_a_watch_that_cannot_resume_says_so(monkeypatch):
-    monkeypatch.setattr(bounds, "KEY_HISTORY", 2)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 2)
     async with served() as server:
         origin = (await (await watching(server)).next()).id.rpartition(":")[0]
         for _ in range(5):
@@ -340,7 +340,7 @@ async def test_a_watch_that_cannot_resume_says_so(monkeypatch):
 @pytest.mark.parametrize(("kept", "kind"), [(100, ""), (2, "resync")])
 @in_loop
 async def test_a_snapshot_wakes_the_watches(monkeypatch, kept, kind):
-    monkeypatch.setattr(bounds, "KEY_HISTORY", kept)
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", kept)
     async with served() as server:
         watcher = await watching(server)
         await watcher.next(), await watcher.next()

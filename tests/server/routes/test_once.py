@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.commands import bounds
+from raftcoord.commands import LockBounds
 from tests.server.harness import in_loop, served
 
 PATH = "/v1/once/report/2026-11-24T08:00"
@@ -87,7 +87,7 @@ async def test_a_slot_is_read_listed_and_forgotten() -> None:
 async def test_slots_are_bounded_and_none_is_forgotten_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bounds, "SLOTS", 2)  # the memory budget replaces it at level 4
+    monkeypatch.setattr(LockBounds, "SLOTS", 2)  # the memory budget replaces it at level 4
     async with served(level=3) as server:
         for slot in ("a", "b"):
             await server.post(f"/v1/once/n/{slot}", {"owner": "w", "retention": 5})

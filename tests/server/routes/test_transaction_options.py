@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from raftcoord.commands import LEVELS, STEP_DETAILS, bounds
+from raftcoord.commands import LEVELS, STEP_DETAILS, TransactionBounds
 from tests.server.harness import in_loop, served
 from tests.server.saga_callbacks.test_saga_api import FIRST, SAGA, begin, upgraded, vote
 
@@ -106,7 +106,7 @@ async def test_during_an_upgrade_only_options_and_large_meta_need_the_new_level(
 @in_loop
 async def test_meta_has_64_kib_however_it_is_escaped() -> None:
     async with upgraded() as server:
-        meta = {"a": "\x01" * (bounds.TRANSACTION_META_BYTES - 6)}
+        meta = {"a": "\x01" * (TransactionBounds.TRANSACTION_META_BYTES - 6)}
         await begin(server, meta=meta)
         assert (await server.get(FIRST)).json()["meta"] == meta
         for larger in (meta["a"] + "x", [[]] * 200_000):

@@ -11,10 +11,11 @@ from yarl import URL
 
 from raftcoord.commands import (
     LEVELS,
+    BudgetBounds,
+    DtmBounds,
     RetryCallbacks,
     RollbackTransaction,
     SetBudget,
-    bounds,
     level_of,
 )
 from raftcoord.machine.successor import Successor
@@ -312,7 +313,7 @@ async def test_unsupported_and_invalid_requests_name_the_cause(dtm: Dtm) -> None
         "branch_headers": {"branch_headers": ["a"]},
         "custom_data": {"custom_data": "{"},
         "each step": {"payloads": ["", ""]},
-        "131072": {"payloads": ["x" * bounds.DTM_BYTES]},
+        "131072": {"payloads": ["x" * DtmBounds.DTM_BYTES]},
         "gid is empty": {"gid": ""},
         "timeout_to_fail": {"timeout_to_fail": -1},
     }.items():
@@ -331,11 +332,11 @@ async def test_limits_reject_growth_but_no_decision(dtm: Dtm) -> None:
     assert await dtm.register(0, data="x" * 100_000) == 200
     await dtm.call("prepare", "msg", 1, gid="message", **CHECK)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(bounds, "MEMORY_LIMIT_MIN", 1)
+        patch.setattr(BudgetBounds, "MEMORY_LIMIT_MIN", 1)
         await dtm.submit(SetBudget({"transactions": 100_000}))
         assert await dtm.register(1, data="x" * 10_000) == 429
         assert await dtm.call("submit", "msg", gid="other") == 429
-        patch.setattr(bounds, "DTM_BRANCHES", 1)
+        patch.setattr(DtmBounds, "DTM_BRANCHES", 1)
         assert await dtm.register(1) == 400
         assert await dtm.call("submit", "tcc", wait_result=True) == 200
         assert await dtm.call("submit", "msg", 1, gid="message") == 200

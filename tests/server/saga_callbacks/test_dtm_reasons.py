@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from raftcoord.commands import bounds
+from raftcoord.commands import TransactionBounds
 from tests.server.saga_callbacks.leader import in_skipped_time
 from tests.server.saga_callbacks.test_dtm import CHECK, DAY, Dtm, with_dtm
 
@@ -22,7 +22,7 @@ async def reason(dtm: Dtm) -> str:
         ((409, BALANCE), REASON),
         ((200, "FAILURE 余额不足".encode()), "branch 02 failed: FAILURE 余额不足"),
         ((409, b"no \xff"), "branch 02 failed: no \ufffd"),
-        ((409, b"x" * 999), "branch 02 failed: " + "x" * bounds.CALLBACK_ERROR),
+        ((409, b"x" * 999), "branch 02 failed: " + "x" * TransactionBounds.CALLBACK_ERROR),
         ((409, b""), "branch 02 failed"),
     ],
     ids=["json", "utf-8", "other-encoding", "long", "empty"],
@@ -41,7 +41,7 @@ def test_the_refusal_reaches_the_client(response: tuple[int, bytes], expected: s
 async def test_the_refusal_outlasts_failing_compensations_and_the_leader(dtm: Dtm) -> None:
     dtm.responses = {"do2": (409, BALANCE), "undo2": (500, b"down")}
     await dtm.call("submit", "saga", 2)
-    assert (await dtm.after(3_000)).count("undo2") > bounds.KEPT_ATTEMPTS
+    assert (await dtm.after(3_000)).count("undo2") > TransactionBounds.KEPT_ATTEMPTS
     for status in ("aborting", "failed"):
         dtm.restart()
         assert (await dtm.after(400)).endswith(status)

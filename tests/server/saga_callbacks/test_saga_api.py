@@ -9,7 +9,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from raftcoord.commands import CallbackNote, NoteCallbacks, RollbackTransaction, SetBudget, bounds
+from raftcoord.commands import (
+    BudgetBounds,
+    CallbackNote,
+    NoteCallbacks,
+    RollbackTransaction,
+    SetBudget,
+)
 from raftcoord.server.saga_callbacks.sender import MAX_BODY, AddressPolicy, HttpRequest, HttpSender
 from tests.machine.helpers import check_indexes
 from tests.server.harness import Harness, Reply, in_loop, served, until
@@ -129,7 +135,7 @@ async def test_the_byte_limit_rejects_new_sagas_but_no_vote() -> None:
     async with upgraded() as server:
         for _ in range(20):
             await begin(server, meta={"cart": "x" * 60_000})
-        await server.gateway.submit(SetBudget({"transactions": bounds.MEMORY_LIMIT_MIN}))
+        await server.gateway.submit(SetBudget({"transactions": BudgetBounds.MEMORY_LIMIT_MIN}))
         rejected = await begin(server)
         assert (rejected.status, rejected.json()["type"]) == (429, "limit-reached")
         assert (await vote(server, "a", result="x" * 1_022)).status == 200

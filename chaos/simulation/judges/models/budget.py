@@ -17,6 +17,7 @@ from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     BUDGETED,
     AddToKey,
+    BudgetBounds,
     BudgetSet,
     ClaimSlot,
     ClusterFounded,
@@ -29,7 +30,6 @@ from raftcoord.commands import (
     PutKey,
     RetryCallbacks,
     SetBudget,
-    bounds,
 )
 from raftcoord.errors import LimitReached
 from raftcoord.machine.machine import Machine
@@ -74,10 +74,12 @@ class BudgetModel(Model):
             self.shrinking_until = entry.revision
         command, reply = entry.command, entry.reply
         if isinstance(reply, ClusterFounded):
-            self._limits["memory"] = bounds.MEMORY_LIMITS["memory"]
+            self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
         elif isinstance(command, SetBudget) and isinstance(reply, BudgetSet):
             for name, limit in command.limits.items():
-                self._limits[name] = bounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
+                self._limits[name] = (
+                    BudgetBounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
+                )
             self._shrinks = self._shrinks if command.shrink is None else command.shrink
         elif isinstance(reply, LimitReached) and reply.fields.get("reason") in ("memory", "share"):
             if type(command) in ESSENTIAL or _only_deletes_keys(entry):
@@ -101,7 +103,7 @@ class BudgetModel(Model):
         """Return the bytes that the sender of the entry's command may still add to a feature."""
         command = entry.command
         usage = next(usage for usage in entry.machine.budget.usage() if usage.name == feature)
-        defaults = bounds.MEMORY_LIMITS if "memory" in self._limits else {}
+        defaults = BudgetBounds.MEMORY_LIMITS if "memory" in self._limits else {}
         budget = self._limits.get("memory") or float("inf")
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
         usable = budget if feature in RESERVED_FOR else budget * UNRESERVED_PERCENT / 100

@@ -26,11 +26,11 @@ from raftcoord.commands import (
     CommitKeys,
     Comparison,
     DeleteKeys,
+    KeyBounds,
     KeyOperation,
     KeysCommitted,
     PutKey,
     Span,
-    bounds,
 )
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.keys.records import unpack_optional
@@ -79,7 +79,7 @@ class _Commit:
         self._failed: list[int] = []
         self._sums: list[int] = []
         self._more = False
-        self._left = bounds.COMMIT_KEYS
+        self._left = KeyBounds.COMMIT_KEYS
 
     def run(self, operations: Iterable[KeyOperation]) -> KeysCommitted:
         """Return the reply. Raises `_RejectedError`."""

@@ -26,6 +26,7 @@ from raftcoord.commands import (
     ForceReleased,
     FoundCluster,
     Granted,
+    LockBounds,
     Queued,
     Refreshed,
     RefreshLock,
@@ -33,7 +34,6 @@ from raftcoord.commands import (
     ReleaseLock,
     ReleaseLocks,
     SimpleUnlock,
-    bounds,
 )
 from raftcoord.errors import Deadlock, LockHeld, NotHolder
 from raftcoord.machine.events import LockGranted, LockReleased, RequestId
@@ -244,7 +244,7 @@ class LockModel(Model):
         if isinstance(reply, Queued):
             if any(self._holds(holder, name) for name in acquire.names):
                 raise Violation(ONE_HOLDER, f"{text} waits for its own grant")
-            ends = entry.now + min(acquire.wait, bounds.WAIT)
+            ends = entry.now + min(acquire.wait, LockBounds.WAIT)
             self._queues.join(acquire, request_of(entry.envelope), ends)
             self._touch(*acquire.names)
 

@@ -24,8 +24,8 @@ from raftcoord.commands import (
     ForgetTransaction,
     NoteCallbacks,
     TransactionAnswer,
+    TransactionBounds,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.machine.machine import Machine
 
@@ -101,7 +101,7 @@ class Saga:
         new = {name: vote for name, vote in command.votes.items() if name not in self.votes}
         results = dict(self.results)
         for name, data in (command.results or {}).items():
-            room = bounds.STEP_RESULTS_BYTES - sum(map(len, results.values()))
+            room = TransactionBounds.STEP_RESULTS_BYTES - sum(map(len, results.values()))
             if name in new:
                 results[name] = data if len(data) <= room or level < STEP_DETAILS else b""
         return replace(
@@ -213,7 +213,9 @@ class SagaModel(Model):
             if saga.level >= BUDGETED and (number in rows) == saga.finished:
                 wrong.add(number)
             results = sum(map(len, saga.results.values()))
-            if results > (bounds.STEP_RESULTS_BYTES if packs else bounds.RESULTS_BYTES):
+            if results > (
+                TransactionBounds.STEP_RESULTS_BYTES if packs else TransactionBounds.RESULTS_BYTES
+            ):
                 raise Violation(BOUNDS, f"transaction {number} has {results} bytes of results")
             if saga.awaited and number in rows and not packs:
                 data = results + len(msgspec.json.encode([saga.begin.meta, saga.begin.callbacks]))
@@ -231,6 +233,6 @@ class SagaModel(Model):
 def _check_total(member: str, machine: Machine) -> None:
     progress = machine.transactions.progress
     total = sum([row.size for row in progress.table.rows.values()])
-    if not progress.bytes == total <= bounds.TRACKED_BYTES:
+    if not progress.bytes == total <= TransactionBounds.TRACKED_BYTES:
         text = f"{member} counts {progress.bytes} bytes for tracked transactions that have {total};"
-        raise Violation(BOUNDS, f"{text} the limit is {bounds.TRACKED_BYTES}")
+        raise Violation(BOUNDS, f"{text} the limit is {TransactionBounds.TRACKED_BYTES}")

@@ -34,8 +34,8 @@ from raftcoord.commands import (
     SimplePrepare,
     SimpleRollback,
     TransactionAnswer,
+    TransactionBounds,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.errors import Forgotten, TransactionDecided, TransactionExists
 
@@ -286,6 +286,8 @@ class TransactionModel(Model):
         known.is_kept, text = False, f"transaction {number} is forgotten"
         if known.retained is None:
             raise Violation(DECISIONS, f"{text}, but {sorted(known.awaited)} did not acknowledge")
-        retention = bounds.RETENTION if known.begin.retention is None else known.begin.retention
+        retention = (
+            TransactionBounds.RETENTION if known.begin.retention is None else known.begin.retention
+        )
         if (early := known.retained + retention - self._deadlines.clock) > 0:
             raise Violation(DECISIONS, f"{text} {early} ms too early")

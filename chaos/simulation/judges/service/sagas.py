@@ -26,7 +26,12 @@ from chaos.simulation.judges.models.sagas import Saga, SagaModel
 from chaos.simulation.judges.service.liveness import MARGIN, Liveness
 from chaos.simulation.violation import Violation
 from chaos.workloads.sagas import SERVICE_URL
-from raftcoord.commands import DROPPED_RESULT, STEP_DETAILS, RetryCallbacks, bounds
+from raftcoord.commands import (
+    DROPPED_RESULT,
+    STEP_DETAILS,
+    RetryCallbacks,
+    TransactionBounds,
+)
 
 REQUEST_TIMEOUT = 10.0
 MAX_BACKOFF = 300.0
@@ -163,9 +168,9 @@ class SagaRequests(Judge):
 
     def _was_given(self, number: int, saga: Saga, name: str) -> bool:
         """Return whether a vote and its result have a source. Only a limit may drop a result."""
-        one, together = bounds.STEP_RESULT_BYTES, bounds.STEP_RESULTS_BYTES
+        one, together = TransactionBounds.STEP_RESULT_BYTES, TransactionBounds.STEP_RESULTS_BYTES
         if saga.level < STEP_DETAILS:
-            one, together = bounds.RESULT_BYTES, bounds.RESULTS_BYTES
+            one, together = TransactionBounds.RESULT_BYTES, TransactionBounds.RESULTS_BYTES
         left = together - sum(map(len, saga.results.values()))
         room = 0 if name in saga.over_budget else min(one, left)
         kept = saga.results.get(name)

@@ -15,11 +15,12 @@ from msgspec import DecodeError, Meta, Raw, Struct, json
 from raftcoord.commands import (
     AbortDtm,
     BeginDtm,
+    DtmBounds,
     DtmBranch,
     DtmOptions,
     DtmType,
     RegisterDtmBranch,
-    bounds,
+    TransactionBounds,
 )
 from raftcoord.commands.versions import STEP_DETAILS, TRACKED
 from raftcoord.errors import Malformed
@@ -112,12 +113,14 @@ def begin_command(body: GlobalBody, context: AppContext, *, submit: bool) -> Beg
     custom = _Custom() if kind == "tcc" else _custom(body.custom_data)
     options = DtmOptions(
         bool(body.concurrent if kind == "msg" else custom.concurrent),
-        _duration("delay", custom.delay if kind == "msg" else 0, bounds.ASK_TIMEOUT),
-        _duration("retry_interval", body.retry_interval, bounds.TRANSACTION_TIMEOUT),
+        _duration("delay", custom.delay if kind == "msg" else 0, TransactionBounds.ASK_TIMEOUT),
+        _duration("retry_interval", body.retry_interval, TransactionBounds.TRANSACTION_TIMEOUT),
         request_timeout(body),
         _headers(body.branch_headers if isinstance(body.branch_headers, dict) else {}),
     )
-    longest = bounds.TRANSACTION_TIMEOUT if kind == "msg" else bounds.ASK_TIMEOUT
+    longest = (
+        TransactionBounds.TRANSACTION_TIMEOUT if kind == "msg" else TransactionBounds.ASK_TIMEOUT
+    )
     timeout = _duration("timeout_to_fail", body.timeout_to_fail, longest)
     orders = custom.orders if kind == "saga" and isinstance(custom.orders, dict) else {}
     return BeginDtm(
@@ -149,7 +152,7 @@ def register_command(body: BranchBody, allowed: AllowList) -> RegisterDtmBranch:
 
 def abort_command(body: GlobalBody) -> AbortDtm:
     """Validate an abort. Raises Malformed."""
-    reason = (body.rollback_reason or "")[: bounds.CALLBACK_ERROR]
+    reason = (body.rollback_reason or "")[: TransactionBounds.CALLBACK_ERROR]
     return AbortDtm(check_gid(body.gid), _kind(body.trans_type, ("tcc", "msg")), reason)
 
 
@@ -162,8 +165,8 @@ def check_gid(gid: str) -> str:
 def request_timeout(body: GlobalBody) -> int:
     """Return `request_timeout` in milliseconds, or 0. Raises Malformed."""
     # Node.js applies the same number as milliseconds, so its users set thousands.
-    seconds = min(body.request_timeout or 0, bounds.REQUEST_TIMEOUT / 1000)
-    return _duration("request_timeout", seconds, bounds.REQUEST_TIMEOUT)
+    seconds = min(body.request_timeout or 0, TransactionBounds.REQUEST_TIMEOUT / 1000)
+    return _duration("request_timeout", seconds, TransactionBounds.REQUEST_TIMEOUT)
 
 
 def _retention(context: AppContext) -> int | None:
@@ -174,7 +177,7 @@ def _retention(context: AppContext) -> int | None:
     """
     retention = round(context.dtm.retention * 1000)
     upgrading = TRACKED <= context.machine.level < STEP_DETAILS
-    return None if upgrading or retention == bounds.RETENTION else retention
+    return None if upgrading or retention == TransactionBounds.RETENTION else retention
 
 
 def _vote_attempts(body: GlobalBody) -> int:
@@ -182,7 +185,7 @@ def _vote_attempts(body: GlobalBody) -> int:
     if body.retry_limit is None or body.retry_limit <= 0:
         return 0
     retries = max(body.retry_limit - (body.retry_count or 0), 0)
-    return min(1 + retries, bounds.VOTE_ATTEMPTS)
+    return min(1 + retries, TransactionBounds.VOTE_ATTEMPTS)
 
 
 def _kind(given: str, supported: tuple[DtmType, ...]) -> DtmType:
@@ -201,7 +204,7 @@ def _custom(text: str | None) -> _Custom:
 
 
 def _branches(body: GlobalBody, orders: _Orders, allowed: AllowList) -> tuple[DtmBranch, ...]:
-    fields.number("steps", len(body.steps or ()), 0, bounds.DTM_BRANCHES)
+    fields.number("steps", len(body.steps or ()), 0, DtmBounds.DTM_BRANCHES)
     steps = [step or _Step() for step in body.steps or ()]
     payloads = body.payloads or [step.data for step in steps]  # older clients send `data`
     if len(payloads) != len(steps):
@@ -259,8 +262,8 @@ def _headers(given: dict[str, str | None]) -> dict[str, str]:
 
 def _check_bytes(field: str, size: int) -> None:
     """Keep an oversized command out of the log. The state machine checks the exact total."""
-    if size > bounds.DTM_BYTES:
-        raise _invalid(field, f"has {size} bytes", f"{bounds.DTM_BYTES} bytes per transaction")
+    if size > DtmBounds.DTM_BYTES:
+        raise _invalid(field, f"has {size} bytes", f"{DtmBounds.DTM_BYTES} bytes per transaction")
 
 
 def _duration(field: str, seconds: float | None, longest: int) -> int:

@@ -10,36 +10,36 @@ from raftcoord.commands import (
     KeptAlive,
     Need,
     OpenSession,
+    SessionBounds,
     SessionClosed,
     SessionOpened,
-    bounds,
     key_need,
 )
 from raftcoord.errors import Forbidden
+from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.server.context import AppContext, seconds_left
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header, respond
-from raftcoord.steps import Steps
 
 ETCD_MAX_TTL: Final = 9_000_000_000
 """Seconds above which etcd rejects a TTL, with the same error that clients expect from us."""
-LISTED_PER_STEP: Final = 1_024
+LISTED_PER_YIELD: Final = 1_024
 _READ_SESSIONS: Final = Need("read", "sessions")
 
 
 async def grant(context: AppContext, request: Request) -> Response:
     """Open a session. As in etcd, a TTL below the minimum is raised to it."""
     message = await Message.of(request)
-    seconds, longest = message.integer("TTL"), bounds.SESSION_TTL // 1000
+    seconds, longest = message.integer("TTL"), SessionBounds.SESSION_TTL // 1000
     if message.integer("ID"):
         raise etcd_error(Code.UNIMPLEMENTED, "raftcoord chooses the ids of leases; omit ID")
     if seconds > longest:
         advice = "" if seconds > ETCD_MAX_TTL else f": raftcoord allows {longest} seconds"
         raise etcd_error(Code.OUT_OF_RANGE, f"too large lease TTL{advice}")
-    command = OpenSession(max(seconds * 1000, bounds.SESSION_TTL_MIN))
+    command = OpenSession(max(seconds * 1000, SessionBounds.SESSION_TTL_MIN))
     opened = await execute(context, request, command, SessionOpened)
     return respond(
         {"header": header(context), "ID": str(opened.id), "TTL": str(opened.ttl // 1000)}
@@ -93,10 +93,10 @@ async def list_leases(context: AppContext, request: Request) -> Response:
     return respond({"header": header(context), **({"leases": Raw(listed)} if listed else {})})
 
 
-def _encoded_ids(machine: Machine) -> Steps[bytes]:
+def _encoded_ids(machine: Machine) -> Incremental[bytes]:
     """Return the array of all leases; empty if there are none."""
     parts, after = [], None
-    while sessions := machine.sessions.page(after, LISTED_PER_STEP):
+    while sessions := machine.sessions.page(after, LISTED_PER_YIELD):
         parts.append(to_json([{"ID": str(session.id)} for session in sessions])[1:-1])
         after = sessions[-1].id
         yield

@@ -11,12 +11,12 @@ from raftcoord.commands import (
     Choice,
     Comparison,
     DeleteKeys,
+    KeyBounds,
     KeyField,
     PutKey,
     ReadKeys,
     Relation,
     Span,
-    bounds,
 )
 from raftcoord.errors import Malformed
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error
@@ -113,7 +113,10 @@ def parse_put(message: Message, values: ValueParser) -> Write:
         raise etcd_error(Code.INVALID_ARGUMENT, "value is provided")
     if keeps_lease and lease:
         raise etcd_error(Code.INVALID_ARGUMENT, "lease is provided")
-    for name, data, limit in (("key", key, bounds.KEY_BYTES), ("value", value, bounds.VALUE_BYTES)):
+    for name, data, limit in (
+        ("key", key, KeyBounds.KEY_BYTES),
+        ("value", value, KeyBounds.VALUE_BYTES),
+    ):
         if len(data) > limit:
             text = (
                 f"request is too large: the {name} has {len(data)} bytes, raftcoord allows {limit}"
@@ -130,7 +133,7 @@ def parse_delete(message: Message) -> Write:
 
 def parse_txn(message: Message) -> Txn:
     """Parse a transaction."""
-    txn = _TxnParser().parse(message, bounds.COMMIT_OPERATIONS, 1)
+    txn = _TxnParser().parse(message, KeyBounds.COMMIT_OPERATIONS, 1)
     _written_keys(txn.success)
     _written_keys(txn.failure)
     return txn

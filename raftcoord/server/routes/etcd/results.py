@@ -9,19 +9,19 @@ from typing import Any
 
 from msgspec import Raw
 
-from raftcoord.commands import KeysCommitted, PutKey, bounds
+from raftcoord.commands import KeyBounds, KeysCommitted, PutKey
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, RevisionForgotten, UnknownVersion
+from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import Found, read_span
 from raftcoord.machine.keys.records import NO_ENTRY, Packed, unpack
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
 from raftcoord.server.routes.etcd.wire import key_value
-from raftcoord.server.routes.keys.values import StepSize
-from raftcoord.steps import Steps
+from raftcoord.server.routes.keys.values import YieldMeter
 
-MAX_KEYS, MAX_BYTES = 50_000, bounds.COMMIT_BYTES
+MAX_KEYS, MAX_BYTES = 50_000, KeyBounds.COMMIT_BYTES
 """Keys and stored bytes that a response may return or sort. A range is never cut short: clients
 that set no limit would take the part for the whole."""
 
@@ -41,9 +41,9 @@ class Results:
         self._counts, self._failed = iter(reply.counts), iter(reply.failed)
         self._changes = 0  # of the operations so far
         self._keys = self._bytes = 0
-        self._step = StepSize()
+        self._meter = YieldMeter()
 
-    def of(self, part: Part) -> Steps[Body]:
+    def of(self, part: Part) -> Incremental[Body]:
         """Return the response to the next executed operation, without its header.
 
         Raises:
@@ -54,7 +54,7 @@ class Results:
             return self._txn(part)
         return self._range(part) if isinstance(part, Range) else self._write(part)
 
-    def _txn(self, txn: Txn) -> Steps[Body]:
+    def _txn(self, txn: Txn) -> Incremental[Body]:
         has_failed = next(self._failed)
         body: Body = {} if has_failed else {"succeeded": True}
         for part in txn.failure if has_failed else txn.success:
@@ -67,7 +67,7 @@ class Results:
             body.setdefault("responses", []).append({_response_name(part): result})
         return body
 
-    def _write(self, write: Write) -> Steps[Body]:
+    def _write(self, write: Write) -> Incremental[Body]:
         count, is_put = next(self._counts), type(write.operation) is PutKey
         body: Body = {"deleted": str(count)} if count and not is_put else {}
         if write.previous and count:
@@ -81,7 +81,7 @@ class Results:
         self._changes += count
         return body
 
-    def _range(self, read: Range) -> Steps[Body]:
+    def _range(self, read: Range) -> Incremental[Body]:
         next(self._counts)
         position = self._position_at(read.revision) if read.revision else self._position()
         found = yield from read_span(self._machine, read.operation.span, position)
@@ -102,11 +102,11 @@ class Results:
             body["kvs"] = Raw(b"[%b]" % (yield from self._encode(rows, not read.keys_only)))
         return body
 
-    def _select(self, read: Range, found: Found) -> Steps[list[bytes]]:
+    def _select(self, read: Range, found: Found) -> Incremental[list[bytes]]:
         """Return the keys that pass the filters, in the requested order."""
         ranks: dict[bytes, Any] = {}
         for key in found.keys:
-            if self._step.is_full_before(len(packed := found.rows[key])):
+            if self._meter.is_full_before(len(packed := found.rows[key])):
                 yield
             entry = unpack(packed)
             if all(
@@ -117,11 +117,13 @@ class Results:
                 self._bytes += len(entry.value) if read.sort_by == "value" else 0
         return sorted(ranks, key=ranks.__getitem__, reverse=read.descending)
 
-    def _encode(self, rows: Iterable[tuple[bytes, Packed]], values: bool = True) -> Steps[bytes]:
+    def _encode(
+        self, rows: Iterable[tuple[bytes, Packed]], values: bool = True
+    ) -> Incremental[bytes]:
         """Return keys in etcd's form, separated by commas."""
         parts = []
         for key, packed in rows:
-            if self._step.is_full_before(len(packed)):
+            if self._meter.is_full_before(len(packed)):
                 yield
             parts.append(to_json(key_value(key, unpack(packed), with_value=values)))
             self._keys, self._bytes = self._keys + 1, self._bytes + (len(packed) if values else 0)

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from raftcoord.commands import CommitKeys, ReadKeys
 from raftcoord.errors import NotReady, RevisionForgotten
+from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext, authorize, reauthorize
 from raftcoord.server.gateway.key_watches import KeyWatch
@@ -22,8 +23,7 @@ from raftcoord.server.routes.etcd.wire import (
     header,
     key_value,
 )
-from raftcoord.server.routes.keys.values import StepSize
-from raftcoord.steps import Steps
+from raftcoord.server.routes.keys.values import YieldMeter
 
 _FILTERS: Final = ("NOPUT", "NODELETE")
 PREVIOUS_BYTES: Final = 2 << 20
@@ -97,12 +97,12 @@ class _Messages:
         pending, self._pending = self._pending, []
         return pending
 
-    def _encode(self, changes: list[KeyChange]) -> Steps[list[StreamMessage]]:
+    def _encode(self, changes: list[KeyChange]) -> Incremental[list[StreamMessage]]:
         """Return the message with the events of these changes, unless all are filtered out."""
-        pieces, step = Pieces([bytearray()]), StepSize()
+        pieces, meter = Pieces([bytearray()]), YieldMeter()
         start = b'{"result":%b,"events":[' % to_json(self._message(0, {}).value["result"])[:-1]
         for event, size in self._events(changes):
-            if step.is_full_before(size):
+            if meter.is_full_before(size):
                 pieces.append(bytearray())
                 yield
             pieces[-1] += start + to_json(event)

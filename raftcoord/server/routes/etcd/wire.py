@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftcoord.commands import AFTER_ALL_KEYS, Command, Span, bounds
+from raftcoord.commands import AFTER_ALL_KEYS, Command, KeyBounds, Span
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine.keys.records import Entry
 from raftcoord.server.context import AppContext, submit
@@ -178,10 +178,10 @@ class Message:
             key: replaces the field `key`.
         """
         start, end = key or self.key(), self.data("range_end")
-        start = start[: bounds.KEY_BYTES + 1]  # the rest cannot affect a comparison with a key
+        start = start[: KeyBounds.KEY_BYTES + 1]  # the rest cannot affect a comparison with a key
         if not end:
             return Span.of_key(start)
-        return Span(start, AFTER_ALL_KEYS if end == b"\0" else end[: bounds.KEY_BYTES + 1])
+        return Span(start, AFTER_ALL_KEYS if end == b"\0" else end[: KeyBounds.KEY_BYTES + 1])
 
     def key(self) -> bytes:
         """Return the field `key`, which must not be empty."""

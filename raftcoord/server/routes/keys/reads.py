@@ -7,6 +7,7 @@ from typing import Annotated
 from raftcoord.commands import Span
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import PreconditionFailed, UnknownKey, UnknownVersion
+from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import read_span
 from raftcoord.machine.keys.records import Packed, unpack
@@ -24,7 +25,6 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, view
 from raftcoord.server.schemas import keys as schemas
-from raftcoord.steps import Steps
 
 ONE_KEY = "/v1/keys/{key}"
 
@@ -122,7 +122,7 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
 
 def _first_rows(
     machine: Machine, span: Span, position: int, count: int
-) -> Steps[list[tuple[str, Packed]]]:
+) -> Incremental[list[tuple[str, Packed]]]:
     """Return the first keys of a span that are text, as they were at a position."""
     rows: list[tuple[str, Packed]] = []
     rest: Span | None = span

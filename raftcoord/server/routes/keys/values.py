@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from msgpack import unpackb
 
-from raftcoord.commands import Span, bounds, text_start
+from raftcoord.commands import KeyBounds, Span, bounds, text_start
 from raftcoord.errors import Malformed
 from raftcoord.machine.keys.records import Entry
 from raftcoord.server.context import AppContext, seconds_left
@@ -17,17 +17,19 @@ from raftcoord.server.handling.request import PACED_BODY
 from raftcoord.server.operations.collector import paused
 from raftcoord.server.schemas import keys as schemas
 
-KEY_ALLOWED: Final = f"1-{bounds.KEY_BYTES} bytes of UTF-8 without control characters, not . or .."
-VALUE_ALLOWED: Final = f"any JSON value of at most {bounds.VALUE_BYTES} bytes"
-DATA_ALLOWED: Final = f"at most {bounds.VALUE_BYTES} bytes instead of a value; base64 in JSON"
+KEY_ALLOWED: Final = (
+    f"1-{KeyBounds.KEY_BYTES} bytes of UTF-8 without control characters, not . or .."
+)
+VALUE_ALLOWED: Final = f"any JSON value of at most {KeyBounds.VALUE_BYTES} bytes"
+DATA_ALLOWED: Final = f"at most {KeyBounds.VALUE_BYTES} bytes instead of a value; base64 in JSON"
 MAX_CONTAINERS: Final = 50_000
 """Arrays and objects in the values of one request. A read in MessagePack builds them again."""
 
-STEP_BYTES: Final = 64 << 10
+BYTES_PER_YIELD: Final = 64 << 10
 BYTES_PER_KEY: Final = 512
 """Bytes of a step that a key counts for besides its own."""
 
-_MAX_ITEMS: Final = bounds.VALUE_BYTES // 2 + 2
+_MAX_ITEMS: Final = KeyBounds.VALUE_BYTES // 2 + 2
 """Items that a value can have: each takes two bytes of JSON. The 2 admits the longest string."""
 _NOT_JSON: Final = "contains something that JSON cannot represent; send bytes as data"
 _TOO_MANY: Final = f"exceeds the {MAX_CONTAINERS} arrays and objects of one request"
@@ -38,14 +40,14 @@ _from_json = msgspec.json.Decoder().decode
 _from_msgpack = msgspec.msgpack.Decoder().decode
 
 
-class StepSize:
+class YieldMeter:
     """The amount of keys and values that the current step of a response has handled."""
 
     _bytes = 0
 
     def is_full_before(self, size: int) -> bool:
         """Count the bytes of the next entry, and return whether it begins a new step."""
-        is_full = self._bytes + size > STEP_BYTES
+        is_full = self._bytes + size > BYTES_PER_YIELD
         self._bytes = size + BYTES_PER_KEY + (0 if is_full else self._bytes)
         return is_full
 
@@ -69,8 +71,8 @@ class _LargeValue:
 
 def parse_key(field: str, key: str) -> bytes:
     """Return the bytes of a key. Raises Malformed."""
-    if not (key.isascii() and key.isprintable() and 2 < len(key) <= bounds.KEY_BYTES):
-        problem = bounds.name_problem(key, bounds.KEY_BYTES)
+    if not (key.isascii() and key.isprintable() and 2 < len(key) <= KeyBounds.KEY_BYTES):
+        problem = bounds.name_problem(key, KeyBounds.KEY_BYTES)
         if problem is not None:
             raise Malformed(f"{field} {problem}", field=field, allowed=KEY_ALLOWED)
     return key.encode()
@@ -180,9 +182,9 @@ def _decode_msgpack(sent: bytes) -> Any:
 
 
 def _check_size(field: str, stored: bytes, allowed: str) -> None:
-    if len(stored) > bounds.VALUE_BYTES:
-        text = f"{field} has {len(stored)} bytes, at most {bounds.VALUE_BYTES} are allowed"
-        raise Malformed(text, field=field, limit=bounds.VALUE_BYTES, allowed=allowed)
+    if len(stored) > KeyBounds.VALUE_BYTES:
+        text = f"{field} has {len(stored)} bytes, at most {KeyBounds.VALUE_BYTES} are allowed"
+        raise Malformed(text, field=field, limit=KeyBounds.VALUE_BYTES, allowed=allowed)
 
 
 def _bad_value(problem: str) -> Malformed:

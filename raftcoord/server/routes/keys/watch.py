@@ -14,6 +14,7 @@ from typing import Annotated, Any
 
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import RevisionForgotten, UnknownVersion
+from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.key_watches import KeyWatch
@@ -24,8 +25,7 @@ from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
-from raftcoord.server.routes.keys.values import StepSize, as_text, parse_prefix, view
-from raftcoord.steps import Steps
+from raftcoord.server.routes.keys.values import YieldMeter, as_text, parse_prefix, view
 
 
 class _Watch(queries.Query):
@@ -89,13 +89,13 @@ class _Messages:
             return [self._mark("current")]
         return await self._context.pacer.run(self._of_changes(found))
 
-    def _of_changes(self, found: list[KeyChange]) -> Steps[list[Message]]:
+    def _of_changes(self, found: list[KeyChange]) -> Incremental[list[Message]]:
         """Return one message per version. A version can have 4,096 changes, or 16 MiB."""
-        messages, step = [], StepSize()
+        messages, meter = [], YieldMeter()
         for version, group in groupby(found, attrgetter("version")):
             changes, is_large = [], False
             for change in group:
-                if step.is_full_before(len(change.key) + len(change.new)):
+                if meter.is_full_before(len(change.key) + len(change.new)):
                     is_large = True
                     yield
                 if (shown := self._show(change)) is not None:

@@ -13,11 +13,11 @@ from raftcoord.commands import (
     Comparison,
     DeleteKeys,
     Guard,
+    KeyBounds,
     KeyOperation,
     KeysCommitted,
     PutKey,
     Span,
-    bounds,
 )
 from raftcoord.errors import GuardFailed, Malformed, PreconditionFailed
 from raftcoord.server.context import AppContext, to_response
@@ -62,7 +62,7 @@ class _Put(Fields):
     value: _Value = field(default_factory=Raw)
     data: _Data = None
     session: _Session = None
-    ttl: Annotated[Milliseconds | None, fields.seconds(1, bounds.KEY_TTL), _TTL] = None
+    ttl: Annotated[Milliseconds | None, fields.seconds(1, KeyBounds.KEY_TTL), _TTL] = None
     guards: KeyGuards = ()
 
 
@@ -147,10 +147,10 @@ class _Commit(Fields):
     """
 
     operations: Annotated[
-        list[_Operation], Allowed(f"up to {bounds.COMMIT_OPERATIONS} of {_OPERATIONS}")
+        list[_Operation], Allowed(f"up to {KeyBounds.COMMIT_OPERATIONS} of {_OPERATIONS}")
     ]
     conditions: Annotated[
-        tuple[_Condition, ...], Allowed(f"up to {bounds.COMMIT_OPERATIONS} of {_CONDITION}")
+        tuple[_Condition, ...], Allowed(f"up to {KeyBounds.COMMIT_OPERATIONS} of {_CONDITION}")
     ] = ()
     guards: KeyGuards = ()
 
@@ -170,8 +170,8 @@ def delete_key(context: AppContext, request: Request, body: Fields) -> CommitKey
 
 async def commit(context: AppContext, request: Request, body: _Commit) -> CommitKeys:
     """Change several keys at once, if all conditions and guards hold."""
-    fields.number("operations", len(body.operations), 1, bounds.COMMIT_OPERATIONS)
-    fields.number("conditions", len(body.conditions), 0, bounds.COMMIT_OPERATIONS)
+    fields.number("operations", len(body.operations), 1, KeyBounds.COMMIT_OPERATIONS)
+    fields.number("conditions", len(body.conditions), 0, KeyBounds.COMMIT_OPERATIONS)
     conditions = tuple([_comparison(condition) for condition in body.conditions])
     values, operations = _value_parser(request), []
     for given in body.operations:
@@ -206,14 +206,14 @@ def _put(key: bytes, body: _Put | _PutOperation, ttl: int, values: ValueParser) 
 def _operation(given: _Operation, values: ValueParser) -> KeyOperation:
     if isinstance(given, _DeletePrefixOperation):
         if given.limit is not None:
-            fields.number("operations.limit", given.limit, 1, bounds.COMMIT_KEYS)
+            fields.number("operations.limit", given.limit, 1, KeyBounds.COMMIT_KEYS)
         return DeleteKeys(parse_prefix("operations.prefix", given.prefix), given.limit or 0)
     key = parse_key("operations.key", given.key)
     if isinstance(given, _DeleteOperation):
         return DeleteKeys(Span.of_key(key))
     ttl = 0
     if given.ttl is not None:
-        ttl = fields.milliseconds("operations.ttl", given.ttl, 1, bounds.KEY_TTL)
+        ttl = fields.milliseconds("operations.ttl", given.ttl, 1, KeyBounds.KEY_TTL)
     if isinstance(given, _PutOperation):
         return _put(key, given, ttl, values)
     fields.number("operations.amount", given.amount, -fields.MAX_ID, fields.MAX_ID)

@@ -12,6 +12,7 @@ from raftcoord.commands import (
     BeginTransaction,
     CallbackOptions,
     Decide,
+    TransactionBounds,
     Vote,
     bounds,
 )
@@ -56,7 +57,7 @@ class _Begin(OptionFields):
     """
 
     participants: Annotated[
-        list[str], Allowed(f"a list of 1 to {bounds.PARTICIPANTS} different names")
+        list[str], Allowed(f"a list of 1 to {TransactionBounds.PARTICIPANTS} different names")
     ]
     timeout: Annotated[float, Allowed("seconds, 0.001 to 86400; with ask, to 2592000")]
     ask: Annotated[Ask | None, Allowed("in_order (a saga), at_once (TCC)")] = None
@@ -65,9 +66,13 @@ class _Begin(OptionFields):
         Allowed("on_request, auto; the default is auto with ask, otherwise on_request"),
     ] = None
     session: fields.Session = None
-    meta: Annotated[dict[str, Any] | None, fields.metadata(bounds.TRANSACTION_META_BYTES)] = None
+    meta: Annotated[
+        dict[str, Any] | None, fields.metadata(TransactionBounds.TRANSACTION_META_BYTES)
+    ] = None
     votes: Annotated[dict[str, Vote], VOTES] = msgspec.field(default_factory=dict)
-    retention: Annotated[Milliseconds | None, fields.seconds(1, bounds.RETENTION_MAX)] = None
+    retention: Annotated[
+        Milliseconds | None, fields.seconds(1, TransactionBounds.RETENTION_MAX)
+    ] = None
     key: Annotated[str | None, Allowed(fields.NAME_ALLOWED, fields.name)] = None
     callbacks: Annotated[
         dict[str, str],
@@ -78,14 +83,14 @@ class _Begin(OptionFields):
 
 def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransaction:
     """Begin a transaction."""
-    fields.number("participants", len(body.participants), 1, bounds.PARTICIPANTS)
+    fields.number("participants", len(body.participants), 1, TransactionBounds.PARTICIPANTS)
     if len(set(body.participants)) < len(body.participants):
         raise Malformed(
             "participants contains a duplicate", field="participants", allowed="different names"
         )
     for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
-        fields.number(field, len(given), 0, bounds.PARTICIPANTS)
-    longest = bounds.ASK_TIMEOUT if body.ask else bounds.TRANSACTION_TIMEOUT
+        fields.number(field, len(given), 0, TransactionBounds.PARTICIPANTS)
+    longest = TransactionBounds.ASK_TIMEOUT if body.ask else TransactionBounds.TRANSACTION_TIMEOUT
     command = BeginTransaction(
         tuple([fields.name("participants", name) for name in body.participants]),
         fields.milliseconds("timeout", body.timeout, 1, longest),
@@ -127,7 +132,7 @@ def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:
 
 def check_url(allowed: AllowList, field: str, name: str, url: str) -> None:
     """Validate the callback URL of `name`. Raises Malformed, Forbidden."""
-    fields.number(field, len(url), 1, bounds.CALLBACK_URL)
+    fields.number(field, len(url), 1, TransactionBounds.CALLBACK_URL)
     try:
         fits = allowed.allows(url)
     except InvalidUrl as error:

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Annotated, get_args
 
 from raftcoord.commands import (
-    bounds,
+    LockBounds,
 )
 from raftcoord.commands.access import Caller
 from raftcoord.errors import (
@@ -44,7 +44,7 @@ class _Get(ReadQuery):
         until: the state to wait for. Default: decided.
     """
 
-    wait: Annotated[int, queries.seconds(bounds.WAIT)] = 0
+    wait: Annotated[int, queries.seconds(LockBounds.WAIT)] = 0
     until: Annotated[str, queries.choice("decided", "finished")] = "decided"
 
 

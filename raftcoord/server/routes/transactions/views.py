@@ -4,6 +4,7 @@ from typing import Any
 
 from msgspec import json, to_builtins
 
+from raftcoord import results
 from raftcoord.commands import (
     DROPPED_RESULT,
     CallbackOptions,
@@ -45,8 +46,8 @@ def decided(reply: TransactionAnswer) -> schemas.Decided:
     return response
 
 
-def _participant(context: AppContext, participant: ParticipantView) -> schemas.Participant:
-    view: schemas.Participant = {"vote": participant.vote, "acked": participant.acked}
+def _participant(context: AppContext, participant: ParticipantView) -> results.ParticipantState:
+    view: results.ParticipantState = {"vote": participant.vote, "acked": participant.acked}
     callback = participant.callback
     if callback is not None:
         view["callback"] = {
@@ -65,7 +66,7 @@ def _participant(context: AppContext, participant: ParticipantView) -> schemas.P
     return view
 
 
-def _attempt(context: AppContext, attempt: AttemptView) -> schemas.Attempt:
+def _attempt(context: AppContext, attempt: AttemptView) -> results.Attempt:
     return {
         "decision": attempt.decision,
         "ago": seconds_ago(context, attempt.ago),

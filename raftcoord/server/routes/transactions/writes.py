@@ -17,9 +17,9 @@ from raftcoord.commands import (
     RetryCallbacks,
     RollbackTransaction,
     TransactionAnswer,
+    TransactionBounds,
     Vote,
     VoteTransaction,
-    bounds,
 )
 from raftcoord.errors import (
     Forgotten,
@@ -42,8 +42,11 @@ from raftcoord.server.routes.transactions.begin import VOTES
 from raftcoord.server.routes.transactions.reads import transaction_id
 from raftcoord.server.routes.transactions.views import decided, may_read
 
-_RESULT = f"a JSON value, with a single vote; one above {bounds.STEP_RESULT_BYTES} bytes is dropped"
-_RESULT_AS_MSGPACK = 3 * bounds.STEP_RESULT_BYTES
+_RESULT = (
+    "a JSON value, with a single vote;"
+    f" one above {TransactionBounds.STEP_RESULT_BYTES} bytes is dropped"
+)
+_RESULT_AS_MSGPACK = 3 * TransactionBounds.STEP_RESULT_BYTES
 """Bytes that a result within the limit can have as MessagePack: `0.1,` takes nine."""
 _Decision = Annotated[Vote | None, Allowed("commit, abort")]
 
@@ -91,7 +94,9 @@ class _Failure(Fields):
     """
 
     participant: fields.Name
-    error: Annotated[str, Allowed(f"a text; the first {bounds.CALLBACK_ERROR} characters are kept")]
+    error: Annotated[
+        str, Allowed(f"a text; the first {TransactionBounds.CALLBACK_ERROR} characters are kept")
+    ]
     decision: Annotated[Vote | None, Allowed("commit, abort; null for a vote")] = None
 
 
@@ -121,7 +126,7 @@ def _result(request: Request, data: bytes) -> bytes | None:
     if value is None:
         return None
     encoded = json.encode(fields.any_value("result", value, sys.maxsize))
-    return encoded if len(encoded) <= bounds.STEP_RESULT_BYTES else DROPPED_RESULT
+    return encoded if len(encoded) <= TransactionBounds.STEP_RESULT_BYTES else DROPPED_RESULT
 
 
 def _votes(body: _Votes) -> dict[str, Vote]:
@@ -132,7 +137,7 @@ def _votes(body: _Votes) -> dict[str, Vote]:
                 field="votes",
                 allowed="one of the two",
             )
-        fields.number("votes", len(body.votes), 1, bounds.PARTICIPANTS)
+        fields.number("votes", len(body.votes), 1, TransactionBounds.PARTICIPANTS)
         return {fields.name("votes", name): given for name, given in body.votes.items()}
     if body.participant is None:
         raise Malformed("participant is missing", field="participant", allowed=fields.NAME_ALLOWED)
@@ -168,7 +173,7 @@ def acknowledge(context: AppContext, request: Request, body: _Ack) -> Acknowledg
 
 def report_failure(context: AppContext, request: Request, body: _Failure) -> ReportFailure:
     """Record that a participant without a callback has failed to vote or to apply the decision."""
-    report = AttemptReport(text=body.error[: bounds.CALLBACK_ERROR])
+    report = AttemptReport(text=body.error[: TransactionBounds.CALLBACK_ERROR])
     return ReportFailure(transaction_id(request), body.participant, report, body.decision)
 
 

@@ -11,25 +11,25 @@ from typing import Any, Generic, TypeVar, cast
 
 _T = TypeVar("_T")
 
-Steps = Generator[None, None, _T]
+Incremental = Generator[None, None, _T]
 """A computation that yields between its steps and returns a `_T`."""
 
 
-def finish(steps: Steps[_T]) -> _T:
+def finish(work: Incremental[_T]) -> _T:
     """Run all steps without a pause, and return the result."""
     try:
         while True:
-            next(steps)
+            next(work)
     except StopIteration as end:
         return cast(_T, end.value)
 
 
-def as_steps(result: Steps[_T] | _T) -> Steps[_T]:
+def as_incremental(result: Incremental[_T] | _T) -> Incremental[_T]:
     """Return the steps of a function that may also have returned its result at once."""
-    return result if isinstance(result, GeneratorType) else _no_steps(result)
+    return result if isinstance(result, GeneratorType) else _at_once(result)
 
 
-def _no_steps(result: Any) -> Steps[Any]:
+def _at_once(result: Any) -> Incremental[Any]:
     yield from ()
     return result
 
@@ -44,18 +44,18 @@ def batches(items: Iterable[_T], size: int) -> Iterator[list[_T]]:
 class Shared(Generic[_T]):
     """A computation that several callers need. Each of them advances it until it is complete."""
 
-    def __init__(self, steps: Steps[_T]) -> None:
-        self._steps = steps
+    def __init__(self, work: Incremental[_T]) -> None:
+        self._work = work
         self._result: list[_T] = []
         self._error: BaseException | None = None
 
-    def join(self) -> Steps[_T]:
+    def join(self) -> Incremental[_T]:
         """Return the result. Raises the computation's error in every caller."""
         while not self._result:
             if self._error is not None:
                 raise self._error
             try:
-                next(self._steps)
+                next(self._work)
             except StopIteration as end:
                 self._result.append(end.value)
             except BaseException as error:
