@@ -25,8 +25,8 @@ def test_every_exported_name_is_in_the_reference(module: str) -> None:
     listed = set(re.findall(r"^::: (\S+)", pages, re.M))
     assert errors.__name__ in listed
     paths = {f"raftcoord.{module}.{name}" for name in import_module(f"raftcoord.{module}").__all__}
-    missing = [path for path in paths - listed if resolve_name(path) not in vars(errors).values()]
-    assert missing == []
+    described = [*vars(errors).values(), *map(resolve_name, listed & paths)]  # also under an alias
+    assert [path for path in paths if resolve_name(path) not in described] == []
 
 
 def test_every_option_and_result_field_is_described() -> None:
@@ -34,11 +34,11 @@ def test_every_option_and_result_field_is_described() -> None:
     assert raftcoord.client.LockOptions in kinds
     for kind in kinds:
         # A docstring may refer to another type for the inherited fields.
-        described, names = set(), [kind.__name__]
-        for name in names:
-            text = getattr(raftcoord.client, name).__doc__
+        described, texts = set(), [kind.__doc__]
+        for text in texts:
             described.update(re.findall(r"^ +(\w+): ", text, re.M))
-            names += re.findall(r"besides `(\w+)`", text)
+            others = re.findall(r"besides `(\w+)`", text)
+            texts += [getattr(raftcoord.client, name).__doc__ for name in others]
         assert set(kind.__annotations__) <= described, kind
 
 
