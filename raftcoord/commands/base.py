@@ -60,6 +60,13 @@ class Command(
     internal: ClassVar[bool] = False
     batch_places: ClassVar[int] = 1
 
+    def may_free_space(self) -> bool:
+        """Return whether a cluster with full disks accepts the command, so that it can recover.
+
+        Renewals and the nodes' own commands never stop, and would use up the space that is left.
+        """
+        return self.essential and not self.internal
+
     def needs(self) -> Iterable[Need]:
         """Return the permissions that the caller needs: by default, those of a full admin."""
         return (Need("admin", "*"),)

@@ -64,6 +64,9 @@ class Batch(Command, frozen=True, tag="batch"):
 
     parts: tuple[Part, ...]
 
+    def may_free_space(self) -> bool:
+        return any(part.command.may_free_space() for part in self.parts)
+
 
 class Rejected(Reply, frozen=True, tag="rejected"):
     """An error of `raftcoord.errors` as it is stored from feature level 2 on."""
@@ -256,6 +259,14 @@ def encode_batch(
 def level_of(payload: bytes) -> int:
     """Return the feature level that an entry requires; 0 if it has no command."""
     return payload[0] if payload else 0
+
+
+def may_free_space(payload: bytes, levels: Levels = LEVELS) -> bool:
+    """Return `Command.may_free_space` for an entry; false if this build cannot decode it."""
+    try:
+        return decode(payload, levels).command.may_free_space()
+    except (CannotApply, NodeTooOld):
+        return False
 
 
 def decode(payload: bytes, levels: Levels = LEVELS) -> Envelope:

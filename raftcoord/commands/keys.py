@@ -185,6 +185,10 @@ class CommitKeys(Command, frozen=True, tag="key.commit"):
             places += bounds.BATCH if is_wide else type(part) is not Choice
         return places
 
+    def may_free_space(self) -> bool:
+        kinds = set(map(type, self.parts()))
+        return DeleteKeys in kinds and kinds.isdisjoint((PutKey, AddToKey))
+
     def parts(self) -> list[KeyOperation | Comparison]:
         """Return the operations and conditions of all branches, the outer ones first."""
         found: list[KeyOperation | Comparison] = list(self.operations)

@@ -30,6 +30,7 @@ from raftcoord.commands import (
     AdvanceClock,
     Batch,
     BatchDone,
+    BudgetBounds,
     ClockAdvanced,
     Envelope,
     Reply,
@@ -48,7 +49,7 @@ from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.changes import AccessChanges
 from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.backups import Backups
-from raftcoord.machine.budget import Budget
+from raftcoord.machine.budget import MEMORY, Budget
 from raftcoord.machine.events import Event
 from raftcoord.machine.execution import Executor
 from raftcoord.machine.founding import Founding
@@ -296,6 +297,15 @@ class Machine:
     def digest(self) -> int:
         """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
         return self._store.digest
+
+    def packed_size(self) -> int:
+        """Estimate the bytes that `pack` would yield. Records are smaller there than in memory."""
+        return self.budget.used + self.key_store.history.size + self.feed.size
+
+    def memory(self) -> int:
+        """Return the bytes that the nodes are sized for: the budget, or else the default or use."""
+        default = BudgetBounds.MEMORY_LIMITS[MEMORY]
+        return self.budget.limit(MEMORY) or max(default, self.budget.used)
 
     def pack(self) -> Iterator[bytes]:
         """Return a deterministic snapshot of the state, in chunks of at most 64 KiB."""

@@ -65,6 +65,11 @@ class History:
         return self._counters.get(_OLDEST, 0)
 
     @property
+    def size(self) -> int:
+        """Bytes of the changes."""
+        return self._counters.get(_BYTES, 0)
+
+    @property
     def end(self) -> int:
         """The current position."""
         return self._counters.get(_LAST, 0) + 1

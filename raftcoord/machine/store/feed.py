@@ -109,6 +109,11 @@ class Feed:
             at = end
         return groups
 
+    @property
+    def size(self) -> int:
+        """Bytes of the events."""
+        return self._bytes
+
     def batches(self, size: int) -> Iterator[list[tuple[int, bytes]]]:
         """Yield all events in batches, for a snapshot."""
         for at in range(self._first, len(self._events), size):
