@@ -64,7 +64,7 @@ PROFILES = {
         spares=1,
         workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades", SAGAS, "keys"),
         extra_faults={"upgrade": 40, "downgrade": 6, "move": 6, "move_all": 2},
-        old=(1, 3),
+        old=(1, 3, 4),
     ),
     "sagas": Profile("sagas", workloads=(SAGAS,), sizes={"tracked": 200_000, "results": 60}),
     "budget": Profile(

@@ -152,5 +152,6 @@ LEVELS: Final = Levels(
         "transaction.failure": Change(1),
         "transaction.dtm-begin": Change(2, ("retention", "vote_attempts")),
     },
+    {},  # level 5
 )
 """The feature levels that this build knows. One with a commit is released, and never changes."""
