@@ -11,5 +11,6 @@
 - `members`: member removal and leadership transfer.
 - `collector`: limits on the passes of the garbage collector.
 - `restarts`: the probe and the delayed stop that protect the quorum during a rollout.
+- `majority`: the rule by which a node may stop.
 - `leader_duties`: log entries that the leader appends by itself.
 """

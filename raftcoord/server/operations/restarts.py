@@ -8,7 +8,6 @@ reaches the leader. If the leader stops then, the cluster has no quorum.
 import asyncio
 import logging
 from collections.abc import Mapping
-from itertools import combinations
 
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.node import Node
@@ -17,6 +16,7 @@ from raftcoord.consensus.status import NodeStatus, available_voters
 from raftcoord.errors import NotReady
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health import is_cut_off, voters_of
+from raftcoord.server.operations.majority import connected_majority, missing_connections
 
 _log = logging.getLogger("raftcoord.process")
 
@@ -30,20 +30,6 @@ OLD_LEADER_WAIT = 60.0
 """Seconds for which a node waits for every voter if the leader's build cannot tell which are alive.
 This is twice the time for which CoreDNS caches an address by default.
 """
-
-
-def connected_majority(views: Mapping[str, frozenset[str]], voters: int) -> tuple[str, ...]:
-    """Return a majority in which each voter sees all as available; empty if there is none.
-
-    One voter that reaches a majority is not enough: it cannot be elected if its log is shorter than
-    another's (Raft §5.4.1). Both ends must report a connection, because one end may be half open.
-
-    Args:
-        views: the available voters as seen by each candidate for the majority.
-        voters: number of voters in the cluster.
-    """
-    groups = combinations(sorted(views), voters // 2 + 1)
-    return next((group for group in groups if all(views[one] >= set(group) for one in group)), ())
 
 
 class Restarts:
@@ -150,10 +136,6 @@ def _obstacle(status: NodeStatus, views: Mapping[str, frozenset[str]]) -> str:
     present = sorted(name for name, view in views.items() if name in view)
     absent = [name for name, peer in status.peers.items() if peer.voter and name not in present]
     reasons = [f"{name} is down, behind or stopping" for name in absent]
-    reasons += [
-        f"{one} and {other} are not connected"
-        for one, other in combinations(present, 2)
-        if other not in views[one] or one not in views[other]
-    ]
+    reasons += missing_connections({name: views[name] for name in present})
     reasons += [f"{name} is a learner" for name, peer in status.peers.items() if not peer.voter]
     return "; ".join(reasons)
