@@ -390,6 +390,9 @@ class RealEnvironment:
         loop.add_reader(watched, ended)
 
     def stop(self, reason: str, status: int = NodeError.exit_code) -> NoReturn:
-        sys.stderr.write(f"raftcoord: {reason}\n")
-        sys.stderr.flush()
-        os._exit(status)
+        try:
+            sys.stderr.write(f"raftcoord: {reason}\n")
+            # A node's stderr is a queue: only closing it waits for its lines, for a limited time.
+            sys.stderr.close()
+        finally:
+            os._exit(status)

@@ -7,6 +7,7 @@ import signal
 import socket
 import sys
 import time
+import traceback
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
@@ -20,7 +21,7 @@ from raftcoord.machine.machine import Applied, Machine
 from raftcoord.network import split_address
 from raftcoord.server.app import build
 from raftcoord.server.config.config import Config
-from raftcoord.server.config.logs import configure
+from raftcoord.server.config.logs import configure, formatter
 from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.server import HttpServer
@@ -44,6 +45,7 @@ from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.restarts import Restarts
+from raftcoord.server.operations.stderr import log_writer, never_blocking
 from raftcoord.server.operations.traces import Traces, open_traces
 from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
@@ -71,7 +73,12 @@ NOT_PERMITTED = 77
 
 def run(config: Config, start: Start) -> int:
     """Run a node until SIGTERM or SIGINT and return the exit code."""
-    configure(config.log.level, config.log.format, config.id)
+    with never_blocking(formatter(config.log.format, config.id)):
+        configure(config.log.level, config.log.format, config.id)
+        return _run(config, start)
+
+
+def _run(config: Config, start: Start) -> int:
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, start))
@@ -84,6 +91,9 @@ def run(config: Config, start: Start) -> int:
         )
         lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
         return NOT_PERMITTED if lacks_permission else CANNOT_START
+    except Exception:  # noqa: BLE001  # the interpreter would write it to a stderr that can block
+        sys.stderr.write(traceback.format_exc())
+        return 1
     return 0
 
 
@@ -271,7 +281,7 @@ class Process:
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
-        certificate_health = CertificateHealth(config, self.certificates)
+        self._certificate_health = CertificateHealth(config, self.certificates)
         self.app: HttpApp = build(
             AppContext(
                 self.gateway,
@@ -288,8 +298,8 @@ class Process:
                 callback_attempts=self.notifier.attempts,
                 traces=self.traces,
                 require_reached=self.restarts.require_reached,
-                extra_problems=certificate_health.problems,
-                expiries=certificate_health.expiries,
+                extra_problems=self._problems,
+                expiries=self._certificate_health.expiries,
                 health=config.health,
                 capacity=self.capacity,
                 dtm=config.dtm,
@@ -302,6 +312,14 @@ class Process:
             dtm_protocol=config.http.dtm,
             etcd_protocol=config.http.etcd,
         )
+
+    def _problems(self) -> list[str]:
+        """Return this node's problems outside consensus."""
+        found = self._certificate_health.problems()
+        for writer in (log_writer(), self.audit and self.audit.file):
+            if writer is not None:
+                found += writer.problems(self.config.id)
+        return found
 
     def _installed(self) -> None:
         self.gateway.resync()

@@ -16,6 +16,7 @@ from raftcoord.machine.events import SHOWN
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.console import FILES
+from raftcoord.server.operations import line_writer
 from raftcoord.server.operations.health import problems
 from raftcoord.testing.node import LocalNode
 from tests.server.operations.test_capacity import every_memory_problem
@@ -77,12 +78,21 @@ def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     }
     found = set()
     others = asyncio.run(every_state_problem()) + every_certificate_problem(tmp_path)
-    others += asyncio.run(every_memory_problem())
+    others += asyncio.run(every_memory_problem()) + every_process_problem()
     for problem in every_problem() + others:
         matching = [key for key, pattern in patterns.items() if re.fullmatch(pattern, problem)]
         assert matching, problem
         found.add(matching[0])
     assert found == patterns.keys()
+
+
+def every_process_problem() -> list[str]:
+    """Return each message about a node's logs."""
+    return [
+        text.format(name=name, node="n1", error="Broken pipe")
+        for name in ("log", "audit log")
+        for text in (line_writer.BLOCKED, line_writer.FAILING)
+    ]
 
 
 def every_problem() -> list[str]:

@@ -71,6 +71,11 @@ def _quoted(value: Any) -> str:
     return text if plain and text else json.dumps(text)
 
 
+def formatter(log_format: str, node: str) -> logging.Formatter:
+    """Return the formatter for the arguments of `configure`."""
+    return _JsonFormatter(node) if log_format == "json" else _TextFormatter()
+
+
 def configure(level: str = "info", log_format: str = "text", node: str = "") -> None:
     """Send all logs of this process to stderr.
 
@@ -80,7 +85,7 @@ def configure(level: str = "info", log_format: str = "text", node: str = "") -> 
         node: node id, included in JSON lines so that aggregated logs can be told apart.
     """
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_JsonFormatter(node) if log_format == "json" else _TextFormatter())
+    handler.setFormatter(formatter(log_format, node))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)

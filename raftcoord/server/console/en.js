@@ -134,6 +134,10 @@ export default {
   "wrong.memory-full": "{a} use {b} % of their space; new ones can be rejected now: `raftcoord budget` shows the largest owner, and `{c}` raises the limit",
   "wrong.no-budget": "the cluster has no memory budget, so its state can outgrow the nodes' memory: set one with `{a}`",
   "wrong.above-default-budget": "the state has outgrown the default memory budget, and the cluster has none: set one with `{a}`",
+  "wrong.log-blocked": "the log of {a} is blocked, so lines can be lost: check its reader or its disk",
+  "wrong.log-fails": "the log of {a} cannot be written, so lines are lost: {b}",
+  "wrong.audit-blocked": "the audit log of {a} is blocked, so lines can be lost: check its reader or its disk",
+  "wrong.audit-fails": "the audit log of {a} cannot be written, so lines are lost: {b}",
   "wrong.no-backup": "no backup is recorded: run `{a}`, and check its schedule",
   "wrong.old-backup": "no backup has been saved for {a}: run `{b}`, and check its schedule",
 

@@ -134,6 +134,10 @@ export default {
   "wrong.memory-full": "{a}已占用其空间的 {b}%，新记录现在可能被拒绝：`raftcoord budget` 可查看最大占用者，`{c}` 可提高上限",
   "wrong.no-budget": "集群未设置内存预算，状态可能超出节点的内存：请用 `{a}` 设置",
   "wrong.above-default-budget": "状态已超过默认内存预算，而集群未设置预算：请用 `{a}` 设置",
+  "wrong.log-blocked": "{a} 的日志输出受阻，可能丢失内容：请检查其读取方或磁盘",
+  "wrong.log-fails": "{a} 的日志无法写入，内容正在丢失：{b}",
+  "wrong.audit-blocked": "{a} 的审计日志输出受阻，可能丢失内容：请检查其读取方或磁盘",
+  "wrong.audit-fails": "{a} 的审计日志无法写入，内容正在丢失：{b}",
   "wrong.no-backup": "没有任何备份记录：请运行 `{a}`，并检查定时任务",
   "wrong.old-backup": "已有 {a} 没有保存备份：请运行 `{b}`，并检查定时任务",
 

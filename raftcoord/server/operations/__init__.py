@@ -6,6 +6,7 @@
 - `capacity`: how long the memory budget lasts, and when to warn.
 - `request_log`, `traces`: slow and failed requests, and OpenTelemetry spans.
 - `audit`, `audit_file`: the audit log.
+- `line_writer`, `stderr`: output that never blocks the event loop.
 - `certificates`, `expiry`: loading and reloading of TLS certificates, and their expiry dates.
 - `quotas`: per-caller rate limits.
 - `members`: member removal and leadership transfer.

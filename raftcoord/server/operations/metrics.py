@@ -37,6 +37,7 @@ from raftcoord.server.operations.health import (
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
+from raftcoord.server.operations.stderr import log_writer
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
@@ -124,7 +125,7 @@ class _NodeCollector(Collector):
         yield from _callbacks(self._context, self._backlog.failures)
         yield from _handoffs(self._backlog.handoffs)
         yield from _maintenance(self._context)
-        yield from _audit(self._context)
+        yield from _logs(self._context)
         problems = problems_of(self._context, self._backlog)
         yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
 
@@ -325,16 +326,15 @@ def _maintenance(context: MetricSources) -> Iterator[Metric]:
     yield remaining
 
 
-def _audit(context: MetricSources) -> Iterator[Metric]:
-    lines = CounterMetricFamily(
-        "raftcoord_audit_lines",
-        "Audit log lines written or dropped",
-        labels=("state",),
-    )
-    file = None if context.audit is None else context.audit.file
-    lines.add_metric(("written",), 0 if file is None else file.written)
-    lines.add_metric(("dropped",), 0 if file is None else file.dropped)
-    yield lines
+def _logs(context: MetricSources) -> Iterator[Metric]:
+    audit = None if context.audit is None else context.audit.file
+    for name, title, writer in (("log", "Log", log_writer()), ("audit", "Audit log", audit)):
+        lines = CounterMetricFamily(
+            f"raftcoord_{name}_lines", f"{title} lines written or dropped", labels=("state",)
+        )
+        lines.add_metric(("written",), 0 if writer is None else writer.written)
+        lines.add_metric(("dropped",), 0 if writer is None else writer.dropped)
+        yield lines
 
 
 def _gauge(name: str, description: str, value: float) -> GaugeMetricFamily:

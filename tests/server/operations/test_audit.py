@@ -17,7 +17,7 @@ from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.machine.machine import Applied
 from raftcoord.server.app import ALL
-from raftcoord.server.operations import audit_file
+from raftcoord.server.operations import line_writer
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from tests.memory import kept_bytes
@@ -255,7 +255,7 @@ def until(reached: Callable[[], object]) -> None:
 def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_file, "MAX_BUFFER", 10_000)
+    monkeypatch.setattr(line_writer, "MAX_BUFFER", 10_000)
     path = tmp_path / "pipe"
     os.mkfifo(path)
     pipe = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
@@ -288,7 +288,7 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
 def test_a_full_disk_drops_lines_until_it_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_file, "PAUSE", 0.01)
+    monkeypatch.setattr(line_writer, "PAUSE", 0.01)
     file = AuditFile(str(tmp_path / "audit"))
     full, write = [True], os.write
 
@@ -298,14 +298,19 @@ def test_a_full_disk_drops_lines_until_it_recovers(
             raise OSError(28, "No space left on device")
         return write(number, data)
 
-    monkeypatch.setattr(audit_file, "os", Namespace(**{**vars(os), "write": filling}))
+    monkeypatch.setattr(line_writer, "os", Namespace(**{**vars(os), "write": filling}))
     file.add(b'"lost"')
     until(lambda: file.dropped == 1)
+    assert file.problems("n1") == [
+        "the audit log of n1 cannot be written, so lines are lost: No space left on device"
+    ]
     full[0] = False
     file.add(b'"there"')
     until(lambda: file.written == 1)
     file.close()
-    torn, there, missing = (tmp_path / "audit").read_bytes().splitlines()
+    assert file.problems("n1") == []
+    torn, *lines = (tmp_path / "audit").read_bytes().splitlines()
+    there, missing = sorted(line for line in lines if len(line) > len(torn))
     assert (torn, there) == (b'"lo', b'"there"')
     assert json.loads(missing)["dropped"] == 1
 

@@ -90,6 +90,13 @@ const SENTENCES = [
     "above-default-budget",
     /^the state has outgrown the default memory budget, and the cluster has none: set one with `(.+)`$/,
   ],
+  ["log-blocked", /^the log of (\S+) is blocked, so lines can be lost: check its reader or its disk$/],
+  ["log-fails", /^the log of (\S+) cannot be written, so lines are lost: (.+)$/],
+  [
+    "audit-blocked",
+    /^the audit log of (\S+) is blocked, so lines can be lost: check its reader or its disk$/,
+  ],
+  ["audit-fails", /^the audit log of (\S+) cannot be written, so lines are lost: (.+)$/],
   ["no-backup", /^no backup is recorded: run `(.+)`, and check its schedule$/],
   ["old-backup", /^no backup has been saved for (.+): run `(.+)`, and check its schedule$/],
 ];
