@@ -18,6 +18,7 @@ class Rule(Struct, frozen=True):
         hold: deliver nothing until the rule is removed.
         delay: added latency in seconds.
         jitter: maximum additional random latency in seconds.
+        rate: bytes per second that each connection delivers; 0 for no limit.
         loss: fraction of chunks that are lost and retransmitted; later data waits, as in TCP.
         reset: fraction of chunks that reset the connection.
         storm: seconds between resets of all connections of the pair; 0 disables this.
@@ -28,6 +29,7 @@ class Rule(Struct, frozen=True):
     hold: bool = False
     delay: float = 0.0
     jitter: float = 0.0
+    rate: float = 0.0
     loss: float = 0.0
     reset: float = 0.0
     storm: float = 0.0

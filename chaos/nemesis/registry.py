@@ -8,6 +8,7 @@ from chaos.nemesis import processes
 from chaos.nemesis.clocks import CLOCKS
 from chaos.nemesis.disks import DISKS
 from chaos.nemesis.fault import Fault
+from chaos.nemesis.logs import BlockedLog
 from chaos.nemesis.network.faults import NETWORK
 
 # Changing the order changes the schedule of every seed.
@@ -25,6 +26,7 @@ _KINDS: tuple[type[Fault], ...] = (
     processes.PauseClient,
     *DISKS,
     *CLOCKS,
+    BlockedLog,
 )
 FAULTS = {kind.name: kind for kind in _KINDS}
 ALL = "all"

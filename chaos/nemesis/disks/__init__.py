@@ -1,6 +1,6 @@
 """Disk faults.
 
-- `io`: failing or slow syncs and reads, and full disks.
+- `io`: failing or slow syncs and reads, and hung or full disks.
 - `corruption`: flipped bits in the files of a stopped node.
 - `power`: power cuts that drop unsynced writes.
 - `tmpfs`: a real file system that fills up; needs root.
@@ -13,6 +13,7 @@ from chaos.nemesis.disks.io import (
     FailedSync,
     FlippedRead,
     FullDisk,
+    HungDisk,
     ReadError,
     SlowSync,
     StalledSync,
@@ -32,6 +33,7 @@ DISKS: tuple[type[Fault], ...] = (
     FailedSync,
     SlowSync,
     StalledSync,
+    HungDisk,
     FullDisk,
     ReadError,
     FlippedRead,

@@ -1,4 +1,4 @@
-"""I/O faults: failing or slow syncs, full disks, and failing or corrupt reads.
+"""I/O faults: failing or slow syncs, hung or full disks, and failing or corrupt reads.
 
 A node reads its data at startup, so read faults restart it.
 """
@@ -51,6 +51,19 @@ class StalledSync(WrappedNodeFault):
     def start(self) -> None:
         self.choose(leader=0.6)
         self.control.stalled = JOURNAL | OTHER_FILES
+
+
+class HungDisk(WrappedNodeFault):
+    """A disk that blocks every change, mostly for longer than requests and leases last."""
+
+    name = "hung-disk"
+    description = "writes, syncs and allocations of one node block for up to 20 s"
+    disables_node = True
+    durations = ((6.0, 9.0), (1.0, 6.0), (12.0, 20.0))
+
+    def start(self) -> None:
+        self.choose(leader=0.6)
+        self.control.hung = True
 
 
 class FullDisk(WrappedNodeFault):

@@ -21,6 +21,7 @@ class Control(ctypes.Structure):
         failing_sync: the next sync of the journal fails; the node then resets this.
         sync_delay: seconds added to each sync.
         stalled: JOURNAL, OTHER_FILES or their union: the files whose syncs block.
+        hung: every change of a file or folder blocks, and so does every sync.
         full: files cannot grow.
         failing_reads: reads of the journal fail.
         flipped_bit: 1 plus the position of a bit that is flipped in each read of the journal.
@@ -34,6 +35,7 @@ class Control(ctypes.Structure):
         ("failing_sync", ctypes.c_bool),
         ("sync_delay", ctypes.c_double),
         ("stalled", ctypes.c_uint32),
+        ("hung", ctypes.c_bool),
         ("full", ctypes.c_bool),
         ("failing_reads", ctypes.c_bool),
         ("flipped_bit", ctypes.c_uint32),
@@ -57,7 +59,7 @@ class Control(ctypes.Structure):
 
     def heal_disk(self) -> None:
         """Remove all disk faults and release blocked syncs."""
-        self.failing_sync = self.full = self.failing_reads = False
+        self.failing_sync = self.hung = self.full = self.failing_reads = False
         self.stalled = self.flipped_bit = self.delayed_syncs = 0
         self.sync_delay = 0.0
 

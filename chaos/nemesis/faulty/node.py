@@ -24,7 +24,7 @@ from chaos.nemesis.faulty.unsynced import UnsyncedChanges
 from raftcoord.consensus.environment import RealDisk, RealEnvironment, RealFile
 
 POLL_INTERVAL = 0.005
-"""Seconds between polls of the control during a delayed sync."""
+"""Seconds between polls of the control while an operation is delayed."""
 
 
 def _error(number: int, what: str) -> OSError:
@@ -33,6 +33,11 @@ def _error(number: int, what: str) -> OSError:
 
 def _kind(path: str) -> int:
     return JOURNAL if os.path.basename(path).startswith("journal") else OTHER_FILES
+
+
+def _wait_while_hung(control: Control) -> None:
+    while control.hung:
+        time.sleep(POLL_INTERVAL)
 
 
 class FaultyFile(RealFile):
@@ -94,6 +99,7 @@ class FaultyFile(RealFile):
             self._unsynced.file_synced(self._fd)
 
     def _writing(self, begin: int, end: int, durable: bool = False) -> AbstractContextManager[None]:
+        _wait_while_hung(self._control)
         if self._unsynced is None:
             return nullcontext()
         return self._unsynced.writing(self._fd, begin, end, durable=durable)
@@ -105,6 +111,7 @@ class FaultyFile(RealFile):
 
 def inject_sync_fault(control: Control, kind: int) -> None:
     """Delay a sync or raise OSError, as set in the control."""
+    _wait_while_hung(control)
     begun = time.monotonic()
     if control.stalled & kind or control.sync_delay:
         control.delayed_syncs += 1
@@ -145,6 +152,7 @@ class FaultyDisk(RealDisk):
         return self._unsynced if self._unsynced and self._unsynced.tracks(path) else None
 
     def _changing_name(self, path: str) -> AbstractContextManager[None]:
+        _wait_while_hung(self._control)
         log = self._undo_log(path)
         return log.changing_name(path) if log else nullcontext()
 

@@ -85,6 +85,7 @@ class WrappedNodeFault(Fault):
         """
         child = self.context.nodes.children[self.node]
         self.context.wait(lambda: not child.alive, f"{self.node} did not exit")
+        self.context.poll()  # the last line may still be in a collector's pipe
         message = child.last_line()
         if not any(reason in message for reason in reasons):
             raise NotReached(f"{self.node} exited for an unexpected reason: {message}")

@@ -49,6 +49,12 @@ class Rules:
         while any(rule.hold for rule in self.of(link)):
             await self._changed.wait()
 
+    async def transmit(self, link: Pair, size: int) -> None:
+        """Wait for as long as the link needs for `size` bytes, or until the rules change."""
+        if rates := [rule.rate for rule in self.of(link) if rule.rate]:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._changed.wait(), size / min(rates))
+
     def latency(self, link: Pair) -> float:
         """Draw the added latency of a chunk in seconds, or raise ConnectionResetError."""
         seconds, draw = 0.0, self._random.random
@@ -86,6 +92,7 @@ class Direction:
             due, data = await self._chunks.get()
             if (early := due - time.monotonic()) > 0:
                 await asyncio.sleep(early)
+            await self._rules.transmit(self._link, len(data))
             await self._rules.until_open(self._link)
             if not data:
                 raise EOFError

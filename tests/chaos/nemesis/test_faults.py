@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -142,6 +143,12 @@ class Trial:
     def reports_full_disk(self) -> bool:
         return self.nodes.status(self.node).get("full") is True
 
+    def cannot_log(self) -> bool:
+        """Return whether a write to the node's stderr would block."""
+        path = f"/proc/{self.nodes.children[self.node].pid}/fd/2"
+        with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as stderr:
+            return stderr.write(b"\n") is None
+
     def exited(self, code: int) -> bool:
         return self.nodes.children[self.node].exit_code == code
 
@@ -197,6 +204,7 @@ EFFECTS: list[tuple[str, str | None, Callable[[Trial], bool]]] = [
     ("failed-sync", "leader", lambda trial: trial.exited(70)),
     ("slow-sync", "leader", Trial.delays_syncs),
     ("stalled-disk", "follower", Trial.falls_behind),
+    ("hung-disk", "follower", Trial.falls_behind),
     ("full-disk", "leader", lambda trial: trial.reports_full_disk() and trial.deposed()),
     ("full-disk", "follower", lambda trial: trial.reports_full_disk() and trial.falls_behind()),
     ("full-tmpfs", None, Trial.reports_full_disk),
@@ -209,6 +217,7 @@ EFFECTS: list[tuple[str, str | None, Callable[[Trial], bool]]] = [
     ("clock-slow", "leader", lambda trial: 0.003 < -trial.drift() < 0.01),
     ("clock-jump", "leader", lambda trial: trial.fault.control.jumped > 0.5),
     ("wall-clock", "all", Trial.wall_clock_differs),
+    ("blocked-log", "follower", Trial.cannot_log),
 ]
 
 

@@ -65,6 +65,16 @@ def test_jitter_and_loss_keep_the_order(link: Link) -> None:
     assert receive(n2, len(data)) == data
 
 
+def test_rate_delays_data_until_the_rule_is_removed(link: Link) -> None:
+    links, n1, n2 = link
+    links.apply_rules("test", [Rule("n1", "n2", rate=0.001)])
+    n1.sendall(b"slow")
+    with pytest.raises(TimeoutError):
+        receive(n2, 1, timeout=0.1)
+    links.heal("test")
+    assert receive(n2, 4) == b"slow"
+
+
 @pytest.mark.parametrize("rule", [Rule("n1", "n2", reset=1.0), Rule("n2", "n1", storm=60.0)])
 def test_reset_reaches_the_other_end(link: Link, rule: Rule) -> None:
     links, n1, n2 = link
