@@ -31,6 +31,7 @@ from chaos.running.local_cluster import LocalCluster
 from chaos.running.run import SCHEDULE, Run
 from chaos.running.settings import Settings
 from chaos.workloads import DEFAULT_WORKLOADS, workload
+from chaos.workloads.etcd import Etcd
 from cluster.harness.connect import PLAINTEXT, ConnectOptions
 from cluster.harness.nodes import Members
 from raftcoord.client.transport.addresses import CA, CREDENTIAL
@@ -92,8 +93,8 @@ def register(commands: Any) -> None:
     )
     run.add_argument(
         "--workloads",
-        default=",".join(DEFAULT_WORKLOADS),
-        help="workloads of each client, by name or as package.module:Class (default %(default)s)",
+        help="workloads of each client, by name or as package.module:Class (default"
+        f" {','.join(DEFAULT_WORKLOADS)}; with --cluster, all but {Etcd.name})",
     )
     run.add_argument(
         "--rate",
@@ -210,7 +211,9 @@ def _settings(options: argparse.Namespace) -> Settings:
     if options.secure and (addresses or options.namespaces):
         raise ValueError("--secure cannot be combined with --cluster or --namespaces")
     seed = secrets.randbelow(1 << 31) if options.seed is None else options.seed
-    workloads = tuple(options.workloads.split(","))
+    # An external cluster may not serve etcd's routes.
+    defaults = (name for name in DEFAULT_WORKLOADS if not addresses or name != Etcd.name)
+    workloads = tuple(defaults if options.workloads is None else options.workloads.split(","))
     for name in workloads:
         workload(name)
     kinds = _kinds(options, bool(addresses))

@@ -8,6 +8,7 @@ from chaos.nemesis.links import Links
 from chaos.nemesis.network.namespaces import Namespaces
 from chaos.nemesis.network.proxy import ProxiedLinks, ProxyConfig
 from chaos.running.settings import Settings
+from chaos.workloads.etcd import Etcd
 from cluster.harness.nodes import Nodes
 from raftcoord.local.commands.up import certify, node_program
 from raftcoord.local.data.folder import DataFolder
@@ -36,6 +37,9 @@ class LocalCluster(Nodes):
             certify(folder.places, list(state.stages))
         folder.prepare(state)
         super().__init__(folder, node_program())
+        if Etcd.name in settings.workloads:
+            for launch in self.launch.values():
+                launch.flags.append("--http-etcd-protocol")
         self.links: Links | None = None
         if settings.namespaces:
             self.links = Namespaces(self.ids, settings.folder / "wires.log")

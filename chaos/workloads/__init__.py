@@ -15,6 +15,7 @@ from __future__ import annotations
 import importlib
 
 from chaos.workloads.elections import Elections
+from chaos.workloads.etcd import Etcd
 from chaos.workloads.idempotency import IdempotencyKeys
 from chaos.workloads.keys import Keys
 from chaos.workloads.library import Library
@@ -53,12 +54,13 @@ WORKLOADS: dict[str, type[Workload]] = {
 DEFAULT_WORKLOADS = (
     *(name for name in WORKLOADS if name not in (Callbacks.name, Watching.name)),
     Keys.name,
+    Etcd.name,
 )
 """Workloads that run against real nodes. The others need the simulation's callback receivers or its
 short-lived watches.
 """
-_REAL_ONLY: dict[str, type[Workload]] = {Deployments.name: Deployments}
-"""Workloads that start processes, which the simulation cannot run."""
+_REAL_ONLY: dict[str, type[Workload]] = {Deployments.name: Deployments, Etcd.name: Etcd}
+"""Workloads that the simulation cannot run: they start processes or use etcd's routes."""
 
 
 def workload(name: str) -> type[Workload]:

@@ -30,6 +30,8 @@ READS = frozenset(
         "key.read",
         "keys.list",
         "keys.watch",
+        "etcd.range",
+        "etcd.watch",
         "rights.read",
     )
 )

@@ -8,6 +8,7 @@ import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
 
+from chaos.workloads.driver import etcd
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult, parse_events, parse_response
 from cluster.harness.connect import PLAINTEXT, ConnectOptions, is_closed
@@ -43,8 +44,9 @@ class Connections:
             sock = connection.sock  # the connection forgets it if the response will close it
             response = connection.getresponse()
             if request.listen and response.status == 200:
+                body = _read_for(request.listen, response, sock)
                 self._drop(node)
-                return parse_events(_read_for(request.listen, response, sock))
+                return etcd.parse_watch(body) if request.is_etcd else parse_events(body)
             body = response.read()
         except (OSError, http.client.HTTPException) as error:
             # Once sending has started, the request may have been executed.
@@ -52,6 +54,8 @@ class Connections:
             return ObservedResult("unknown", why=f"{type(error).__name__}: {error}")
         if response.will_close:
             self._drop(node)
+        if request.is_etcd:
+            return etcd.parse_response(response.status, body)
         return parse_response(response.status, response.getheader("Raftcoord-Revision"), body)
 
     def close(self) -> None:
@@ -77,7 +81,7 @@ class Connections:
 def _read_for(seconds: float, response: http.client.HTTPResponse, sock: socket.socket) -> bytes:
     """Read a stream until the time is over or its connection ends."""
     until, body = time.monotonic() + seconds, bytearray()
-    with closing(response), suppress(OSError):
+    with closing(response), suppress(OSError, http.client.HTTPException):
         while (left := until - time.monotonic()) > 0:
             sock.settimeout(left)
             if not (data := response.read1()):

@@ -32,6 +32,8 @@ Arguments are named as in the API; durations are seconds.
 | key.read; keys.list | key; prefix, limit, after?, version? |
 | keys.commit | operations, conditions?, guards? |
 | keys.watch | prefix, last_event_id?, wait: the seconds for which to collect messages |
+| etcd.put, .range, .txn | the fields of etcd's request; see `chaos.workloads.driver.etcd` |
+| etcd.watch | the fields of its `create_request`, and wait as for keys.watch |
 | simple.lock, simple.prepare | key, expire, value |
 | simple.unlock, simple.commit | key, value |
 | simple.rollback | key, prepared? |
@@ -53,6 +55,8 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from chaos.workloads.driver import etcd
+
 Arguments = dict[str, Any]
 
 _encode = msgspec.json.Encoder().encode
@@ -68,6 +72,7 @@ class Request:
         credential: bearer credential.
         conditions: further headers, such as If-Match.
         listen: seconds after which the client ends an event stream; 0 for other responses.
+        is_etcd: the response has the form of etcd's.
     """
 
     method: str
@@ -77,6 +82,7 @@ class Request:
     credential: str | None = None
     conditions: dict[str, str] = field(default_factory=dict)
     listen: float = 0.0
+    is_etcd: bool = False
 
     @property
     def headers(self) -> dict[str, str]:
@@ -142,6 +148,15 @@ def _watch_keys(arguments: Arguments) -> Request:
     conditions = {} if last_id is None else {"Last-Event-ID": last_id}
     path = f"/v1/keys:watch?{urlencode(arguments)}"
     return Request("GET", path, conditions=conditions, listen=wait)
+
+
+def _etcd(path: str) -> Callable[[Arguments], Request]:
+    return lambda arguments: Request("POST", path, _encode(etcd.encoded(arguments)), is_etcd=True)
+
+
+def _watch_etcd(arguments: Arguments) -> Request:
+    wait = arguments.pop("wait")
+    return replace(_etcd("/v3/watch")({"create_request": arguments}), listen=wait)
 
 
 def _name(value: Any) -> str:
@@ -210,6 +225,10 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "keys.list": _without_body("GET", "/v1/keys"),
     "keys.commit": _post("/v1/keys:commit"),
     "keys.watch": _watch_keys,
+    "etcd.put": _etcd("/v3/kv/put"),
+    "etcd.range": _etcd("/v3/kv/range"),
+    "etcd.txn": _etcd("/v3/kv/txn"),
+    "etcd.watch": _watch_etcd,
     "keyed.open": _post("/v1/sessions"),
     "keyed.begin": _post("/v1/transactions"),
     "keyed.acquire": _post("/v1/locks/{}/acquire", "name"),

@@ -44,7 +44,7 @@ def parse_response(status: int, revision: str | None, body: bytes) -> ObservedRe
 
 
 def listened(messages: list[dict[str, Any]]) -> ObservedResult:
-    """Return the result of a watch, given the `event`, `id` and `data` of each message."""
+    """Return the result of a watch, given its messages."""
     if not messages:
         return ObservedResult("unknown", why="the watch ended before its first message")
     return ObservedResult("ok", 200, answer={"messages": messages})

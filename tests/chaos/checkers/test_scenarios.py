@@ -8,6 +8,7 @@ from chaos.history import History, Operation
 from tests.chaos.checkers.histories import history, violations
 from tests.chaos.checkers.scenarios import (
     elections,
+    etcd,
     keys,
     leases,
     locks,
@@ -18,7 +19,7 @@ from tests.chaos.checkers.scenarios import (
 )
 
 Scenario = History | list[Operation]
-SUBJECTS = (locks, queues, elections, leases, rings, transactions, keys, whole_history)
+SUBJECTS = (locks, queues, elections, leases, rings, transactions, keys, etcd, whole_history)
 VALID = [
     pytest.param(scenario, id=name)
     for subject in SUBJECTS

@@ -12,7 +12,8 @@ import pytest
 
 from chaos.workloads.driver.agent import drive
 from chaos.workloads.driver.connections import Connections
-from chaos.workloads.driver.requests import Request
+from chaos.workloads.driver.requests import Request, request_for
+from chaos.workloads.driver.responses import ObservedResult
 from cluster.harness.connect import ConnectOptions
 from tests.certificates import CertificateFolder
 
@@ -22,7 +23,23 @@ def reply(status: int, body: bytes, *headers: str) -> bytes:
     return "\r\n".join(head).encode() + body
 
 
+def result_of(request: Request, answer: bytes) -> ObservedResult:
+    """Send a request to a server that sends this answer and closes the connection."""
+
+    def serve(listener: socket.socket) -> None:
+        with listener.accept()[0] as peer, peer.makefile("rb") as stream:
+            while stream.readline().strip():
+                pass
+            stream.read(len(request.body))
+            peer.sendall(answer)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, args=(listener,), daemon=True).start()
+        return Connections({"n1": listener.getsockname()[1]}).ask("n1", request, 60)
+
+
 GET = Request("GET", "/v1/locks/L")
+COMPACTED = b'{"code": 11, "message": "etcdserver: mvcc: required revision has been compacted"}'
 
 
 @pytest.mark.parametrize(
@@ -43,15 +60,31 @@ GET = Request("GET", "/v1/locks/L")
 def test_response_classification(
     answer: bytes, outcome: str, slug: str | None, revision: int | None
 ) -> None:
-    def serve(listener: socket.socket) -> None:
-        with listener.accept()[0] as peer:
-            peer.recv(65_536)
-            peer.sendall(answer)
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=serve, args=(listener,), daemon=True).start()
-        heard = Connections({"n1": listener.getsockname()[1]}).ask("n1", GET, 60)
+    heard = result_of(GET, answer)
     assert (heard.outcome, heard.slug, heard.revision) == (outcome, slug, revision)
+
+
+@pytest.mark.parametrize(
+    ("answer", "outcome", "slug"),
+    [
+        (reply(503, b'{"code": 14}'), "unknown", "outcome-unknown"),
+        (reply(500, b'{"code": 2}'), "unknown", None),
+        (reply(400, COMPACTED), "refused", "revision-forgotten"),
+    ],
+)
+def test_classification_of_etcd_errors(answer: bytes, outcome: str, slug: str | None) -> None:
+    heard = result_of(request_for("etcd.range", {"key": "k"}), answer)
+    assert (heard.outcome, heard.slug) == (outcome, slug)
+
+
+def test_etcd_watch_that_is_cut_keeps_its_whole_messages() -> None:
+    line = b'{"result": {"header": {"revision": "7"}, "events": [{"kv": {"key": "aw=="}}]}}\n'
+    head = b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n"
+    answer = head + b"%x\r\n%b\r\n" % (len(line), line) + b'50\r\n{"result"'
+    heard = result_of(request_for("etcd.watch", {"key": "k", "wait": 60}), answer)
+    assert heard.answer["messages"] == [
+        {"header": {"revision": 7}, "events": [{"kv": {"key": "k"}}]}
+    ]
 
 
 def test_refused_connection_means_never_sent() -> None:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from itertools import accumulate
 
 from chaos.checkers.common.order import Observation, check_increasing
+from chaos.checkers.resources.keys.etcd import ETCD, as_native
 from chaos.checkers.resources.keys.lifetimes import Lifetimes
 from chaos.checkers.resources.keys.timeline import ROOT, State, Timeline, row_of, version_in
 from chaos.checkers.resources.keys.writes import WRITES, Effect, execute, steps_of, without_retries
@@ -25,7 +26,8 @@ _BY_STATE = ("unknown-key", "precondition-failed", "not-a-counter")
 
 
 def check(history: History) -> Iterator[Violation]:
-    operations = [item for item in history.of(*WRITES, *_READS) if ROOT in str(item.arguments)]
+    recorded = [item for item in history.of(*WRITES, *_READS, *ETCD) if ROOT in str(item.arguments)]
+    operations = list(as_native(recorded))
     if not operations:
         return
     writes = list(without_retries([item for item in operations if item.kind in WRITES]))
@@ -138,7 +140,7 @@ def _check_moment(item: Operation, timeline: Timeline, versions: range) -> Itera
     # An entry never returns after it was replaced, so the earliest possible version decides.
     earliest = max(versions.start, item.answer["version"]) if item.ok else 0
     possible = range(earliest, min(earliest + 1, versions.stop)) if item.ok else versions
-    if not any(fits(timeline.state(version), version) for version in possible):
+    if not any(fits(timeline.state(version), version) for version in timeline.distinct(possible)):
         text = f"{item.kind} returned {item.slug or item.answer}, which fits none of the versions"
         text = f"{text} {versions.start} to {versions.stop - 1}"
         yield Violation("keys not linearizable", text, evidence(item))

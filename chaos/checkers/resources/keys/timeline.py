@@ -99,6 +99,14 @@ class Timeline:
         at = bisect_right(self._known, version, key=lambda known: known[0]) - 1
         return self._known[at][2] if at >= 0 and version <= self._known[at][1] else None
 
+    def distinct(self, versions: range) -> Iterator[int]:
+        """Yield the first of the versions with each state. The first write may skip 2^30."""
+        version = versions.start
+        while version < versions.stop:
+            yield version
+            at = bisect_right(self._known, version, key=lambda known: known[0]) - 1
+            version = 1 + max(version, self._known[at][1] if at >= 0 else 0)
+
     def _covered_until(self, version: int) -> int:
         """Return the end of the longest interval that contains a version, or that version."""
         at = bisect_right(self._starts, version) - 1
