@@ -304,14 +304,21 @@ def replay_header(result: CommandResult) -> bytes:
     return REPLAYED if result.replayed else b""
 
 
-async def read(context: AppContext, params: ReadQuery, query: Callable[[], Any]) -> ReadResult:
+async def read(
+    context: AppContext, params: ReadQuery, query: Callable[[], Any], *, priority: bool = False
+) -> ReadResult:
     """Run a query on the state machine with the consistency that the parameters request.
+
+    Args:
+        priority: see `Gateway.read`.
 
     Raises:
         The errors of the gateway and of the query.
     """
     stale, min_revision = params.consistency == "stale", params.min_revision
-    value, revision = await context.gateway.read(query, stale=stale, min_revision=min_revision)
+    value, revision = await context.gateway.read(
+        query, stale=stale, min_revision=min_revision, priority=priority
+    )
     return ReadResult(value, revision, _age(context) if stale else b"")
 
 

@@ -190,7 +190,12 @@ class Gateway:
     # Reads.
 
     async def read(
-        self, query: Callable[[], _T], *, stale: bool = False, min_revision: int = 0
+        self,
+        query: Callable[[], _T],
+        *,
+        stale: bool = False,
+        min_revision: int = 0,
+        priority: bool = False,
     ) -> tuple[_T, int]:
         """Evaluate a query and return its value and the revision at which it was read.
 
@@ -198,6 +203,8 @@ class Gateway:
             query: reads the state machine. It is called once; its exceptions propagate.
             stale: read the local state without a barrier, however old it is.
             min_revision: first wait up to 5 s for this node to reach this revision.
+            priority: never reject the read as overload. This is for the node's own checks, and for
+                requests that another limit has admitted, such as watches and waiters.
 
         Raises:
             RevisionNotReached, NoLeader, Overloaded: the query was not evaluated.
@@ -208,7 +215,19 @@ class Gateway:
             await self.reads.wait_for_revision(min_revision, SUBMIT_TIMEOUT)
         if stale:
             return self.reads.stale(query)
+        if priority:
+            return await self.reads.with_priority(query)
         return await self.reads.linearizable(query)
+
+    async def confirm(self) -> int:
+        """Pass a read barrier with priority, and return the revision after it.
+
+        Raises:
+            NoLeader: this node is cut off, or the cluster has no leader.
+            NotReady: this node is starting or stopping.
+        """
+        _, revision = await self.read(lambda: None, priority=True)
+        return revision
 
     @property
     def term(self) -> int:

@@ -5,7 +5,7 @@ Their revisions are the versions of the keys, and their prefixes are keys decode
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
 from raftcoord.commands import Span
 from raftcoord.errors import RevisionForgotten
@@ -20,9 +20,6 @@ MATCHED_AT_ONCE: Final = 16_384
 SKIPPED_PER_READ, BYTES_PER_READ = 16, 4_096
 """Versions without a match, and bytes of values, that count as one revision of a turn."""
 
-Read = Callable[[Callable[[], int]], Awaitable[Any]]
-"""`Gateway.read`."""
-
 
 class KeyWatch(Cursor[KeyChange]):
     """One watcher's position in the history of the keys."""
@@ -36,20 +33,24 @@ class KeyWatch(Cursor[KeyChange]):
         self._confirmed: int | None = None  # the version at a barrier that is not reported yet
         self._confirm_at = 0.0
 
-    async def follow(self, read: Read) -> list[KeyChange]:
+    async def follow(self, confirm: Callable[[], Awaitable[int]]) -> list[KeyChange]:
         """Return the changes of the next versions, or [] to report that the watcher is current.
 
         The watcher then has every change that was committed before a recent read barrier. That is
         reported after the backlog, and then every `CONFIRM_INTERVAL`. A node that is cut off fails
         the barrier; its silence would look as if nothing had changed.
 
+        Args:
+            confirm: `Gateway.confirm`.
+
         Raises:
-            The errors of `next` and of `read`.
+            The errors of `next` and of `confirm`.
         """
         now, machine = asyncio.get_running_loop().time, self._owner.machine
         while self._confirmed is None or self.seen < self._confirmed:
             if self._confirmed is None and now() >= self._confirm_at:
-                self._confirmed, _ = await read(lambda: machine.key_store.version)
+                await confirm()
+                self._confirmed = machine.key_store.version
             elif found := await self.next(0 if self._confirmed else self._confirm_at - now()):
                 return found
         self._confirmed, self._confirm_at = None, now() + CONFIRM_INTERVAL

@@ -195,7 +195,9 @@ class PendingCommands:
             Malformed: the command cannot be encoded.
         """
         seq, low, priority, now = self._next, self._lowest(), command.priority, self.now()
-        self._check_capacity(priority, seq - low)
+        # The node's own commands use the reserved capacity. They cannot simply have priority,
+        # which also changes how the state machine applies them.
+        self._check_capacity(priority or command.internal, seq - low)
         levels, level = self._machine.levels, self._machine.level
         version = levels.version(command, level)
         named = None if key is None else keyed(key, command)

@@ -11,7 +11,6 @@ gets the whole state instead.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from copy import copy
 from typing import Any, NamedTuple, Protocol
 
@@ -163,8 +162,7 @@ class _Publisher:
                 async with asyncio.timeout(IDLE_CHECK):
                     await self._due.wait()
             except TimeoutError:
-                with suppress(Overloaded):
-                    await self._topic.confirm()
+                await self._topic.confirm()
         self._due.clear()
 
     async def _publish(self) -> int:

@@ -115,10 +115,7 @@ class ReadBatcher:
         future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
         if now >= limiter.sample_at:
             limiter.sample(future, load + 1, self._total - load, now)
-        batch = self._next_batch()
-        if batch.timer is None:
-            batch.timer = self._loop.call_later(READ_TIMEOUT, batch.time_out)
-        batch.reads.append((query, future))
+        self._add(query, future)
         self._in_flight += 1
         self._total += 1
         try:
@@ -127,6 +124,25 @@ class ReadBatcher:
             self._in_flight -= 1
             if future is limiter.sampled:
                 limiter.end(self._total - self._in_flight, self._loop.time())
+
+    async def with_priority(self, query: Callable[[], _T]) -> tuple[_T, int]:
+        """Do the same as `linearizable`, but outside the limit and without counting as load.
+
+        A thousand idle watches check their node at the same moment. As load, they would lower the
+        limit for clients, although they share one barrier.
+
+        Raises:
+            NoLeader: no barrier succeeded in time.
+        """
+        future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
+        self._add(query, future)
+        return await future
+
+    def _add(self, query: Callable[[], _T], future: asyncio.Future[tuple[_T, int]]) -> None:
+        batch = self._next_batch()
+        if batch.timer is None:
+            batch.timer = self._loop.call_later(READ_TIMEOUT, batch.time_out)
+        batch.reads.append((query, future))
 
     def _check_capacity(self) -> None:
         if self._waiting >= self._limit:

@@ -17,6 +17,7 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest, StreamResponse
 from msgspec import Struct
 
+from raftcoord.errors import RaftcoordError
 from raftcoord.incremental import Incremental, batches
 from raftcoord.server.handling.encoded import to_json, to_msgpack
 from raftcoord.server.handling.media import Headers, wants_msgpack
@@ -61,6 +62,7 @@ class Response(Struct, eq=False):
         file: file to send instead of a value.
         media: the media type, if the value is bytes to send unchanged, or if the messages are
             lines of JSON.
+        last_line: for lines of JSON, converts the error that ends them into a last one, or None.
     """
 
     value: Any
@@ -72,6 +74,7 @@ class Response(Struct, eq=False):
     upgrade: bool = False
     file: Any = None
     media: bytes | None = None
+    last_line: Callable[[RaftcoordError], Any] | None = None
 
 
 class SerializedResponse(StreamResponse):

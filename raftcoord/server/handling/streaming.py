@@ -1,7 +1,7 @@
 """Streaming responses: server-sent events (WHATWG HTML §9.2), JSON lines and file downloads.
 
 Data is fetched from its source only as fast as the client reads it. A client that reads nothing for
-`SLOW_READER_TIMEOUT` seconds is disconnected; an event stream first tries to send it the reason.
+`SLOW_READER_TIMEOUT` seconds is disconnected; a watch first tries to send it the reason.
 """
 
 import asyncio
@@ -96,6 +96,7 @@ class ChunkStream(SerializedResponse):
         head = streaming_head(response, JSON, response.revision, ending)
         super().__init__(head, keep_alive=False)
         self._messages = messages
+        self._last_line = response.last_line
         self._chunked = chunked
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
@@ -105,8 +106,10 @@ class ChunkStream(SerializedResponse):
             while True:
                 for message in await self._messages.next():
                     await _write(request, self._line(message.value))
-        except RaftcoordError:
-            _close(request, b"0\r\n\r\n" * self._chunked)
+        except RaftcoordError as error:
+            last = None if self._last_line is None else self._last_line(error)
+            line = b"" if last is None else b"".join(self._line(last))
+            _close(request, line + b"0\r\n\r\n" * self._chunked)
         finally:
             self._messages.close()
         return None

@@ -112,7 +112,7 @@ class Members:
         if not await future:
             raise _transfer_failed(status, to)
         with suppress(RaftcoordError):  # a read waits until there is a leader again
-            await self._gateway.read(lambda: None)
+            await self._gateway.confirm()
         now = self._node.status()
         if now.leader is None:
             text = (

@@ -59,7 +59,7 @@ class Restarts:
         # A ready node has received the log, but may need seconds more to apply it.
         try:
             async with asyncio.timeout(READ_TIMEOUT):
-                await self._gateway.read(lambda: None)
+                await self._gateway.confirm()
         except TimeoutError:
             raise NotReady(f"{status.id} is still applying the log", reason="catching-up") from None
         if missing := await self._unconnected_live_voters(status):

@@ -77,7 +77,7 @@ class _RingTopic:
         self._name = name
 
     async def confirm(self) -> None:
-        await self._context.gateway.read(lambda: None)
+        await self._context.gateway.confirm()
 
 
 class _Members(_RingTopic):

@@ -138,7 +138,7 @@ class _Messages:
             return await self._resync()
         if not found:
             # Distinguish an idle cluster from a partition: without a leader, this ends the watch.
-            await self._context.gateway.read(lambda: None)
+            await self._context.gateway.confirm()
             return [self._message("", subscription.seen, None)]
         return [
             self._message("", revision, {"revision": revision, "events": changes})

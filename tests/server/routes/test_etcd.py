@@ -54,7 +54,8 @@ class Etcd:
             async with asyncio.timeout(TIMEOUT):
                 size = int(await connection.reader.readline(), 16)
                 chunk = (await reader.readexactly(size + 2))[:-2]
-            return without_headers(json.loads(chunk)["result"]) if chunk else None
+            line = json.loads(chunk or b"{}")
+            return without_headers(line.get("result", line)) if chunk else None
 
         return message
 
@@ -222,7 +223,7 @@ async def test_a_cluster_that_cannot_write_is_unavailable():
 
 @in_loop
 async def test_a_node_that_cannot_read_is_unhealthy(monkeypatch):
-    async def fail(query):
+    async def fail(query, **options):
         raise NoLeader("no leader confirmed the read")
 
     async with served() as server:
@@ -360,7 +361,7 @@ async def test_a_token_has_the_permissions_of_its_identity():
         await message()
         await admin("PUT", "/v1/roles/app", {"rules": []})
         await admin("PUT", "/v1/keys//a/1", {"value": "secret"})
-        assert await message() is None
+        assert (await message())["error"]["message"] == "etcdserver: permission denied"
         await identity(admin, "nobody", "read keys /a/")
         assert "kvs" in await anonymous("kv/range", key=b"/a/1")
 

@@ -23,7 +23,7 @@ async def get_version(context: AppContext, request: Request) -> Response:
 async def get_health(context: AppContext, request: Request) -> Response:
     """Get whether this node can serve a linearizable read."""
     try:
-        await context.gateway.read(lambda: None)
+        await context.gateway.confirm()
     except ClusterError as error:
         # Not encoded yet, because traces read the fields of every 5xx response.
         return Response({"health": "false", "reason": error.detail}, status=503)

@@ -1,4 +1,9 @@
-"""etcd's watch: one per request, as lines of JSON."""
+"""etcd's watch: one per request, as lines of JSON.
+
+The revision in a message's header is one up to which the watcher has received every event, because
+clients such as APISIX resume after it. etcd itself reports its current revision, which skips events
+of a watcher that is more than 1,000 revisions behind. A revision is never split into fragments.
+"""
 
 from collections.abc import Iterator
 from itertools import groupby
@@ -6,8 +11,9 @@ from operator import attrgetter
 from typing import Any, Final
 
 from raftcoord.commands import CommitKeys, ReadKeys
-from raftcoord.errors import NotReady, RevisionForgotten
+from raftcoord.errors import NotReady, RaftcoordError, RevisionForgotten
 from raftcoord.incremental import Incremental
+from raftcoord.machine.keys.history import EMPTY_VERSION
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext, authorize, reauthorize
 from raftcoord.server.gateway.key_watches import KeyWatch
@@ -22,6 +28,7 @@ from raftcoord.server.routes.etcd.wire import (
     etcd_error,
     header,
     key_value,
+    stream_error,
 )
 from raftcoord.server.routes.keys.values import YieldMeter
 
@@ -41,11 +48,19 @@ async def watch(context: AppContext, request: Request) -> Response:
     messages = _Messages(context, request, create, CommitKeys((ReadKeys(span),)))
     start = create.integer("start_revision")
     await authorize(context, request, messages.read)
-    _, revision = await context.gateway.read(lambda: None)
+    # etcd3gw ignores the status of the response, so it would not notice a rejection as overload.
+    revision = await context.gateway.confirm()
     reauthorize(context, request, messages.read)
     since = start - 1 if start > 0 else context.machine.key_store.version
     messages.begin(context.gateway.watches.of_keys.open(span, since), start)
-    return Response(None, revision, headers=NO_STORE, messages=messages, media=JSON)
+    return Response(
+        None,
+        revision,
+        headers=NO_STORE,
+        messages=messages,
+        media=JSON,
+        last_line=messages.last_line,
+    )
 
 
 class _Messages:
@@ -75,7 +90,7 @@ class _Messages:
             reason = "mvcc: watcher range is empty"
             self._pending.append(self._cancel(**created, watch_id="-1", cancel_reason=reason))
             return
-        self._pending.append(self._message(0, created))
+        self._pending.append(self._mark(created))
         if 0 < start < self._context.machine.key_store.compacted:
             self._pending.append(self._cancel_as_compacted())
 
@@ -84,7 +99,7 @@ class _Messages:
             if self._is_cancelled:
                 raise NotReady("the watch was cancelled", reason="cancelled")
             try:
-                found = await self._watch.follow(self._context.gateway.read)
+                found = await self._watch.follow(self._context.gateway.confirm)
             except RevisionForgotten:
                 return [self._cancel_as_compacted()]
             messages = await self._context.pacer.run(self._encode(found))
@@ -92,15 +107,20 @@ class _Messages:
             if messages:
                 return messages
             if self._shows_progress and not found:
-                seen = min(self._watch.seen, self._context.machine.key_store.version)
-                return [self._message(seen, {})]
+                return [self._mark({})]
         pending, self._pending = self._pending, []
         return pending
 
+    def last_line(self, error: RaftcoordError) -> dict[str, Any] | None:
+        """Return the line that reports the end of the watch; None after it was cancelled."""
+        return None if self._is_cancelled else stream_error(error)
+
     def _encode(self, changes: list[KeyChange]) -> Incremental[list[StreamMessage]]:
         """Return the message with the events of these changes, unless all are filtered out."""
+        if not changes:
+            return []
         pieces, meter = Pieces([bytearray()]), YieldMeter()
-        start = b'{"result":%b,"events":[' % to_json(self._message(0, {}).value["result"])[:-1]
+        start = b'{"result":%b,"events":[' % to_json(self._result(changes[-1].version))[:-1]
         for event, size in self._events(changes):
             if meter.is_full_before(size):
                 pieces.append(bytearray())
@@ -138,12 +158,16 @@ class _Messages:
 
     def _cancel(self, **fields: Any) -> StreamMessage:
         self._is_cancelled = True
-        return self._message(0, {"canceled": True, **fields})
+        return self._mark({"canceled": True, **fields})
 
-    def _message(self, version: int, fields: dict[str, Any]) -> StreamMessage:
+    def _mark(self, fields: dict[str, Any]) -> StreamMessage:
+        """Return a message without events, at the revision that the watcher has reached."""
+        seen = min(self._watch.seen, self._context.machine.key_store.version)
+        return StreamMessage("", "", {"result": self._result(max(seen, EMPTY_VERSION)) | fields})
+
+    def _result(self, version: int) -> dict[str, Any]:
         named = {"watch_id": str(self._id)} if self._id else {}
-        result = {"header": header(self._context, version), **named, **fields}
-        return StreamMessage("", "", {"result": result})
+        return {"header": header(self._context, version), **named}
 
     def close(self) -> None:
         self._watch.close()

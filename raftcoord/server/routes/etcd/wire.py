@@ -11,6 +11,7 @@ from copy import copy
 from enum import IntEnum
 from functools import lru_cache
 from hashlib import blake2b
+from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -20,6 +21,7 @@ from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine.keys.records import Entry
 from raftcoord.server.context import AppContext, submit
 from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import JSON, Response
 
@@ -62,6 +64,7 @@ _ERRORS: Final = {
         "authentication failed, invalid user ID or password",
     ),
     "unauthenticated": (Code.UNAUTHENTICATED, "invalid auth token"),
+    "slow-reader": (Code.RESOURCE_EXHAUSTED, "the client has stopped reading"),
     "forbidden": (Code.PERMISSION_DENIED, "permission denied"),
 }
 """etcd's errors by our slug, or slug and reason. Patroni compares their exact text."""
@@ -84,17 +87,32 @@ def etcd_error(code: Code, text: str) -> Malformed:
 
 def translate(response: Response) -> Response:
     """Convert a problem into etcd's form. `detail` keeps our message, which may say more."""
-    problem = response.value
-    known = _ERRORS.get(f"{problem['type']}:{problem.get('reason')}") or _ERRORS.get(
-        problem["type"]
-    )
-    if known is None:
-        code = problem.get("code") or _CODES.get(response.status, Code.INVALID_ARGUMENT)
-        text, more = problem["detail"], {}
-    else:
-        code, text, more = known[0], f"etcdserver: {known[1]}", {"detail": problem["detail"]}
+    code, text = _code_and_text(response)
+    more = {} if text == response.value["detail"] else {"detail": response.value["detail"]}
     body = to_json({"error": text, "message": text, "code": code, **more})
     return Response(body, response.revision, _STATUSES.get(code, 400), response.headers, media=JSON)
+
+
+def stream_error(error: RaftcoordError) -> dict[str, Any]:
+    """Return the line with which etcd ends a stream that has failed.
+
+    The fields are those of etcd 3.4, and `code`. APISIX's client needs `http_code`, and tries
+    another node if it is 500 or more.
+    """
+    code, text = _code_and_text(problem(error))
+    status = HTTPStatus(_STATUSES.get(code, 400))
+    http = {"http_code": status.value, "http_status": status.phrase}
+    return {"error": {"code": code, "grpc_code": code, "message": text, **http}}
+
+
+def _code_and_text(response: Response) -> tuple[Code, str]:
+    """Return etcd's code and text for a problem."""
+    fields = response.value
+    known = _ERRORS.get(f"{fields['type']}:{fields.get('reason')}") or _ERRORS.get(fields["type"])
+    if known is not None:
+        return known[0], f"etcdserver: {known[1]}"
+    code = fields.get("code") or _CODES.get(response.status, Code.INVALID_ARGUMENT)
+    return Code(code), fields["detail"]
 
 
 class Message:

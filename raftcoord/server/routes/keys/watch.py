@@ -81,7 +81,7 @@ class _Messages:
         if first:
             return first
         try:
-            found = await self._watch.follow(self._context.gateway.read)
+            found = await self._watch.follow(self._context.gateway.confirm)
         except RevisionForgotten:
             self._watch.seen = self._context.machine.key_store.version
             return [self._mark("resync")]

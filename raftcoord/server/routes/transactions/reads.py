@@ -54,8 +54,11 @@ async def get_transaction(context: AppContext, request: Request, params: _Get) -
     pending = LISTED if params.until == "finished" else ("open",)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + params.wait / 1000
+    is_admitted = False
     while True:
-        result = await _read(context, request, params, number)
+        # A decision wakes all its waiters at once; the limit on reads would reject most of them.
+        result = await _read(context, request, params, number, priority=is_admitted)
+        is_admitted = True
         state = "undoing" if "undoing" in result.value else result.value["state"]
         if state not in pending or (remaining := deadline - loop.time()) <= 0:
             return Response(result.value, result.revision, headers=result.headers)
@@ -67,7 +70,7 @@ async def get_transaction(context: AppContext, request: Request, params: _Get) -
 
 
 async def _read(
-    context: AppContext, request: Request, params: ReadQuery, number: int
+    context: AppContext, request: Request, params: ReadQuery, number: int, *, priority: bool
 ) -> ReadResult:
     def query() -> schemas.Transaction:
         if context.machine.founding.skipped_transaction(number):
@@ -75,10 +78,11 @@ async def _read(
         return view_of(context, request.caller, context.machine.transactions.get(number))
 
     try:
-        return await read(context, params, query)
+        return await read(context, params, query, priority=priority)
     except (UnknownTransaction, Forgotten):
         # Participants act on "unknown" and "forgotten", so these must never come from stale state.
-        return await read(context, ReadQuery(min_revision=params.min_revision), query)
+        linearizable = ReadQuery(min_revision=params.min_revision)
+        return await read(context, linearizable, query, priority=priority)
 
 
 class _List(PageQuery):
