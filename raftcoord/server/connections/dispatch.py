@@ -135,7 +135,8 @@ class HttpApp:
     def _charge(self, request: Request) -> None:
         """Count a request against the quota of its identity, or else of its client's network."""
         quotas = self.context.quotas
-        if quotas is not None:
+        # A proxy's probes have the address of its clients, which could use up their allowance.
+        if quotas is not None and not (request.route is not None and request.route.is_probe):
             identity = "" if request.anonymous else request.caller.identity
             priority = request.route is not None and request.route.has_priority(request)
             quotas.take(identity or network(request.address), priority=priority)

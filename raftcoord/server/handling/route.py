@@ -68,7 +68,7 @@ class Route(Struct, frozen=True, eq=False):
             it from the request. None admits any identity; a command is authorized in any case.
         priority: whether a request renews, releases or decides something, or manages the node; or
             a function that decides it. Such requests have a separate rate limit.
-        is_probe: whether a 5xx status is a normal response, which is not logged.
+        is_probe: whether it checks this node. It has no rate limit, and a 5xx status is not logged.
         is_page: whether any site may link to it, because it holds no data and changes nothing.
         audit_name: converts the first path parameter into the resource that the audit log names.
         always_audited: whether it changes the cluster without a command, or exports all data.

@@ -115,7 +115,7 @@ async def get_metrics(context: AppContext, request: Request) -> Response:
 
 ROUTES = declare.group(
     declare.route("GET", "/v1/status", get_status, schemas.Status, public=True),
-    declare.route("GET", "/livez", live, schemas.Alive, public=True),
+    declare.route("GET", "/livez", live, schemas.Alive, public=True, is_probe=True),
     declare.route("GET", "/readyz", ready, schemas.Alive, public=True, is_probe=True),
     declare.route(
         "GET",

@@ -112,14 +112,13 @@ def test_addresses_map_to_rate_limit_keys(address: str, found: str) -> None:
         ("POST", "/v1/locks:release", True),
         ("POST", "/v1/transactions/7/votes", True),
         ("DELETE", "/v1/sessions/7", True),
-        ("GET", "/livez", True),
+        ("GET", "/v1/status", True),
         ("GET", "/lock?key=k&expire=0&value=v", True),
         ("GET", "/lock?key=k&value=v&expire=0", True),
         ("GET", "/lock?key=k&expire=0.5&value=v", False),
         ("POST", "/v1/locks/a/acquire", False),
         ("POST", "/v1/sessions", False),
         ("GET", "/v1/watch", False),
-        ("GET", "/readyz?reached=true", True),
         ("DELETE", "/v1/rings/r/members/m", True),
         ("DELETE", "/v1/locks/a?token=1", True),
         ("GET", "/v1/locks?prefix=/commit", False),
@@ -138,6 +137,14 @@ async def test_the_route_decides_which_allowance_a_request_spends(
         limited(server, 1, 1)
         await server.get("/v1/locks")
         assert ((await server.request(method, target)).status != 429) is priority
+
+
+@pytest.mark.parametrize("target", ["/livez", "/readyz?reached=true", "/health"])
+@in_loop
+async def test_probes_have_no_rate_limit(target: str) -> None:
+    async with served() as server:
+        limited(server, 1, 1)
+        assert [(await server.get(target)).status for _ in range(3)] == [200] * 3
 
 
 async def statuses(ask: Any, *requests: tuple[Any, ...]) -> list[int]:
