@@ -16,6 +16,7 @@ LOOPBACK_NETWORKS = ("127.0.0.1/32", "::1/128")
 """Values of `callbacks.allow` and `callbacks.private` for participants on the same machine."""
 CACHED_URLS = 1_024
 """URLs whose derived values are cached. Most transactions use the same few."""
+_AMBIGUOUS = re.compile(r"\.\.|%2e|%2f|%5c", re.IGNORECASE)
 _ANY_PORT = re.compile(r"^(\w+://(?:[\w.-]+|\[[\w:.]+\])):\*(?=/|$)")
 
 
@@ -44,7 +45,7 @@ def parse(text: str) -> URL:
     if url.raw_fragment or "#" in text:
         raise InvalidUrl("has a fragment")
     # The receiving server may decode the path and then follow `..` out of the allowed prefix.
-    if ".." in text or "%2e" in text.lower() or "%2f" in text.lower() or "%5c" in text.lower():
+    if _AMBIGUOUS.search(endpoint(text)):
         raise InvalidUrl("has a path that can lead elsewhere")
     return url
 

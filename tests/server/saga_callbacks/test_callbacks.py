@@ -222,6 +222,7 @@ def test_only_urls_under_an_allowed_prefix_pass() -> None:
         "https://hooks.example/raft",
         "https://HOOKS.example:443/raft/orders?id=7",
         "https://hooks.example/raft?id=7",
+        "https://hooks.example/raft?next=%2Forders%2f..%5C%2e&range=1..9",
         "http://[2001:db8::1]:8080/a",
     ):
         assert allowed.allows(url), url
@@ -238,6 +239,8 @@ def test_only_urls_under_an_allowed_prefix_pass() -> None:
         "https://hooks.example/raft/../admin",
         "https://hooks.example/raft/%2e%2E/admin",
         "https://hooks.example/raft/..%2fadmin",
+        "https://hooks.example/raft/a%2Fb?id=7",
+        "https://hooks.example/raft/..?id=7",
         "https://hooks.example\\@evil/raft",
         "https://hooks.example@evil/raft",
         "https://hooks.example/raft#there",
