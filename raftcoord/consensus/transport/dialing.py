@@ -7,7 +7,7 @@ from `MIN_BACKOFF` to `MAX_BACKOFF` seconds, with jitter, so a dead member costs
 
 A member may have moved, so each retry uses its next known address. Host names are resolved on every
 attempt. Each IP address gets a share of the timeout, because one of them may drop packets. If
-resolution fails, the last known IP addresses are used.
+resolution fails or is slow, the last known IP addresses are used.
 """
 
 import asyncio
@@ -17,11 +17,14 @@ from collections.abc import Callable, Sequence
 
 from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.peers import PeerAddress, is_ip
+from raftcoord.consensus.transport.resolver import Resolver, no_answer
 
 MIN_BACKOFF = 0.02
 MAX_BACKOFF = 1.0
 REDIAL_DELAY = 0.25
 """Seconds that the higher id waits for the lower id to redial."""
+LOOKUP_WAIT = 1.0
+"""Seconds to wait for the name server if the last known IP addresses can be used instead."""
 
 
 class Dialing:
@@ -56,7 +59,7 @@ class Dialing:
         self._timeout = timeout
         self._attempts = 0
         self._at = 0
-        self._resolved: dict[PeerAddress, list[str]] = {}
+        self._resolver = Resolver()
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -126,7 +129,7 @@ class Dialing:
         address = self.address
         reason = "the peer closed the handshake; see its log"
         try:
-            hosts = await self._resolve(loop, address)
+            hosts = await self._resolve(address.host)
             for host in hosts:
                 try:
                     async with asyncio.timeout(self._timeout / len(hosts)):
@@ -143,20 +146,20 @@ class Dialing:
             if connection.order == 0:
                 self.failed()
 
-    async def _resolve(self, loop: asyncio.AbstractEventLoop, address: PeerAddress) -> list[str]:
+    async def _resolve(self, host: str) -> list[str]:
         """Return the IP addresses of a member's host. Raises OSError if none was ever known."""
-        if is_ip(address.host):
-            return [address.host]
+        if is_ip(host):
+            return [host]
+        known = self._resolver.known
         try:
-            async with asyncio.timeout(self._timeout):
-                kind = socket.SOCK_STREAM
-                found = await loop.getaddrinfo(address.host, address.port, type=kind)
-        except OSError:
-            if address not in self._resolved:
-                raise
-        else:
-            self._resolved[address] = list(dict.fromkeys(str(info[4][0]) for info in found))
-        return self._resolved[address]
+            async with asyncio.timeout(LOOKUP_WAIT if host in known else self._timeout):
+                return await self._resolver.resolve(host)
+        except OSError as error:
+            if host in known:
+                return known[host]
+            if isinstance(error, TimeoutError):
+                raise OSError(no_answer(host)) from None
+            raise
 
 
 def _reason(error: Exception) -> str:

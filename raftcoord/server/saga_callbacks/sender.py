@@ -20,7 +20,10 @@ from aiohttp import (
     DummyCookieJar,
     TCPConnector,
 )
+from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
+
+from raftcoord.consensus.transport.resolver import Resolver, no_answer
 
 TIMEOUT = 10.0
 """Default seconds allowed for one whole attempt."""
@@ -99,11 +102,37 @@ class Sender(Protocol):
         """Close all connections."""
 
 
+class _ResolverAdapter(AbstractResolver):
+    """A `Resolver` with aiohttp's interface."""
+
+    def __init__(self, resolver: Resolver) -> None:
+        self._resolver = resolver
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
+    ) -> list[ResolveResult]:
+        return [
+            {
+                "hostname": host,
+                "host": address,
+                "port": port,
+                "family": socket.AF_INET6 if ":" in address else socket.AF_INET,
+                "proto": socket.IPPROTO_TCP,
+                "flags": socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
+            }
+            for address in await self._resolver.resolve(host)
+        ]
+
+    async def close(self) -> None:
+        """Do nothing: a lookup cannot be cancelled."""
+
+
 class HttpSender:
     """Sender that connects only to allowed addresses, without redirects, proxies or cookies."""
 
     def __init__(self, addresses: AddressPolicy) -> None:
         self._addresses = addresses
+        self._resolver = Resolver(socket.AI_ADDRCONFIG)
         self._session: ClientSession | None = None
 
     def time(self) -> float:
@@ -121,6 +150,8 @@ class HttpSender:
                     # POST by itself, but participants must accept duplicates.
                     return await self._send_once(request)
         except TimeoutError:
+            if self._resolver.is_pending(host := URL(request.url).raw_host or ""):
+                raise NotDelivered(no_answer(host)) from None
             raise NotDelivered(f"no answer within {request.timeout:g} s") from None
         except ClientResponseError as error:  # its own text has the URL's query
             raise NotDelivered(f"the response is not valid HTTP: {error.message}") from error
@@ -143,7 +174,12 @@ class HttpSender:
 
     def _open(self) -> ClientSession:
         # The notifier limits concurrency. Responses are not decompressed, which bounds their cost.
-        connector = TCPConnector(limit=0, keepalive_timeout=KEEPALIVE, socket_factory=self._socket)
+        connector = TCPConnector(
+            limit=0,
+            keepalive_timeout=KEEPALIVE,
+            resolver=_ResolverAdapter(self._resolver),
+            socket_factory=self._socket,
+        )
         return ClientSession(
             connector=connector,
             headers={"Accept-Encoding": "identity"},

@@ -224,14 +224,14 @@ async def test_a_member_that_was_replaced_does_not_cut_off_the_new_one(
 
 
 class Resolver:
-    """Fake DNS resolver for the running loop."""
+    """Fake name server for n2.test."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *found: str) -> None:
         self.found: tuple[str, ...] = found
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", self.resolve, raising=False)
+        monkeypatch.setattr(socket, "getaddrinfo", self.resolve)
         self.asked = 0
 
-    async def resolve(self, host: str, port: int, **_: Any) -> list[Any]:
+    def resolve(self, host: str, port: int, *_: Any, **__: Any) -> list[Any]:
         if host != "n2.test":
             return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, port))]
         self.asked += 1
