@@ -19,7 +19,7 @@ COMMANDS = {
     "access": ("access", "Manage identities, roles and credentials."),
     "budget": ("budget", "Show the use of the memory budget, or change its limits."),
     "certs": ("certs", "Create certificates for development."),
-    "cluster": ("members", "Show and remove members, or transfer leadership."),
+    "cluster": ("members", "Show, check and remove members, or transfer leadership."),
     "election": ("views", "Inspect elections, or depose a leader."),
     "key": ("keys", "Read, write, list and watch keys."),
     "local": ("local", "Run a cluster of three nodes on this machine."),

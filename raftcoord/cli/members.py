@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 import click
 
+from raftcoord.cli.asking import Responses, View, ask_members
+from raftcoord.cli.can_stop import can_stop
 from raftcoord.cli.common import AS_JSON, echo, get, getter, show, warn, with_client
 from raftcoord.cli.reports import distinct_problems
-from raftcoord.client import Client
-from raftcoord.errors import RaftcoordError
+from raftcoord.client import Client, Unavailable
+from raftcoord.errors import Overloaded
 
 HAS_PROBLEMS = 1
 _PATH = "/v1/cluster"
@@ -22,7 +22,10 @@ _PATH = "/v1/cluster"
 
 @click.group()
 def cluster() -> None:
-    """Show and remove members, or transfer leadership."""
+    """Show, check and remove members, or transfer leadership."""
+
+
+cluster.add_command(can_stop)
 
 
 @cluster.command("show")
@@ -31,21 +34,17 @@ def cluster() -> None:
 def show_cluster(client: Client, as_json: bool) -> None:
     """Show all members as the leader sees them, and every problem that any of them reports.
 
-    Queries all --nodes and the members that they list. Exit status 1 if there is a problem.
+    Queries all --nodes and the members that they list. Exit status 1 if there is a problem, even
+    one of an application. Before you stop a node, use `cluster can-stop` instead.
     """
-    views, errors = _views(client)
-    views = views or [get(client, _PATH)]
-    found = max(views, key=_freshness)
-    others = [view for view in views if view is not found]
-    problems = [text for view in (found, *others) for text in view["problems"]]
-    responded = {view["node"] for view in views}
-    found["unanswered"] = {}
-    for member in found["members"]:
-        name, error = member["id"], errors.get(member["http"])
-        if name not in responded and error is not None:
-            found["unanswered"][name] = error.detail
-            problems += _unanswered_problems(member, error, has_leader=found["leader"] is not None)
-    found["problems"] = distinct_problems(problems)
+    responses = ask_members(client, _PATH, _addresses)
+    if not responses.views:
+        get(client, _PATH)  # retries for longer, and raises the most informative error
+        responses = ask_members(client, _PATH, _addresses)
+    responses.require_any()
+    for url, name in responses.foreign.items():
+        warn(f"{url} is left out: it belongs to another cluster, {name}")
+    found = _combined(responses)
     columns = {
         "member": getter("id"),
         "role": getter("role"),
@@ -71,58 +70,52 @@ def _print_health(found: dict[str, Any]) -> None:
         warn(f"the problems that only {name} knows are missing: {reason}")
 
 
-def _unanswered_problems(
-    member: dict[str, Any], error: RaftcoordError, *, has_leader: bool
-) -> Iterator[str]:
-    """Yield the problems of a member that did not respond.
+def _addresses(view: View) -> dict[str, str]:
+    return {member["id"]: member["http"] for member in view["members"]}
 
-    An unreachable address alone is no problem: it may be private to the cluster's network.
+
+def _combined(responses: Responses) -> View:
+    """Return the leader's view, with what only other members know."""
+    found = responses.freshest()
+    views = [found, *(view for _, view in sorted(responses.views.items()) if view is not found)]
+    silent = [member for member in found["members"] if member["id"] not in responses.views]
+    problems = [text for view in views for text in view["problems"]]
+    problems += [text for member in silent for text in _unanswered_problems(member, responses)]
+    combined = found | {
+        "problems": distinct_problems(problems),
+        "unanswered": {one["id"]: responses.error_at(one["http"]).detail for one in silent},
+    }
+    # Older nodes omit these two fields.
+    if "warnings" in found:
+        warnings = (text for view in views for text in view.get("warnings", ()))
+        combined["warnings"] = distinct_problems(warnings)
+    if "tolerated_failures" in found:
+        # A follower may know that it is not ready while the leader still counts it.
+        combined["tolerated_failures"] = min(
+            view["tolerated_failures"]
+            for view in views
+            if "tolerated_failures" in view and view["leader"] == found["leader"]
+        )
+    return combined
+
+
+def _unanswered_problems(member: dict[str, Any], responses: Responses) -> Iterator[str]:
+    """Yield the problems of a member that did not return its view.
+
+    An unreachable address alone is no problem: it may be private to the cluster's network. That
+    does not explain it if most members answer at theirs.
     """
-    if not has_leader:
-        yield f"{member['id']} does not answer at {member['http']}, and may know a leader"
+    name, address = member["id"], member["http"]
+    found, error = responses.freshest(), responses.error_at(address)
+    listed = _addresses(found)
+    reached = sum(responses.nodes.get(http) == one for one, http in listed.items())
+    is_unreachable = isinstance(error, Unavailable) and member.get("connected")
+    if found["leader"] is None:
+        yield f"{name} does not answer at {address}, and may know a leader"
+    elif isinstance(error, Overloaded) or (is_unreachable and 2 * reached > len(listed)):
+        yield f"{name} does not serve clients at {address}: {error.detail}"
     if error.fields.get("reason") == "tls" and "has expired" in error.detail:
         yield error.detail
-
-
-def _views(client: Client) -> tuple[list[dict[str, Any]], dict[str, RaftcoordError]]:
-    """Return /v1/cluster of each node that responds, sorted by id, and the errors by address."""
-    core = client._core
-    scheme = core.urls[0].partition("://")[0]
-    views: dict[str, dict[str, Any]] = {}
-    errors: dict[str, RaftcoordError] = {}
-    asked: set[str] = set()
-    urls = set(core.urls)
-    while urls:
-        with ThreadPoolExecutor(len(urls)) as workers:
-            answers = list(workers.map(partial(_view, client), sorted(urls)))
-        for url, view in zip(sorted(urls), answers, strict=True):
-            if isinstance(view, RaftcoordError):
-                errors[url.partition("://")[2]] = view
-            elif view["cluster"] == next(iter(views.values()), view)["cluster"]:
-                views.setdefault(view["node"], view)
-            else:
-                warn(f"{url} is left out: it belongs to another cluster, {view['cluster']}")
-        asked |= urls
-        named = [member for view in views.values() for member in view["members"]]
-        missing = {member["http"] for member in named if member["id"] not in views}
-        urls = {f"{scheme}://{address}" for address in missing} - asked
-    return [views[name] for name in sorted(views)], errors
-
-
-def _view(client: Client, url: str) -> dict[str, Any] | RaftcoordError:
-    """Return the cluster as the node at `url` sees it, or the error of the request."""
-    core = client._core
-    try:
-        with Client(url, retry_timeout=1.0, ca=core.ca, credential=core.credential) as node:
-            seen: dict[str, Any] = get(node, _PATH)
-            return seen
-    except RaftcoordError as error:
-        return error
-
-
-def _freshness(view: dict[str, Any]) -> tuple[bool, bool, int]:
-    """Return a sort key that is highest for the current leader's view."""
-    return view["leader"] == view["node"], view["leader"] is not None, view["term"]
 
 
 @cluster.command("remove")

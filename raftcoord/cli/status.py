@@ -1,40 +1,32 @@
 """`raftcoord status`: one line for each node."""
 
-import json
 import os
-import ssl
 from collections.abc import Callable
-from contextlib import closing, suppress
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 
 import click
 
+from raftcoord.cli.asking import read_node
 from raftcoord.cli.common import (
     AS_JSON,
     CLIENT_NAME,
     NODES,
     echo,
     fail,
-    get,
     getter,
     show,
     tls_options,
 )
 from raftcoord.cli.reports import distinct_problems, most_informative
-from raftcoord.client import Client, Unavailable
+from raftcoord.client import Unavailable
 from raftcoord.client.transport.addresses import (
     CREDENTIAL,
     check_credential,
     create_tls_context,
     parse_addresses,
 )
-from raftcoord.client.transport.stream import HEADERS
 from raftcoord.errors import CallerError, RaftcoordError, Unauthenticated
-
-TIMEOUT = 1.0
-"""Seconds to wait for one node."""
 
 
 @click.command()
@@ -56,7 +48,7 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
         credential = check_credential(os.environ.get(CREDENTIAL))
     except RaftcoordError as error:
         fail(error)
-    read = partial(_read, ca=ca, tls=tls, credential=credential)
+    read = partial(read_node, ca=ca, tls=tls, credential=credential)
     for url in urls:
         try:
             found.append(read(url, "/v1/status") | _health(read, url))
@@ -116,30 +108,3 @@ def _problem(record: dict[str, Any]) -> str | None:
     if record.get("cut_off"):
         return "cannot reach a majority: this may be out of date"
     return record.get("problem")
-
-
-def _read(
-    url: str, path: str, *, ca: str | None, tls: ssl.SSLContext | None, credential: str | None
-) -> Any:
-    """Return a node's response to a GET request. Raises RaftcoordError.
-
-    The standard library handles a node that is up or down, because importing aiohttp would double
-    the command's run time. A `Client` retries and explains all other cases.
-    """
-    scheme, _, address = url.partition("://")
-    connect = partial(HTTPSConnection, context=tls) if scheme == "https" else HTTPConnection
-    headers = HEADERS | ({"Authorization": f"Bearer {credential}"} if credential else {})
-    with (
-        suppress(OSError, HTTPException, ValueError),
-        closing(connect(address, timeout=TIMEOUT)) as connection,
-    ):
-        try:
-            connection.connect()
-        except (ConnectionRefusedError, TimeoutError) as error:
-            raise Unavailable(f"cannot connect: {error.strerror or 'timed out'}") from error
-        connection.request("GET", path, headers=headers)
-        response = connection.getresponse()
-        if response.status == 200 and "Raftcoord-Revision" in response.headers:
-            return json.load(response)
-    with Client(url, retry_timeout=TIMEOUT, ca=ca) as client:
-        return get(client, path)

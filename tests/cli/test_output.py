@@ -14,6 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftcoord.cli import main, members, views
+from raftcoord.cli.asking import ask_members
 from raftcoord.cli.reports import distinct_problems
 from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
@@ -163,8 +164,9 @@ def test_a_member_with_an_expired_certificate_is_a_problem(tmp_path: Path) -> No
         with Client(f"https://{member['http']}", ca=files.ca) as client:
 
             def problems() -> str:
-                error = members._views(client)[1][member["http"]]
-                return str(list(members._unanswered_problems(member, error, has_leader=True)))
+                responses = ask_members(client, "/v1/cluster", members._addresses)
+                responses.views["n2"] = {"node": "n2", "leader": "n2", "term": 1, "members": []}
+                return str(list(members._unanswered_problems(member, responses)))
 
             wait_for(lambda: "has expired" in problems(), "the certificate is reported")
         node.shutdown()

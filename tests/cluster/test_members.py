@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftcoord.cli import main
-from raftcoord.client import Unavailable
+from tests.cli.test_can_stop import respond_with
 from tests.cluster.harness import LocalCluster, real_cluster, wait_for
 from tests.cluster.load import Load, ask, judged
 
@@ -180,8 +180,7 @@ def test_show_prefers_the_view_of_the_leader(
     monkeypatch: pytest.MonkeyPatch, views: list[dict[str, Any]], node: str, problems: list[str]
 ) -> None:
     answers = {f"http://{one['node']}:80": one for one in views}
-    down = Unavailable("down")
-    monkeypatch.setattr("raftcoord.cli.members._view", lambda _, url: answers.get(url, down))
+    respond_with(monkeypatch, answers)
     done = CliRunner().invoke(main, ["cluster", "show", "--json", "--nodes", "n1:80"])
     found = json.loads(done.stdout)
     assert (found["node"], found["problems"]) == (node, problems)

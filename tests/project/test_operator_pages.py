@@ -49,6 +49,10 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
         with site.client() as client:
             client.keys.put("before-backup", 1)
         schedule_backups(site)
+        site.hosts["workstation"].run(
+            "RAFTCOORD_CREDENTIAL= raftcoord cluster can-stop --wait 1m", site.files
+        )
+        site.follow("operate.md", "Restart a node")
         site.follow("operate.md", "Upgrade")
         site.settle()
         site.follow("operate.md", "Replace lost or damaged data")

@@ -46,7 +46,6 @@ class Site:
             "your workstation": ["workstation"],
             "the backup host": ["backup"],
             "each host": list(NODES),
-            "one host at a time": ["n1"],  # the others would only repeat it
             "each survivor": list(self._running()),
         }
         return re.findall(r"`(n\d)`", place) or places[place]

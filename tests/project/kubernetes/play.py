@@ -267,11 +267,14 @@ class Play:
     def disruptions(self) -> None:
         with self.load("rolling restart"):
             self.issue_certificate()
+            self.set.pods["raftcoord-0"].execute(*documented("can-stop --wait"))
             self.set.restart()
             self.expect_voters()
         with self.load("drained leader"), self.absent(self.request("/v1/status")["leader"]):
             goal = self.token + 200
             wait_for(lambda: self.token > goal, "two pods keep granting locks")
+        check = documented("can-stop raftcoord-1")
+        self.set.pods["raftcoord-0"].execute(*check, "--wait", "1m")
         joins = self.logged("raftcoord-0", "joins the cluster")
         with self.load("lost volume"), self.absent("raftcoord-0"):
             del self.set.claims["raftcoord-0"]
@@ -282,6 +285,7 @@ class Play:
             self.set.scale(5)
             self.expect_voters()
             for replicas in (4, 3):
+                self.set.pods["raftcoord-0"].execute(*documented(f"can-stop raftcoord-{replicas}"))
                 self.set.scale(replicas)
                 self.set.pods["raftcoord-0"].execute(*documented(f"remove raftcoord-{replicas}"))
             self.expect_voters()

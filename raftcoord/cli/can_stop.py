@@ -1,0 +1,180 @@
+"""`raftcoord cluster can-stop`: whether the cluster keeps serving without some members.
+
+The problems of `cluster show` cannot tell: they include those of applications. The leader's view
+alone cannot either: it shows neither a follower's own state nor the connections among followers.
+The check therefore reads /v1/status of every member, which needs no credential, and uses only
+fields that all released builds have. A member that cannot be asked does not count.
+
+The statuses are not from one instant, so under load the members always seem to differ. A member
+has caught up if it has everything that any member had in the previous round of requests.
+"""
+
+import sys
+import time
+from collections.abc import Collection, Iterator
+from dataclasses import asdict, dataclass
+
+import click
+
+from raftcoord.cli.asking import Responses, View, ask_members
+from raftcoord.cli.common import AS_JSON, duration, echo, echo_json, with_client
+from raftcoord.client import Client
+from raftcoord.errors import Malformed
+from raftcoord.server.operations.majority import connected_majority, missing_connections
+
+UNSAFE = 1
+INTERVAL = 1.0
+"""Seconds between two rounds of requests, and so the time in which a member must catch up."""
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The command's output.
+
+    Attributes:
+        safe: whether the members can stop.
+        reason: why, in one sentence.
+        obstacles: what is wrong with any member or connection, also if the stop is safe.
+    """
+
+    cluster: str
+    leader: str | None
+    safe: bool
+    reason: str
+    obstacles: list[str]
+
+
+@click.command("can-stop")
+@click.argument("members", metavar="[MEMBER]...", nargs=-1)
+@click.option(
+    "--wait",
+    type=duration(),
+    default=0,
+    help="Repeat the check for this long, until it succeeds.",
+)
+@AS_JSON
+@with_client
+def can_stop(client: Client, members: tuple[str, ...], wait: float, as_json: bool) -> None:
+    """Check that the cluster keeps serving if these members stop together.
+
+    A majority of the voters must remain that are ready, have caught up, have disk space, and are
+    connected to each other. Without MEMBER, all members must be such voters, and any one of them
+    must be able to stop. Problems of applications, memory and backups do not count.
+
+    Asks every member, at --nodes or at the address that the others list; a member that does not
+    answer does not count. Needs no credential. The check reserves nothing, so do not let two
+    operators or scripts stop nodes at the same time.
+
+    Exit status: 0 safe; 1 not safe; 64 no such member; 69 no node responds.
+    """
+    deadline = time.monotonic() + wait
+    earlier: Responses | None = None
+    while True:
+        is_last = earlier is not None and time.monotonic() >= deadline
+        responses = ask_members(client, "/v1/status", _addresses)
+        if is_last:
+            responses.require_any()
+        if responses.views:
+            verdict = judge(members, responses, earlier if earlier and earlier.views else responses)
+            if verdict.safe or is_last:
+                break
+        earlier = responses
+        time.sleep(INTERVAL)
+    if as_json:
+        echo_json(asdict(verdict))
+    else:
+        echo(f"{'Yes' if verdict.safe else 'No'}: {verdict.reason}.")
+        for obstacle in verdict.obstacles:
+            echo(f"! {obstacle}")
+    if not verdict.safe:
+        sys.exit(UNSAFE)
+
+
+def _addresses(status: View) -> dict[str, str]:
+    return {name: peer["http"] for name, peer in status["peers"].items()}
+
+
+def judge(stopping: Collection[str], responses: Responses, earlier: Responses) -> Verdict:
+    """Decide whether members can stop.
+
+    Args:
+        stopping: their ids; empty for any one member of a cluster without obstacles.
+        responses: the members' /v1/status.
+        earlier: the previous round's, which each member must have caught up with.
+
+    Raises:
+        Malformed: the cluster has no such member.
+    """
+    latest = responses.freshest()
+    votes = {name: peer["voter"] for name, peer in latest["peers"].items()}
+    votes[latest["node"]] = latest["role"] != "learner"
+    # A node without a leader may have an outdated list of members.
+    if latest["leader"] is not None and (unknown := sorted(set(stopping) - votes.keys())):
+        known = ", ".join(sorted(votes))
+        text = f"cluster {latest['cluster']} has no member {unknown[0]}; its members are {known}"
+        raise Malformed(text, field="member", allowed=known)
+    unfit = {
+        name: text
+        for name in sorted(votes)
+        if (text := next(_defects(name, votes[name], responses, earlier), None))
+    }
+    views = {name: _connections(responses.views[name]) for name in votes if name not in unfit}
+    obstacles = [f"{name} {text}" for name, text in unfit.items()] + missing_connections(views)
+    obstacles += [f"{url} belongs to cluster {name}" for url, name in responses.foreign.items()]
+    voters = sum(votes.values())
+
+    def majority_without(names: Collection[str]) -> tuple[str, ...]:
+        return connected_majority({one: views[one] for one in views if one not in names}, voters)
+
+    named = ", ".join(sorted(set(stopping)))
+    if latest["leader"] is None:
+        safe, reason = False, "no member that answers knows a leader"
+    elif stopping and (majority := majority_without(stopping)):
+        safe, reason = True, f"without {named}, the majority {', '.join(majority)} remains"
+    elif stopping:
+        safe = False
+        reason = (
+            f"writes need {voters // 2 + 1} of {voters} voters; without {named}, too few remain"
+        )
+    elif obstacles:
+        safe, reason = False, "not all members are healthy voters"
+    elif all(majority_without([name]) for name in votes):
+        safe, reason = True, f"all {voters} members are healthy voters, and any one can stop"
+    else:
+        safe, reason = False, "with fewer than 3 voters, writes need all of them"
+    return Verdict(latest["cluster"], latest["leader"], safe, reason, obstacles)
+
+
+def _connections(status: View) -> frozenset[str]:
+    peers = status["peers"]
+    return frozenset([status["node"], *(name for name in peers if peers[name]["connected"])])
+
+
+def _defects(name: str, is_voter: bool, responses: Responses, earlier: Responses) -> Iterator[str]:
+    """Yield the reasons why a member cannot be part of a majority, the most specific first."""
+    latest, own = responses.freshest(), responses.views.get(name)
+    listed = latest["peers"].get(name, {})
+    if own is None:
+        text = f"does not answer at {listed['http']} ({responses.error_at(listed['http']).detail})"
+        if listed["connected"]:
+            text += f", but is connected to {latest['node']}; if it has another address, add"
+            text += " that to --nodes"
+        yield text
+        return
+    if not is_voter or own["role"] == "learner":
+        yield "is a learner, and does not vote yet"
+    if own["full"]:
+        yield "has a full disk"
+    if own["leader"] is None:
+        yield "knows no leader"
+    if own["term"] != latest["term"]:
+        yield f"is in term {own['term']}, and {latest['node']} in term {latest['term']}"
+    if not own["ready"]:
+        yield "is not ready; `raftcoord cluster show` and its log say why"
+    if (missing := max(one["revision"] for one in earlier.views.values()) - own["revision"]) > 0:
+        yield f"is behind: it has not applied {missing} commands"
+    # A follower of a released build reports that it is ready even while its disk hangs.
+    if listed and latest["role"] == "leader":
+        missing = max(one["commit"] for one in earlier.views.values()) - (listed["match"] or 0)
+        if missing > 0:
+            yield f"is behind: it has not acknowledged {missing} log entries"

@@ -1,0 +1,186 @@
+"""`cluster can-stop` and `cluster show` combine what each member says about itself."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from raftcoord.cli import main
+from raftcoord.client import Unavailable
+from raftcoord.errors import Overloaded, RaftcoordError
+
+
+def respond_with(monkeypatch: pytest.MonkeyPatch, responses: dict[str, Any]) -> None:
+    """Give each URL a response, an error, or a function that returns the response."""
+
+    def read_node(url: str, path: str, **_: object) -> Any:
+        response = responses.get(url, Unavailable("down"))
+        if isinstance(response, RaftcoordError):
+            raise response
+        return response() if callable(response) else response
+
+    monkeypatch.setattr("raftcoord.cli.asking.read_node", read_node)
+    monkeypatch.setattr("raftcoord.cli.can_stop.INTERVAL", 0)
+
+
+class Members:
+    """Healthy members' responses to both /v1/status and /v1/cluster. The leader is n1."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, size: int = 3) -> None:
+        self.names = [f"n{number}" for number in range(1, size + 1)]
+        self.responses: dict[str, Any] = {f"http://{one}:80": self._view(one) for one in self.names}
+        respond_with(monkeypatch, self.responses)
+
+    def _view(self, name: str) -> dict[str, Any]:
+        member = {"connected": True, "voter": True, "match": 10 if name == "n1" else None}
+        return {
+            "cluster": "t",
+            "node": name,
+            "leader": "n1",
+            "term": 2,
+            "commit": 10,
+            "role": "leader" if name == "n1" else "follower",
+            "revision": 7,
+            "ready": True,
+            "full": False,
+            "problems": [],
+            "warnings": [],
+            "tolerated_failures": len(self.names) // 2,
+            "peers": {one: member | {"http": f"{one}:80"} for one in self.names if one != name},
+            "members": [member | {"id": one, "http": f"{one}:80"} for one in self.names],
+        }
+
+    def __getitem__(self, name: str) -> Any:
+        return self.responses[f"http://{name}:80"]
+
+    def __setitem__(self, name: str, response: Any) -> None:
+        self.responses[f"http://{name}:80"] = response
+
+    def run(self, *words: str, at: str = "n1:80") -> Result:
+        return CliRunner().invoke(main, ["cluster", *words, "--nodes", at], catch_exceptions=False)
+
+    def stoppable(self) -> list[str]:
+        return [name for name in self.names if self.run("can-stop", name).exit_code == 0]
+
+
+@pytest.fixture
+def members(monkeypatch: pytest.MonkeyPatch) -> Members:
+    return Members(monkeypatch)
+
+
+def test_any_one_of_three_healthy_members_can_stop(members: Members) -> None:
+    assert members.stoppable() == members.names
+    assert members.run("can-stop").exit_code == 0
+    assert members.run("can-stop", "n1").output == "Yes: without n1, the majority n2, n3 remains.\n"
+    done = members.run("can-stop", "n1", "n2", "--json")
+    assert (done.exit_code, json.loads(done.stdout)["safe"]) == (1, False)
+
+
+DEFECTS: dict[str, Callable[[Members], object]] = {
+    "is not ready": lambda members: members["n3"].update(ready=False),
+    "has a full disk": lambda members: members["n3"].update(full=True),
+    "knows no leader": lambda members: members["n3"].update(leader=None),
+    "is in term 1": lambda members: members["n3"].update(term=1),
+    "is a learner": lambda members: members["n3"].update(role="learner"),
+    "is behind: it has not applied 2": lambda members: members["n3"].update(revision=5),
+    "is behind: it has not acknowledged 1": lambda members: members["n1"]["peers"]["n3"].update(
+        match=9
+    ),
+    "does not answer at n3:80 (down)": lambda members: members.responses.pop("http://n3:80"),
+    "does not answer at n3:80 (n2 answers": lambda members: members.responses.update(
+        {"http://n3:80": members["n2"]}
+    ),
+    "does not answer at n3:80 (http://n3:80 belongs to cluster u": lambda members: members[
+        "n3"
+    ].update(cluster="u"),
+}
+
+
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_only_the_unfit_member_can_stop(members: Members, defect: str) -> None:
+    DEFECTS[defect](members)
+    assert members.stoppable() == ["n3"]
+    done = members.run("can-stop")
+    assert done.exit_code == 1
+    assert f"! n3 {defect}" in done.output
+
+
+def test_a_leader_that_is_not_ready_can_stop_but_no_follower(members: Members) -> None:
+    members["n1"]["ready"] = False
+    assert members.stoppable() == ["n1"]
+
+
+def test_the_leader_is_needed_if_one_follower_lacks_the_other(members: Members) -> None:
+    members["n2"]["peers"]["n3"]["connected"] = False
+    assert members.stoppable() == ["n2", "n3"]
+    assert "! n2 and n3 are not connected" in members.run("can-stop", "n1").output
+
+
+def test_five_members_spare_a_second_one_but_are_not_healthy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    members = Members(monkeypatch, 5)
+    members["n5"] = Unavailable("down")
+    assert members.stoppable() == members.names
+    codes = [
+        members.run("can-stop", *names).exit_code for names in ([], ["n1", "n2"], ["n1", "n5"])
+    ]
+    assert codes == [1, 1, 0]
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_a_small_cluster_needs_all_voters(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    members = Members(monkeypatch, size)
+    assert (members.stoppable(), members.run("can-stop").exit_code) == ([], 1)
+
+
+def test_a_learner_does_not_enlarge_the_majority(monkeypatch: pytest.MonkeyPatch) -> None:
+    members = Members(monkeypatch, 4)
+    members["n1"]["peers"]["n4"]["voter"] = False
+    assert members.stoppable() == members.names
+
+
+def test_a_follower_that_trails_under_load_counts(members: Members) -> None:
+    def advancing(view: dict[str, Any]) -> Callable[[], dict[str, Any]]:
+        def respond() -> dict[str, Any]:
+            view["revision"] += 5_000
+            return dict(view)
+
+        return respond
+
+    members["n1"]["revision"] += 2_000
+    for name in members.names:
+        members[name] = advancing(members[name])
+    assert members.run("can-stop").exit_code == 0
+
+
+def test_wait_repeats_the_check(members: Members) -> None:
+    views = iter([members["n3"] | {"ready": False}] * 5 + [members["n3"]])
+    members["n3"] = lambda: next(views)
+    assert members.run("can-stop", "n1", "--wait", "1m").exit_code == 0
+
+
+def test_a_check_without_an_answer_has_another_exit_status(members: Members) -> None:
+    done = members.run("can-stop", "n9")
+    assert (done.exit_code, "its members are n1, n2, n3" in done.stderr) == (64, True)
+    assert members.run("can-stop", "n1", at="n9:80").exit_code == 69
+
+
+@pytest.mark.parametrize("at", ["n1:80", "n2:80", "balancer:80"])
+def test_show_reports_what_only_one_member_knows(members: Members, at: str) -> None:
+    members["balancer"] = members["n2"]
+    members["n3"].update(problems=["n3 is sick"], warnings=["n3 is small"], tolerated_failures=0)
+    done = members.run("show", at=at)
+    assert done.exit_code == 1
+    assert done.stdout.endswith("without stopping writes: 0\n! n3 is sick\n! n3 is small\n")
+
+
+def test_show_reports_a_connected_member_that_serves_no_client(members: Members) -> None:
+    members["n3"] = Unavailable("timed out")
+    assert "! n3 does not serve clients at n3:80: timed out" in members.run("show").stdout
+    members["n2"] = Unavailable("timed out")
+    assert members.run("show").exit_code == 0, "the members' addresses may be private"
+    members["n2"] = Overloaded("too many connections")
+    assert "! n2 does not serve clients at n2:80: too many" in members.run("show").stdout

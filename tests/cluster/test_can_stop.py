@@ -1,0 +1,67 @@
+"""`cluster can-stop` against real nodes of this build and of the released ones."""
+
+import json
+import signal
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness import wait_for
+from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.released import Release, each_release, released_build
+
+
+def expect(nodes: OwnNodes, *members: str, safe: bool, at: str = "n1") -> str:
+    """Check the verdict for these members, given one node's address. Return the obstacles."""
+    wait = "2m" if safe else "0"
+    done = nodes.command("cluster", "can-stop", *members, "--wait", wait, "--json", at=[at])
+    assert done.exit_code == (0 if safe else 1), done.output
+    return " ".join(json.loads(done.stdout)["obstacles"])
+
+
+def test_only_the_members_decide(tmp_path: Path) -> None:
+    with closing(OwnNodes(tmp_path)) as nodes:
+        nodes.more = '[health]\nmax_backup_age = "1d"\n'
+        nodes.configure()
+        nodes.start(*NAMES, flags=("--init",))
+        nodes.ready(*NAMES)
+        wait_for(lambda: "no backup" in str(nodes.shown()["problems"]), "a problem")
+        expect(nodes, safe=True)
+        nodes.running["n3"].signal(signal.SIGSTOP)  # its connections stay open
+        assert "n3 does not answer" in expect(nodes, "n2", safe=False)
+        expect(nodes, "n3", safe=True)
+        nodes.stop("n2")
+        expect(nodes, "n1", safe=False)
+
+
+def test_a_leader_that_alone_connects_the_followers_cannot_stop(tmp_path: Path) -> None:
+    with closing(OwnNodes(tmp_path)) as nodes:
+        nodes.configure(["n1"])
+        # Each follower has a wrong address for the other.
+        for name, other in (("n2", "n3"), ("n3", "n2")):
+            nodes.hosts = dict.fromkeys(NAMES, "127.0.0.1") | {other: "127.0.0.2"}
+            nodes.configure([name])
+        nodes.start(*NAMES, flags=("--init",))
+        nodes.ready("n1")
+
+        def obstacles() -> str:
+            return nodes.command("cluster", "can-stop", "n1").output
+
+        wait_for(lambda: "! n2 and n3 are not connected" in obstacles(), "the missing connection")
+        assert obstacles().startswith("No: ")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@each_release
+def test_it_guides_an_upgrade(tmp_path: Path, release: Release) -> None:
+    with closing(OwnNodes(tmp_path)) as nodes:
+        nodes.configure()
+        nodes.start(*NAMES, flags=("--init",), build=released_build(release))
+        for name, other in zip(NAMES, (*NAMES[1:], NAMES[0]), strict=True):
+            expect(nodes, name, safe=True)
+            nodes.stop(name, how=signal.SIGTERM)
+            assert f"{name} does not answer" in expect(nodes, other, safe=False, at=other)
+            nodes.start(name)
+        expect(nodes, safe=True)
