@@ -14,6 +14,7 @@ import pytest
 from raftcoord.commands import (
     BATCHED,
     BUDGETED,
+    KEY_STORE,
     LEVELS,
     TRACKED,
     AcquireLock,
@@ -250,7 +251,8 @@ def test_random_logs_leave_the_same_state(
         present = RENAMED_BOUNDS.get(name, name)
         monkeypatch.setattr(owner_of_bound(present), present, value)
     logs = [random_log(10 * level + seed, level) for seed in range(3)]
-    old, new = states(release, logs, **SMALL)
+    known = SMALL.keys() - ({"KEY_HISTORY"} if release.level < KEY_STORE else set())
+    old, new = states(release, logs, **{name: SMALL[name] for name in known})
     assert old == new
 
 
