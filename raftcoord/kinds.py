@@ -27,7 +27,7 @@ class Limit(NamedTuple):
 
     Attributes:
         meaning: its description in /openapi.json and in `raftcoord budget set --help`.
-        default: bytes, once the cluster has a budget; 0 for no limit of its own.
+        default: bytes, once the cluster has a budget; 0 for no fixed default.
     """
 
     meaning: str
@@ -43,5 +43,9 @@ LIMITS: Final = {
     "sessions": Limit("The limit for sessions."),
     "rings": Limit("The limit for rings."),
     "keys": Limit("The limit for keys and their values.", 256 << 20),
+    "history": Limit(
+        "The size of the history of keys, which is outside the budget. By default it is an eighth"
+        " of the budget, from 4 to 32 MiB."
+    ),
 }
-"""By name: "memory" for the whole state, and a feature's name for its tables."""
+"""By name: "memory" for the whole state, a feature's name for its tables, and "history"."""

@@ -55,7 +55,7 @@ def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
 @AS_JSON
 @with_client
 def set_budget(client: Client, as_json: bool, **settings: str | bool | None) -> None:
-    """Change limits while the cluster runs. Nothing is deleted.
+    """Change limits while the cluster runs. No record is deleted; only the history of keys shrinks.
 
     SIZE is a size such as 2GiB, 2G (the same) or 300MB, `none` or 0 for no limit, or `default`.
     """
@@ -93,6 +93,9 @@ def _print(found: dict[str, Any]) -> None:
     }
     show(found["features"], False, columns)
     echo(f"In all: {_size(found['used'])}. Budget: {_size(found['memory']) or 'none'}.")
+    if history := found.get("history"):  # older nodes do not report it
+        used, limit = _size(history["used"]), _size(history["limit"]) or "none"
+        echo(f"History of keys, outside the budget: {used}. Limit: {limit}.")
     if found["enforced"]:
         echo(f"Finished transactions shrink under pressure: {'yes' if found['shrink'] else 'no'}")
     else:

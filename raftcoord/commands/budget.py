@@ -30,7 +30,7 @@ else:
 
 
 class SetBudget(Command, frozen=True, tag="budget.set"):
-    """Command to change limits. It deletes nothing, even if the state exceeds a new limit.
+    """Command to change limits. It deletes no record, even if the state exceeds a new limit.
 
     Args:
         limits: name → bytes. 0 removes the limit, and None selects its default.

@@ -35,6 +35,7 @@ class KeyBounds:
     KEY_HISTORY: Final = 100_000
     """Changes of keys that are kept for watches and for reads at an earlier version."""
     KEY_HISTORY_BYTES: Final = 32 << 20
+    """Their size below level 5, and the highest default from then on."""
 
 
 AFTER_ALL_KEYS: Final = b"\xff" * (KeyBounds.KEY_BYTES + 1)

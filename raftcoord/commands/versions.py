@@ -116,6 +116,11 @@ BUDGETED: Final = 4
 """From this level on, the memory budget replaces the fixed limits of keys, slots and sagas."""
 KEY_STORE: Final = 4
 """From this level on, there are keys with values, and rules of the kind "keys"."""
+HISTORY_LIMIT: Final = 5
+"""From this level on, the history of keys and the feed follow the budget, and the history discards
+values before keys and versions."""
+RANDOM_VERSIONS: Final = 5
+"""At this level, a store of keys that was never written moves to a random version."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
@@ -152,6 +157,8 @@ LEVELS: Final = Levels(
         "transaction.failure": Change(1),
         "transaction.dtm-begin": Change(2, ("retention", "vote_attempts")),
     },
-    {},  # level 5
+    {  # level 5
+        "budget.set": Change(2, (), lambda command: "history" in command.limits),
+    },
 )
 """The feature levels that this build knows. One with a commit is released, and never changes."""

@@ -13,6 +13,9 @@ A new cluster starts with the default budget. An upgraded or restored one may ho
 so neither it nor the features' defaults apply until an operator sets a budget. The settings are
 counters.
 
+The history of keys and the feed are not charged: they discard their oldest contents instead of
+rejecting commands. Their sizes follow the budget (`Budget.buffer_size`).
+
 Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory Packet Switches
 (IEEE/ACM Transactions on Networking 1998).
 """
@@ -22,7 +25,15 @@ from typing import Final, Self
 
 from msgspec import Struct
 
-from raftcoord.commands import BudgetBounds, BudgetSet, Envelope, Limited, SetBudget
+from raftcoord.commands import (
+    HISTORY_LIMIT,
+    BudgetBounds,
+    BudgetSet,
+    Envelope,
+    KeyBounds,
+    Limited,
+    SetBudget,
+)
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
 from raftcoord.kinds import LIMITS
@@ -31,6 +42,7 @@ from raftcoord.machine.store.accounts import Account
 from raftcoord.machine.store.tables import Store
 
 MEMORY: Final = "memory"
+HISTORY: Final = "history"
 NAMES: Final[tuple[Limited, ...]] = tuple(LIMITS)
 SHARE: Final = 8
 RESERVE_PERCENT: Final = 10
@@ -42,6 +54,9 @@ OVERDRAWN_PERCENT: Final = 125
 saga 25 times as large, and a node that runs out of memory would lose more."""
 RETRY_AFTER: Final = 60
 """Seconds. Space returns only as records expire or are released."""
+BUFFER_DIVISOR: Final = 8
+MIN_BUFFER: Final = 4 << 20
+"""Bytes. A smaller history would lose even a current watcher in a burst of the largest values."""
 
 _COUNTERS: Final[dict[str, str]] = {name: f"limit:{name}" for name in NAMES}
 _BUDGET: Final = _COUNTERS[MEMORY]
@@ -76,11 +91,13 @@ class Budget(Resource):
     Attributes:
         on_rejection: may free space after a command was rejected at a limit. Space that the command
             itself had freed is rolled back.
+        on_change: called after an operator has changed the limits.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.on_rejection: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
 
     # Reads.
 
@@ -99,13 +116,27 @@ class Budget(Resource):
         """Whether the oldest finished transactions may shrink under pressure."""
         return bool(self._store.counters.get(_SHRINK))
 
+    @property
+    def names(self) -> list[Limited]:
+        """The limits that can be set at the cluster's feature level."""
+        return [name for name in NAMES if name != HISTORY or self._store.level >= HISTORY_LIMIT]
+
     def limit(self, name: str) -> int | None:
-        """Return the budget or a feature's limit in bytes, or None if there is none."""
+        """Return the budget or another limit in bytes, or None if there is none."""
         counters = self._store.counters
         chosen = counters.get(_COUNTERS.get(name, ""))
+        if chosen is None and name == HISTORY:
+            return self.buffer_size(KeyBounds.KEY_HISTORY_BYTES)
         if chosen is None and _BUDGET in counters:
             return BudgetBounds.MEMORY_LIMITS.get(name)
         return chosen or None
+
+    def buffer_size(self, most: int) -> int:
+        """Return the bytes for a buffer of recent changes: a share of the budget, up to `most`."""
+        budget = self._store.counters.get(_BUDGET)
+        if not budget or self._store.level < HISTORY_LIMIT:
+            return most
+        return min(most, max(budget // BUFFER_DIVISOR, MIN_BUFFER))
 
     def free(self, name: str) -> int | None:
         """Return the bytes that a feature may still take, or None if nothing limits it."""
@@ -186,10 +217,14 @@ class Budget(Resource):
                 raise refuse(Malformed, field=name, reason="memory-limit")
         for name, limit in command.limits.items():
             chosen = BudgetBounds.MEMORY_LIMITS.get(name, 0) if limit is None else limit
-            store.set(store.counters, _COUNTERS[name], chosen)
+            if name == HISTORY and limit is None:
+                store.unset(store.counters, _COUNTERS[name])  # so that it follows the budget
+            else:
+                store.set(store.counters, _COUNTERS[name], chosen)
         if command.shrink is not None:
             store.set(store.counters, _SHRINK, int(command.shrink))
-        limits = {name: limit for name in NAMES if (limit := self.limit(name)) is not None}
+        self.on_change()
+        limits = {name: limit for name in self.names if (limit := self.limit(name)) is not None}
         return BudgetSet(limits, self.shrinks)
 
     def inherit(self, ancestor: str, leap: int, certain: Self) -> None:

@@ -3,6 +3,7 @@
 Clients keep session ids, transaction ids and revisions, and may present them to a later cluster of
 the same name. Each cluster therefore skips a random range of them with its first command. Tokens
 and ring versions are not random, because users compare them and keep them in 32-bit columns.
+The versions of keys start at a random number too, but a small one (`Founding.first_version`).
 
 The command changes only counters, so commit 44adf4c can continue from a snapshot of the result.
 """
@@ -22,6 +23,9 @@ print exactly."""
 RESTORED_BASES: Final = range(1 << 30)
 """Further numbers that a restored cluster may skip. They are a quarter of `successor.LEAP`, so
 that a restore with `--after` still starts above this cluster."""
+FIRST_VERSIONS: Final = range(1 << 24, 1 << 30)
+"""Versions at which the keys may start. They are above those of most stores that started at 1, and
+leave a billion changes for a signed 32-bit column."""
 
 _FIRST_REVISION: Final = "first-revision"
 _SKIPPED_AFTER: Final = "skipped-after:"
@@ -39,6 +43,12 @@ class Founding(Resource):
     def first_revision(self) -> int:
         """Revision below which all watch positions belong to other clusters."""
         return self._store.counters.get(_FIRST_REVISION, 0)
+
+    @property
+    def first_version(self) -> int | None:
+        """Version at which the keys start; None if the cluster was founded without this command."""
+        random = self.first_revision
+        return FIRST_VERSIONS[random % len(FIRST_VERSIONS)] if random else None
 
     def skipped_transaction(self, number: int) -> bool:
         """Return whether this cluster or one that it was restored from skipped the id."""

@@ -34,6 +34,7 @@ from raftcoord.commands import (
     ClockAdvanced,
     Envelope,
     Reply,
+    bounds,
     decode,
 )
 from raftcoord.commands.cluster import LevelRaised, RaiseLevel
@@ -123,10 +124,15 @@ class Applied(Struct, frozen=True):
 
 
 class ClusterCommands(Resource):
-    """Handlers for the cluster's clock and feature level."""
+    """Handlers for the cluster's clock and feature level.
+
+    Attributes:
+        on_raise: adapts the state to the feature level, after each command that may have raised it.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self.on_raise: Callable[[], None] = lambda: None
 
     @handles(AdvanceClock)
     def advance_clock(self, command: AdvanceClock, envelope: Envelope) -> ClockAdvanced:
@@ -137,6 +143,7 @@ class ClusterCommands(Resource):
     def raise_level(self, command: RaiseLevel, envelope: Envelope) -> LevelRaised:
         """Raise the feature level, unless it is already as high."""
         raise_level(self._store, command.level)
+        self.on_raise()
         return LevelRaised(self._store.level)
 
 
@@ -158,10 +165,10 @@ class Machine:
         self._handlers: dict[type, Handler] = {}
         self.feed = Feed()
         # This is the order of the tables in a snapshot: do not reorder released resources.
-        self.add(ClusterCommands(store))
+        cluster = self.add(ClusterCommands(store))
         self.budget = self.add(Budget(store))
         self.backups = self.add(Backups(store))
-        self.founding = self.add(Founding(store, self.feed))
+        self.founding = founding = self.add(Founding(store, self.feed))
         self.dedup = self.add(RequestDedup(store, deadlines))
         self.idempotency_keys = self.add(IdempotencyKeys(store, deadlines, self.budget))
         self.sessions = sessions = self.add(Sessions(store, deadlines))
@@ -179,8 +186,11 @@ class Machine:
         revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
         self.add(AccessChanges(store, self.access, revocation.start_scan))
         self.add(Replays(self.idempotency_keys, locks, sessions))
-        self.key_store = self.add(KeyStore(store, deadlines, sessions, guards))
+        self.key_store = self.add(KeyStore(store, deadlines, sessions, guards, self.budget))
 
+        history = self.key_store.history
+        cluster.on_raise = lambda: history.level_raised(founding.first_version)
+        self.budget.on_change = history.limit_changed
         self.dedup.on_settle = self.idempotency_keys.settle
         self._executor = Executor(
             store,
@@ -285,6 +295,7 @@ class Machine:
         events = store.commit()
         if events:
             self.feed.add(revision, events, ends)
+        self.feed.compact(self.budget.buffer_size(bounds.FEED_BYTES))
         self._deadlines.compact()
         store.time = store.clock
         self.applied = index

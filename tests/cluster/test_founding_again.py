@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from raftcoord.cli import main
 from raftcoord.client import Client
+from raftcoord.errors import RevisionForgotten, UnknownVersion
 from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
@@ -69,6 +70,25 @@ def test_a_client_of_the_lost_cluster_loses_its_lock_and_resyncs(
             assert grant.lost.is_set()
             assert next(changes).kind == "resync"
             wait_for(lambda: ring.get("key") == "z", "the ring of the new cluster")
+
+
+def test_a_position_in_the_keys_of_a_lost_cluster_is_rejected(tmp_path: Path) -> None:
+    port, versions = free_port(1), list[int]()
+    for data in ("lost", "new"):
+        node = NodeProcess(tmp_path, "--dev", "--data", data, "--port", str(port))
+        try:
+            node.ready(port)
+            with Client(f"127.0.0.1:{port}") as client:
+                written = [client.keys.put(name, 1) for name in "abc"]
+                with client.keys.watch("", since=0) as watch:
+                    assert next(watch).version == written[0] < 1 << 30
+                for since in versions:
+                    with pytest.raises((RevisionForgotten, UnknownVersion)):
+                        next(client.keys.watch("", since=since))
+                versions.append(written[0])
+        finally:
+            node.process.kill()
+            node.ended()
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ from chaos.workloads.driver.final_reads import read_everything
 from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.commands import SetBudget
 from raftcoord.errors import LimitReached
-from raftcoord.machine.budget import NAMES
+from raftcoord.machine.budget import HISTORY, NAMES
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
@@ -128,7 +128,7 @@ async def _write(world: World) -> None:
             if freed.ok or freed.slug == "not-holder":
                 break
         if taken.slug == LimitReached.slug:
-            world.submit(SetBudget(dict.fromkeys(NAMES)))
+            world.submit(SetBudget(dict.fromkeys(name for name in NAMES if name != HISTORY)))
         await agent.pause(0.05)
     agent.close()
 

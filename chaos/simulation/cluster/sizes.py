@@ -16,6 +16,7 @@ from msgspec import Struct
 from raftcoord.commands import BudgetBounds, KeyBounds, TransactionBounds, bounds
 from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.rules import digests
+from raftcoord.machine.keys import history
 from raftcoord.machine.store import snapshot as snapshot_format
 from raftcoord.server.gateway import pending_commands
 
@@ -37,6 +38,7 @@ class Sizes(Struct, frozen=True):
         tracked: bytes for all transactions; below level 4, for those with `ask` or callbacks.
         results: bytes for the results of one transaction.
         key_history: changes of keys that are kept for watches and lists.
+        key_history_bytes: default size of those changes.
     """
 
     segment: int = 1 << 14
@@ -52,6 +54,7 @@ class Sizes(Struct, frozen=True):
     tracked: int = BudgetBounds.MEMORY_LIMITS["transactions"]
     results: int = TransactionBounds.STEP_RESULTS_BYTES
     key_history: int = KeyBounds.KEY_HISTORY
+    key_history_bytes: int = KeyBounds.KEY_HISTORY_BYTES
 
     @property
     def crowded(self) -> bool:
@@ -90,6 +93,8 @@ class Sizes(Struct, frozen=True):
                 BudgetBounds.MEMORY_LIMITS | {"transactions": self.tracked},
             ),
             patch.object(KeyBounds, "KEY_HISTORY", self.key_history),
+            patch.object(KeyBounds, "KEY_HISTORY_BYTES", self.key_history_bytes),
+            patch.object(history, "BYTES_PER_CHANGE", 8),  # the workloads' values are small
             patch.object(BudgetBounds, "MEMORY_LIMIT_MIN", 1),
             patch.object(snapshot_format, "FRAME_BYTES", self.chunk),
         ):
@@ -101,6 +106,7 @@ _CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
 _SNAPSHOTS = ((16 << 10, 40), (16 << 10, 40), (3 << 10, 6))
 _RETENTIONS = (TransactionBounds.RETENTION, TransactionBounds.RETENTION, 2_000)
 _KEY_HISTORIES = (KeyBounds.KEY_HISTORY, 100, 24)
+_KEY_HISTORY_BYTES = (KeyBounds.KEY_HISTORY_BYTES, 4_000, 1_500)
 _CROWDED = 0.2
 """Share of seeds with very low request limits."""
 
@@ -125,4 +131,5 @@ def sizes_of(seed: int, given: dict[str, int]) -> Sizes:
     if rng.random() < _CROWDED:
         drawn |= crowded
     drawn["key_history"] = rng.choice(_KEY_HISTORIES)
+    drawn["key_history_bytes"] = rng.choice(_KEY_HISTORY_BYTES)
     return msgspec.structs.replace(Sizes(), **{**drawn, **given})

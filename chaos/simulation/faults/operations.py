@@ -9,7 +9,7 @@ from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_leave
 from chaos.simulation.faults.processes import restart, restart_after
 from raftcoord.commands import Levels, SetBudget
-from raftcoord.machine.budget import MEMORY, NAMES
+from raftcoord.machine.budget import HISTORY, MEMORY
 
 FAULTS = FaultRegistry()
 
@@ -99,13 +99,13 @@ def low_budget(ctx: FaultContext) -> bool:
     machine = None if leader is None else world.hosts[leader].machine
     if machine is None:
         return False
-    name = rng.choice((MEMORY, rng.choice(NAMES)))
-    used = {usage.name: usage.used for usage in machine.budget.usage()}.get(
-        name, machine.budget.used
-    )
+    names = machine.budget.names
+    name = rng.choice((MEMORY, rng.choice(names)))
+    sizes = {MEMORY: machine.budget.used, HISTORY: machine.key_store.history.size}
+    used = (sizes | {usage.name: usage.used for usage in machine.budget.usage()})[name]
     limit = round(used * rng.uniform(0.7, 1.6)) + 1
     ctx.note(f"{name} to {limit} bytes, of which {used} are used")
-    return world.submit(SetBudget(dict.fromkeys(NAMES) | {name: limit}, rng.random() < 0.5))
+    return world.submit(SetBudget(dict.fromkeys(names) | {name: limit}, rng.random() < 0.5))
 
 
 _GRACEFUL_SHARE = 0.7

@@ -4,6 +4,12 @@ Watches replay the changes, and reads at an earlier version undo them. The oldes
 ones arrive, so an operator never compacts or defragments. The history is separate from the change
 feed, in which values would evict the events of locks.
 
+From feature level 5 on, the oldest changes first become stubs, which keep only key and version. A
+watch or read fails only if it needs a discarded entry, so large values under one prefix do not
+erase the history of the others.
+
+    dropped | stubs | changes with their entries | end
+
 Changes are numbered consecutively. A position is the number of the first change after some moment.
 """
 
@@ -11,17 +17,29 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from typing import Any, Final
 
-from raftcoord.commands import KEY_STORE, KeyBounds, Span
+from raftcoord.commands import (
+    HISTORY_LIMIT,
+    KEY_STORE,
+    RANDOM_VERSIONS,
+    BudgetBounds,
+    KeyBounds,
+    Span,
+)
 from raftcoord.errors import RevisionForgotten
 from raftcoord.incremental import Incremental
-from raftcoord.machine.keys.records import KeyChange
+from raftcoord.machine.budget import HISTORY, Budget
+from raftcoord.machine.keys.records import DISCARDED, KeyChange, Packed
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Store
 
+TABLE: Final = "key-history"
 VERSION: Final = "key-version"
 EMPTY_VERSION: Final = 1
 """Version of a store that was never changed. etcd's protocol has no revision 0."""
+MAX_AHEAD: Final = 1 << 16
+"""Versions by which a watch may start in the future, as etcd allows. Once versions are random, a
+higher position is taken for one of another cluster, for which the watch would wait silently."""
 DROPPED_AT_ONCE: Final = 16
 """Changes that are dropped together, so that most commits drop none."""
 MAX_CHANGES: Final = 16_384
@@ -29,26 +47,41 @@ MAX_CHANGES: Final = 16_384
 can displace 100,000 small changes, and pausing an entry with all their deletions takes 0.1 s."""
 EXAMINED_AT_ONCE, FOUND_AT_ONCE, BYTES_AT_ONCE = 512, 64, 256 << 10
 """Limits of one call of `History.after`, which may exceed them to complete a version."""
+BYTES_PER_CHANGE: Final = 160
+"""Bytes of the limit that allow one change. Its Python objects are not counted, and take 120."""
+STUBS_DIVISOR: Final = 4
+"""Stubs may take a quarter of the limit, so that long keys cannot displace the recent values."""
+GRACE: Final = 5_000
+"""Milliseconds for which the latest version may exceed the limit, so that current watchers and the
+response to its commit get its values. The end of a session can delete 256 MiB in one version."""
 
 _LAST: Final = "key-change"
 _DROPPED: Final = "key-changes-dropped"
 _BYTES: Final = "key-history-bytes"
 _OLDEST: Final = "key-oldest-version"
+_FIRST: Final = "key-first-version"
+_LAST_STUB: Final = "key-last-stub"
+_STUB_VERSION: Final = "key-stub-version"
+_STUB_BYTES: Final = "key-stub-bytes"
 _TRIM: Final = "key-history-trim"
+_OLDER, _ALL = 0, 1
+"""Ids of the deadline `_TRIM`: it spares the latest version, or trims all versions."""
 
 
 class History:
-    """The last `KeyBounds.KEY_HISTORY` changes, limited to `KeyBounds.KEY_HISTORY_BYTES`.
+    """The last `KeyBounds.KEY_HISTORY` changes, within the budget's limit `history`.
 
-    The changes of the latest version are kept whatever their size.
+    The changes of the latest version are kept whatever their size: for `GRACE`, and below level 5
+    until the next version.
     """
 
-    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+    def __init__(self, store: Store, deadlines: Deadlines, budget: Budget) -> None:
+        self._budget = budget
         self._store = store
         self._deadlines = deadlines
         self._counters = store.counters
         self.table: PackedTable[int, KeyChange] = PackedTable(
-            store, "key-history", int, KeyChange, survives_restore=False, cost=Cost(row=0)
+            store, TABLE, int, KeyChange, survives_restore=False, cost=Cost(row=0)
         )
         deadlines.on(_TRIM, self._resume, survives_restore=False)
 
@@ -61,8 +94,8 @@ class History:
 
     @property
     def oldest(self) -> int:
-        """Oldest version after which all changes are known."""
-        return self._counters.get(_OLDEST, 0)
+        """Oldest version after which all changes are known with their entries."""
+        return max(self._counters.get(_OLDEST, 0), self._counters.get(_STUB_VERSION, 0))
 
     @property
     def size(self) -> int:
@@ -78,22 +111,43 @@ class History:
         """Return the position after the changes of a version. Raises RevisionForgotten."""
         if version >= self.version:
             return self.end
-        if version < self.oldest:
+        # In every cluster, the versions 0 and 1 stand for the empty store.
+        known = version if version > EMPTY_VERSION else self._counters.get(_FIRST, version)
+        if known < self._counters.get(_OLDEST, 0):
             raise self._forgotten(version)
         numbers = range(self._counters.get(_DROPPED, 0) + 1, self.end)
         return numbers.start + bisect_right(numbers, version, key=lambda at: self.table[at].version)
 
+    def check_future(self, version: int) -> None:
+        """Raise RevisionForgotten if a version is too far ahead to be one of this cluster."""
+        if version > self.version + MAX_AHEAD and _FIRST in self._counters:
+            text = f"version {version} is not of this cluster, whose keys are at {self.version}"
+            raise RevisionForgotten(
+                f"{text}; read the keys again", revision=version, oldest=self.oldest
+            )
+
     def changes(self, position: int, count: int) -> Iterator[KeyChange]:
-        """Return up to `count` changes from a position on. Raises RevisionForgotten."""
+        """Return up to `count` changes or stubs from a position on. Raises RevisionForgotten."""
         if position <= self._counters.get(_DROPPED, 0):
             raise self._forgotten(self.oldest - 1)
         return map(self.table.__getitem__, range(position, min(position + count, self.end)))
 
-    def after(self, version: int, span: Span) -> tuple[list[KeyChange], int]:
+    def old_entry(self, change: KeyChange) -> Packed:
+        """Return `change.old`. Raises RevisionForgotten if it was discarded."""
+        if change.old == DISCARDED:
+            raise self._forgotten(change.version - 1)
+        return change.old
+
+    def after(
+        self, version: int, span: Span, *, needs_old: bool = False
+    ) -> tuple[list[KeyChange], int]:
         """Return the next few changes in a span, and the version up to which they are complete.
 
+        Args:
+            needs_old: the caller also reads the entries before the changes.
+
         Raises:
-            RevisionForgotten: changes after the version were dropped.
+            RevisionForgotten: changes after the version were dropped, or needed entries discarded.
         """
         found: list[KeyChange] = []
         size = 0
@@ -104,6 +158,8 @@ class History:
                 return found, version
             version = change.version
             if change.key in span:
+                if change.new == DISCARDED or (needs_old and change.old == DISCARDED):
+                    raise self._forgotten(version - 1)
                 found.append(change)
                 size += len(change.new) + len(change.old)
         return found, max(version, self.version)
@@ -126,43 +182,110 @@ class History:
         store.set(counters, _BYTES, counters.get(_BYTES, 0) + len(self._packed[number]))
 
     def seal(self, version: int) -> Incremental[None]:
-        """Raise the version after a commit, and drop the oldest changes beyond the limits."""
+        """Raise the version after a commit, and trim the oldest changes beyond the limits."""
         self._store.set(self._counters, VERSION, version)
-        return self._trim(version)
+        self._deadlines.disarm((_TRIM, _ALL))
+        return self._trim(_OLDER)
+
+    def level_raised(self, first_version: int | None) -> None:
+        """Move a store that was never written to its first version, and apply the level's limit."""
+        store, counters = self._store, self._counters
+        if store.level >= RANDOM_VERSIONS and first_version and VERSION not in counters:
+            store.set(counters, VERSION, first_version)
+            store.set(counters, _FIRST, first_version)
+            store.set(counters, _OLDEST, first_version - 1)  # as in `inherit`
+        self.limit_changed()
+
+    def limit_changed(self) -> None:
+        """Let the next entries trim the history, even if no key changes."""
+        if self._store.level >= HISTORY_LIMIT and self.size:
+            self._deadlines.arm_by((_TRIM, _OLDER), self._store.clock)
 
     def _resume(self, which: int) -> Incremental[None]:
         self._deadlines.disarm((_TRIM, which))
-        return self._trim(self.version)
+        return self._trim(which)
 
-    def _trim(self, latest: int) -> Incremental[None]:
-        store, counters = self._store, self._counters
-        while self._has_too_many() and self._drop_some(latest):
-            yield
-        while counters[_BYTES] > KeyBounds.KEY_HISTORY_BYTES and self._drop_some(latest):
+    def _trim(self, which: int) -> Incremental[None]:
+        store = self._store
+        if store.level < HISTORY_LIMIT:
+            yield from self._trim_at_level_4(self.version)
+            return
+        limit = self._budget.limit(HISTORY) or BudgetBounds.MEMORY_LIMIT_MAX
+        while self._trim_some(limit, self.version if which == _OLDER else None):
             if store.change_count() >= MAX_CHANGES:
-                self._deadlines.arm_by((_TRIM, 0), store.clock)
+                self._deadlines.arm_by((_TRIM, which), store.clock)
+                return
+            yield
+        if self.size > limit:
+            self._deadlines.arm_by((_TRIM, _ALL), store.time + GRACE)
+
+    def _trim_some(self, limit: int, spared: int | None) -> bool:
+        """Drop a few changes or turn them into stubs, if a limit demands it. Return whether so."""
+        must_drop = (
+            self._count > min(KeyBounds.KEY_HISTORY, limit // BYTES_PER_CHANGE)
+            or self._counters.get(_STUB_BYTES, 0) > limit // STUBS_DIVISOR
+        )
+        if must_drop and self._drop_some(spared):
+            return True
+        return self.size > limit and self._discard_some(spared)
+
+    def _trim_at_level_4(self, latest: int) -> Incremental[None]:
+        while self._count > KeyBounds.KEY_HISTORY and self._drop_some(latest):
+            yield
+        while self.size > KeyBounds.KEY_HISTORY_BYTES and self._drop_some(latest):
+            if self._store.change_count() >= MAX_CHANGES:
+                self._deadlines.arm_by((_TRIM, _OLDER), self._store.clock)
                 return
             yield
 
-    def _has_too_many(self) -> bool:
-        return self._counters[_LAST] - self._counters.get(_DROPPED, 0) > KeyBounds.KEY_HISTORY
+    @property
+    def _count(self) -> int:
+        return self._counters.get(_LAST, 0) - self._counters.get(_DROPPED, 0)
 
-    def _drop_some(self, latest: int) -> bool:
-        """Drop a few changes below the latest version. Return whether there were any."""
-        store, counters = self._store, self._counters
-        dropped = before = counters.get(_DROPPED, 0)
-        freed = oldest = 0
-        for change in self.changes(before + 1, DROPPED_AT_ONCE):
-            if change.version == latest or freed >= BYTES_AT_ONCE:
+    def _next_few(self, before: int, spared: int | None) -> list[tuple[int, KeyChange, int]]:
+        """Return number, change and size of a few changes after a number, except spared ones."""
+        found, total = [], 0
+        for number, change in enumerate(self.changes(before + 1, DROPPED_AT_ONCE), before + 1):
+            if change.version == spared or total >= BYTES_AT_ONCE:
                 break
-            dropped, oldest = dropped + 1, change.version
-            freed += len(self._packed[dropped])
-            store.delete(self.table, dropped)
-        if freed:
-            store.set(counters, _DROPPED, dropped)
-            store.set(counters, _OLDEST, oldest)
-            store.set(counters, _BYTES, counters[_BYTES] - freed)
-        return dropped > before
+            size = len(self._packed[number])
+            found.append((number, change, size))
+            total += size
+        return found
+
+    def _drop_some(self, spared: int | None) -> bool:
+        """Drop a few of the oldest changes. Return whether there were any."""
+        store, counters = self._store, self._counters
+        few = self._next_few(counters.get(_DROPPED, 0), spared)
+        if not few:
+            return False
+        for number, _, _ in few:
+            store.delete(self.table, number)
+        number, change, _ = few[-1]
+        store.set(counters, _DROPPED, number)
+        store.set(counters, _OLDEST, change.version)
+        store.set(counters, _BYTES, self.size - sum(size for _, _, size in few))
+        last_stub = counters.get(_LAST_STUB, 0)
+        if freed := sum(size for number, _, size in few if number <= last_stub):
+            store.set(counters, _STUB_BYTES, counters[_STUB_BYTES] - freed)
+        return True
+
+    def _discard_some(self, spared: int | None) -> bool:
+        """Turn a few of the oldest whole changes into stubs. Return whether there were any."""
+        store, counters = self._store, self._counters
+        few = self._next_few(max(counters.get(_DROPPED, 0), counters.get(_LAST_STUB, 0)), spared)
+        if not few:
+            return False
+        kept = 0
+        for number, change, _ in few:
+            store.put(self.table, number, change.stub())
+            kept += len(self._packed[number])
+        number, change, _ = few[-1]
+        store.set(counters, _LAST_STUB, number)
+        store.set(counters, _STUB_VERSION, change.version)
+        store.set(counters, _STUB_BYTES, counters.get(_STUB_BYTES, 0) + kept)
+        store.set(counters, _BYTES, self.size + kept - sum(size for _, _, size in few))
+        return True
 
     @property
     def _packed(self) -> dict[int, Any]:
@@ -177,3 +300,4 @@ class History:
         # etcd's clients watch from the current version inclusively, which changed nothing.
         counters[_OLDEST] = self.version - 1
         counters[_DROPPED], counters[_BYTES] = self.end - 1, 0
+        counters.pop(_STUB_BYTES, None)

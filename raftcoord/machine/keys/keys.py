@@ -34,6 +34,7 @@ from raftcoord.errors import (
     UnknownVersion,
 )
 from raftcoord.incremental import Incremental
+from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import Collection
 from raftcoord.machine.keys.conditions import Plan
 from raftcoord.machine.keys.history import History
@@ -69,7 +70,7 @@ class KeyStore(Resource):
     """The keys and their history."""
 
     def __init__(
-        self, store: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
+        self, store: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards, budget: Budget
     ) -> None:
         self._store = store
         self._deadlines = deadlines
@@ -79,7 +80,7 @@ class KeyStore(Resource):
         self.table: PackedTable[bytes, Entry] = PackedTable(
             store, "key-values", bytes, Entry, survives_restore=True, ordered=True, cost=cost
         )
-        self.history = History(store, deadlines)
+        self.history = History(store, deadlines, budget)
         deadlines.on(_TIMER, self.expire, survives_restore=True)
         sessions.on_end_of_all(HOLDING, self.session_ended)
 
@@ -89,7 +90,7 @@ class KeyStore(Resource):
         yield Gauge("keys_version", "Version of the keys; each change raises it", self.version)
         yield Gauge(
             "keys_oldest_version",
-            "Oldest version from which a watch can resume",
+            "Oldest version from which every watch can resume",
             self.history.oldest,
         )
         yield Gauge("keys_history_changes", "Retained changes of keys", len(self.history.table))

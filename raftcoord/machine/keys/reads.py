@@ -44,7 +44,7 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
         enough: number of present keys after which to stop. Undoing may add and remove some.
 
     Raises:
-        RevisionForgotten: the history has dropped changes after the position.
+        RevisionForgotten: the history lacks changes after the position, or a value of the span.
     """
     rows: dict[bytes, Packed] = {}
     rest: Span | None = span
@@ -74,4 +74,11 @@ def _undo(
                 if change.old == NO_ENTRY:
                     rows.pop(key, None)
                 else:
-                    rows[key] = change.old
+                    rows[key] = machine.key_store.history.old_entry(change)
+
+
+def check_resumable(machine: HasKeys, span: Span, version: int) -> Incremental[None]:
+    """Raise RevisionForgotten unless the history has all that a watch from a version needs."""
+    while version < machine.key_store.history.oldest:
+        _, version = machine.key_store.history.after(version, span)
+        yield

@@ -37,15 +37,22 @@ class Entry(Record, frozen=True):
 ABSENT: Final = Entry(b"", False, 0, 0, 0, 0, 0, "")
 """Stand-in for the entry of a key that does not exist."""
 NO_ENTRY: Final = Raw(msgpack.encode(None))
+DISCARDED: Final = Raw(msgpack.encode(False))
+"""Stand-in for an entry that the history no longer has. It occurs from feature level 5 on."""
 
 
 class KeyChange(Record, frozen=True):
-    """One change of a key. `new` and `old` are packed entries, or `NO_ENTRY`."""
+    """One change of a key. `new` and `old` are packed entries, `NO_ENTRY` or `DISCARDED`."""
 
     version: int
     key: bytes
     new: Raw
     old: Raw
+
+    def stub(self) -> "KeyChange":
+        """Return the change without its entries. It still shows a creation or a deletion."""
+        new, old = (NO_ENTRY if one == NO_ENTRY else DISCARDED for one in (self.new, self.old))
+        return KeyChange(self.version, self.key, new, old)
 
 
 unpack: Callable[[Packed], Entry] = msgpack.Decoder(Entry).decode

@@ -29,7 +29,7 @@ _decode = msgspec.msgpack.Decoder(tuple[str, str, msgspec.Raw]).decode
 
 
 class Feed:
-    """Buffer of the last `bounds.FEED` visible events, limited to `bounds.FEED_BYTES`.
+    """Buffer of the last `bounds.FEED` visible events, of at most `bounds.FEED_BYTES`.
 
     Attributes:
         forgotten: revision of the newest compacted event, or 0.
@@ -70,14 +70,16 @@ class Feed:
             ]
         self._events += shown
         self._bytes += sum(map(len, shown))
-        if self._bytes > bounds.FEED_BYTES or len(self._events) - self._first > bounds.FEED:
-            self._compact()
+        self.compact(bounds.FEED_BYTES)
 
-    def _compact(self) -> None:
+    def compact(self, size: int) -> None:
+        """Drop the oldest events beyond `bounds.FEED`, or beyond `size` bytes."""
         events = self._events
+        if self._bytes <= size and len(events) - self._first <= bounds.FEED:
+            return
         first = max(self._first, len(events) - bounds.FEED)
         self._bytes -= sum(map(len, events[self._first : first]))
-        while self._bytes > bounds.FEED_BYTES:
+        while self._bytes > size:
             self._bytes -= len(events[first])
             first += 1
         events[self._first : first] = [b""] * (first - self._first)

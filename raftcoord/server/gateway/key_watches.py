@@ -22,14 +22,19 @@ SKIPPED_PER_READ, BYTES_PER_READ = 16, 4_096
 
 
 class KeyWatch(Cursor[KeyChange]):
-    """One watcher's position in the history of the keys."""
+    """One watcher's position in the history of the keys.
 
-    __slots__ = ("_confirm_at", "_confirmed", "span")
+    Attributes:
+        needs_old: the watcher also gets the entries before the changes.
+    """
+
+    __slots__ = ("_confirm_at", "_confirmed", "needs_old", "span")
     _owner: "KeyWatches"
 
     def __init__(self, owner: "KeyWatches", span: Span, seen: int) -> None:
         super().__init__(owner, span.prefix().decode("latin-1"), seen)
         self.span = span
+        self.needs_old = False
         self._confirmed: int | None = None  # the version at a barrier that is not reported yet
         self._confirm_at = 0.0
 
@@ -59,8 +64,9 @@ class KeyWatch(Cursor[KeyChange]):
     def _read(self) -> list[KeyChange] | None:
         history, before = self._owner.machine.key_store.history, self.seen
         if before >= history.version:
+            history.check_future(before)
             return None
-        found, self.seen = history.after(before, self.span)
+        found, self.seen = history.after(before, self.span, needs_old=self.needs_old)
         size = sum(len(change.new) + len(change.old) for change in found)
         skipped = (self.seen - before) // SKIPPED_PER_READ
         self._owner.read += 1 + len(found) + skipped + size // BYTES_PER_READ

@@ -9,7 +9,7 @@ from raftcoord.errors import Malformed
 from raftcoord.inputs import parse_size
 from raftcoord.kinds import LIMITS, Kind
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.budget import MEMORY, NAMES
+from raftcoord.machine.budget import HISTORY, MEMORY, NAMES
 from raftcoord.machine.requests.lanes import lane_owner
 from raftcoord.server.context import (
     AppContext,
@@ -104,6 +104,10 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
             "used": machine.budget.used,
             "shrink": machine.budget.shrinks,
             "features": [feature(outlook) for outlook in context.capacity.outlooks(machine)],
+            "history": {
+                "used": machine.key_store.history.size,
+                "limit": machine.budget.limit(HISTORY),
+            },
             "problems": list(memory_problems(context)),
             "warnings": warnings_of(machine),
         }
@@ -135,12 +139,12 @@ def _changed(
 
     def render(reply: BudgetSet) -> schemas.BudgetChanged:
         return {
-            "limits": {name: reply.limits.get(name) for name in NAMES},
+            "limits": {name: reply.limits.get(name) for name in budget.names},
             "shrink": reply.shrink,
             "exceeded": [
                 {"name": name, "limit": limit, "used": used[name]}
                 for name, limit in reply.limits.items()
-                if used[name] > limit
+                if name != HISTORY and used[name] > limit
             ],
         }
 

@@ -38,6 +38,18 @@ class FeatureUsage(TypedDict):
     low: bool
 
 
+class HistoryUsage(TypedDict):
+    """Memory use of the history of keys, which does not count against the budget.
+
+    Attributes:
+        used: the bytes that it uses.
+        limit: the bytes beyond which it discards the oldest values; null if there is no limit.
+    """
+
+    used: int
+    limit: int | None
+
+
 class Budget(TypedDict):
     """The memory budget and its use.
 
@@ -55,6 +67,7 @@ class Budget(TypedDict):
     used: int
     shrink: bool
     features: list[FeatureUsage]
+    history: HistoryUsage
     problems: list[str]
     warnings: list[str]
 

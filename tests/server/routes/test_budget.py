@@ -39,7 +39,7 @@ async def test_budget_shows_use_limits_and_largest_owner() -> None:
         view = (await server.get("/v1/budget")).json()
     assert (view["enforced"], view["memory"], view["shrink"]) == (True, 2 << 30, True)
     assert view["used"] == sum(one["used"] for one in view["features"])
-    assert {one["name"] for one in view["features"]} == {*NAMES, "other"} - {"memory"}
+    assert {one["name"] for one in view["features"]} == {*NAMES, "other"} - {"memory", "history"}
     slots = feature(view, "slots")
     assert slots["used"] + slots["free"] == slots["limit"] == 3 * MIB
     assert slots["largest"]["name"] == "hourly"

@@ -2,7 +2,8 @@
 
 The model executes each commit on a dict, and compares the reply and the recorded changes. Keys emit
 no events, so it takes those changes from the machine's history. A version that no commit explains
-must delete one key whose TTL is over, or all keys of a session that has ended.
+must delete one key whose TTL is over, or all keys of a session that has ended. Only a store that
+was never written may skip versions, and it must do so when a founded cluster reaches level 5.
 """
 
 from __future__ import annotations
@@ -21,14 +22,17 @@ from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.judges.models.transactions import TransactionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
+    RANDOM_VERSIONS,
     AddToKey,
     Choice,
+    ClusterFounded,
     CommitKeys,
     Comparison,
     DeleteKeys,
     KeyBounds,
     KeyOperation,
     KeysCommitted,
+    LevelRaised,
     PutKey,
     Span,
 )
@@ -37,6 +41,8 @@ from raftcoord.machine.keys.records import unpack_optional
 
 _REJECTIONS = ("guard-failed", "session-gone", "unknown-key", "not-a-counter", "commit-keys")
 """The rejections that the model predicts: error slugs, and the reason of one limit."""
+_COUNTED_CHANGES = 500
+"""Length up to which the history is recounted after each entry."""
 _RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
 
 
@@ -168,11 +174,15 @@ class KeyModel(Model):
         self._transactions = transactions
         self._rows: dict[bytes, Row] = {}
         self._version = 1
+        self._is_founded = False
 
     def read(self, entry: Entry) -> None:
         store, command, reply = entry.machine.key_store, entry.command, entry.reply
+        self._skip_versions(reply, store.version)
         if not (self._rows or store.version != self._version or isinstance(command, CommitKeys)):
             return
+        if entry.last:
+            _check_history(entry)
         if store.history.oldest > self._version:
             # The entry has more changes than the short history of this run, so they are unknown.
             self._apply([(key, None) for key in self._rows])
@@ -196,6 +206,15 @@ class KeyModel(Model):
             found = store.version, {key: _row(one) for key, one in store.table.items()}
             if found != (expected := (self._version, self._rows)):
                 raise Violation(KEYS, f"the store holds {found}; expected {expected}")
+
+    def _skip_versions(self, reply: object, version: int) -> None:
+        """Adopt the store's version if this reply must have moved it to a random one."""
+        self._is_founded |= isinstance(reply, ClusterFounded)
+        is_raised = isinstance(reply, LevelRaised) and reply.level >= RANDOM_VERSIONS
+        if is_raised and self._is_founded and self._version == 1:
+            if not 1 < version < 1 << 30:
+                raise Violation(KEYS, f"the keys of a new cluster start at version {version}")
+            self._version = version
 
     def _expire(self, changes: Changes) -> bool:
         """Apply a version if the end of a session or of a TTL explains it; else return False."""
@@ -241,6 +260,22 @@ class KeyModel(Model):
                 self._rows[key] = row
                 if row.expires:
                     self._deadlines.set(f"key {key!r}", row.expires)
+
+
+def _check_history(entry: Entry) -> None:
+    """Check the history's count of bytes, and that only its latest version exceeds the limit."""
+    machine = entry.machine
+    history, limit = machine.key_store.history, machine.budget.limit("history")
+    if len(history.table) > _COUNTED_CHANGES:
+        return
+    rows: dict[int, Any] = history.table.rows
+    if history.size != (size := sum(map(len, rows.values()))):
+        raise Violation(KEYS, f"the history counts {history.size} bytes, but has {size}")
+    reply = entry.reply
+    if limit and size > limit and isinstance(reply, KeysCommitted) and any(reply.counts):
+        older = [change for _, change in history.table.items() if change.version < reply.version]
+        if any(change != change.stub() for change in older):
+            raise Violation(KEYS, f"the history keeps old values beyond its limit of {limit} bytes")
 
 
 def _versions_after(version: int, entry: Entry) -> deque[Changes]:

@@ -71,8 +71,9 @@ class Results:
         count, is_put = next(self._counts), type(write.operation) is PutKey
         body: Body = {"deleted": str(count)} if count and not is_put else {}
         if write.previous and count:
-            changes = list(self._machine.key_store.history.changes(self._position(), count))
-            olds = [(change.key, change.old) for change in changes if change.old != NO_ENTRY]
+            history = self._machine.key_store.history
+            changes = history.changes(self._position(), count)
+            olds = [(one.key, history.old_entry(one)) for one in changes if one.old != NO_ENTRY]
             if olds:
                 encoded = yield from self._encode(olds)
                 body |= (

@@ -86,6 +86,7 @@ class _Messages:
     def begin(self, cursor: KeyWatch, start: int) -> None:
         """Queue the first messages of a watch from the revision `start`, or from now if it is 0."""
         self._watch, created = cursor, {"created": True}
+        cursor.needs_old = self._shows_previous
         if cursor.span.start >= cursor.span.end:
             reason = "mvcc: watcher range is empty"
             self._pending.append(self._cancel(**created, watch_id="-1", cancel_reason=reason))

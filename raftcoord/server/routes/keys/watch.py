@@ -12,9 +12,11 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Annotated, Any
 
+from raftcoord.commands import Span
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import RevisionForgotten, UnknownVersion
 from raftcoord.incremental import Incremental
+from raftcoord.machine.keys.reads import check_resumable
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.key_watches import KeyWatch
@@ -44,22 +46,32 @@ async def watch_keys(context: AppContext, request: Request, params: _Watch) -> R
     """Stream every change of the keys with a prefix, in order and exactly once."""
     span, since = parse_prefix("prefix", params.prefix), params.since
     _, revision = await context.gateway.read(lambda: None)
-    history = context.machine.key_store.history
-    # Versions start again in a cluster that is founded anew, so an id names its founding.
+    # A cluster that is founded anew may use the same versions, so an id names its founding.
     origin = f"{context.names[0]}:{context.machine.founding.first_revision}"
     is_lost = False
     if last := request.headers.get("Last-Event-ID"):
         given, _, version = last.rpartition(":")
-        since = fields.integer("Last-Event-ID", version)
-        is_lost = given != origin or not history.oldest <= since <= history.version
-    elif since is not None and since > history.version:
-        raise refuse(UnknownVersion, version=since, current=history.version, reason="keys")
-    elif since is not None:
-        history.position_after(since)  # raises RevisionForgotten
-    start = history.version if since is None or is_lost else since
+        since, is_lost = fields.integer("Last-Event-ID", version), given != origin
+    if since is not None and not is_lost:
+        try:
+            await _check_start(context, span, since)
+        except (RevisionForgotten, UnknownVersion):
+            if not last:
+                raise
+            is_lost = True
+    start = context.machine.key_store.version if since is None or is_lost else since
     watch = context.gateway.watches.of_keys.open(span, start)
     messages = _Messages(context, watch, origin, "resync" if is_lost else "start")
     return Response(None, revision, headers=NO_STORE, messages=messages)
+
+
+async def _check_start(context: AppContext, span: Span, since: int) -> None:
+    """Raise UnknownVersion or RevisionForgotten unless a watch can start after a version."""
+    keys = context.machine.key_store
+    if since > keys.version:
+        raise refuse(UnknownVersion, version=since, current=keys.version, reason="keys")
+    if since < keys.history.oldest:
+        await context.pacer.run(check_resumable(context.machine, span, since))
 
 
 class _Messages:
