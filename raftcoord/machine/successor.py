@@ -18,15 +18,25 @@ a different decision. The rest comes from the state with it, so that a claimed s
 twice and a revoked permission stays revoked.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from raftcoord.machine.keys import history
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.feed import Feed
 from raftcoord.machine.store.tables import Survival
 
 LEAP: Final = 1 << 32
+
+
+def without_history(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Turn a snapshot into a backup, in the steps of `snapshot.without`.
+
+    The history of keys and the feed hold deleted values, and a restore discards both. Only
+    `Successor` may continue from the result, because its counters still describe them.
+    """
+    return snapshot.without((history.TABLE, snapshot.FEED), chunks)
 
 
 class InitialState(NamedTuple):

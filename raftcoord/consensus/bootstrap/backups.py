@@ -1,14 +1,18 @@
 """Downloading backups, and creating a new cluster from one.
 
-A backup is an unmodified snapshot file, so reading it verifies every byte. To restore it, each
-member's data is created from the same backup. All members then start with the same state at the
-same index, and none can be mistaken for a member of the old cluster.
+A backup has the format of a snapshot file, so reading it verifies every byte. It is converted from
+the node's snapshot while it is sent, because a copy would need disk space. A first pass finds its
+size, by which clients detect a broken download.
+
+To restore a backup, each member's data is created from it. All members then start with the same
+state at the same index, and none can be mistaken for a member of the old cluster.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeVar
 
 from raftcoord.consensus.bootstrap.startup import require_initial
 from raftcoord.consensus.environment import Environment, File, RealFile
@@ -18,11 +22,16 @@ from raftcoord.consensus.storage.contents import PLACEHOLDER
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
-from raftcoord.consensus.storage.snapshot_file import Reader, SnapshotMeta
+from raftcoord.consensus.storage.snapshot_file import Encoder, Reader, SnapshotMeta
 from raftcoord.consensus.storage.snapshots import Snapshots
-from raftcoord.errors import ConfigInvalid, DataLocked
+from raftcoord.errors import ConfigInvalid, DataDamaged, DataLocked
+
+PARTS_PER_JOB: Final = 16
+"""Chunks that one job converts, about 1 MiB. The other jobs of its lane run in between."""
 
 _T = TypeVar("_T")
+Conversion = Callable[[Iterable[bytes]], Iterable[bytes]]
+"""Turns the chunks of a snapshot into those of a backup. It gives the same result every time."""
 
 
 class Download:
@@ -45,6 +54,8 @@ class Download:
         self._file = file
         self.marker = marker
         self.revision = revision
+        self._parts: Iterator[bytes] = iter(())
+        self._unread = b""
 
     @classmethod
     async def open(
@@ -66,9 +77,46 @@ class Download:
             raise
         return cls(environment, snapshots, file, marker, revision)
 
-    async def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes from `offset`. Raises OSError."""
-        return await _job(self._environment, lambda: self._file.read(offset, size))
+    async def prepare(self, convert: Conversion) -> int:
+        """Prepare the backup for `read`, and return its size. Close the file if that fails.
+
+        Raises:
+            DataDamaged: the snapshot is corrupt or cannot be read.
+        """
+        size, self._parts = 0, self._converted(convert)
+        try:
+            while (data := await self._next_parts()) is not None:
+                size += len(data)
+        except BaseException as error:
+            self.close()
+            if isinstance(error, OSError):
+                text = f"{self.marker.name} cannot be read: {error.strerror}; try another node"
+                raise DataDamaged(text, file=self.marker.name, offset=0) from error
+            raise
+        self._parts = self._converted(convert)
+        return size
+
+    async def read(self, size: int) -> bytes:
+        """Read the next bytes of the backup, up to `size`. Raises OSError."""
+        while not self._unread:
+            try:
+                data = await self._next_parts()
+            except DataDamaged as error:
+                raise OSError(error.detail) from error
+            if data is None:
+                break
+            self._unread = data
+        data, self._unread = self._unread[:size], self._unread[size:]
+        return data
+
+    def _converted(self, convert: Conversion) -> Iterator[bytes]:
+        reader = Reader(lambda _: self._file, self.marker.name)
+        yield from Encoder().parts(reader.meta(None), convert(reader.chunks()))
+
+    async def _next_parts(self) -> bytes | None:
+        """Convert a little more, off the loop. Return None at the end."""
+        parts = await _job(self._environment, lambda: list(islice(self._parts, PARTS_PER_JOB)))
+        return b"".join(parts) if parts else None
 
     def close(self) -> None:
         """Close the file after pending reads have finished."""

@@ -62,40 +62,48 @@ def _piece_crc(offset: int, data: bytes) -> int:
     return crc32(data, offset & 0xFFFFFFFF)
 
 
+class Encoder:
+    """Producer of the bytes of one snapshot file.
+
+    Attributes:
+        size: bytes so far.
+        crc: their CRC-32.
+    """
+
+    def __init__(self) -> None:
+        self.size = self.crc = 0
+
+    def parts(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the file in parts. An empty chunk gives an empty part."""
+        yield self._add(_PREFIX.pack(_MAGIC, FORMAT, _PREFIX_CRC))
+        yield self._piece(msgspec.msgpack.encode(meta))
+        count = 0
+        for chunk in chunks:
+            yield self._piece(chunk) if chunk else b""  # a length of 0 is the end mark
+            count += bool(chunk)
+        yield self._add(_END.pack(0, count, self.size + _END.size, self.crc))
+
+    def _piece(self, data: bytes) -> bytes:
+        return self._add(_PIECE.pack(len(data), _piece_crc(self.size, data)) + data)
+
+    def _add(self, data: bytes) -> bytes:
+        self.size += len(data)
+        self.crc = crc32(data, self.crc)
+        return data
+
+
 def write_all(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> tuple[int, int]:
     """Write a snapshot and sync all but its last block; return size and CRC of the file."""
-    size, crc, count = 0, 0, 0
+    encoder, written = Encoder(), 0
     block: list[bytes] = []
-    buffered = 0
-
-    def put(data: bytes) -> None:
-        nonlocal size, crc, buffered
-        block.append(data)
-        size += len(data)
-        crc = crc32(data, crc)
-        buffered += len(data)
-        if buffered >= SYNC_EVERY:
-            flush()
+    for part in encoder.parts(meta, chunks):
+        block.append(part)
+        if encoder.size - written >= SYNC_EVERY:
+            file.write(b"".join(block))
             file.sync()
-
-    def flush() -> None:
-        nonlocal buffered
-        file.write(b"".join(block))
-        block.clear()
-        buffered = 0
-
-    def piece(data: bytes) -> None:
-        put(_PIECE.pack(len(data), _piece_crc(size, data)) + data)
-
-    put(_PREFIX.pack(_MAGIC, FORMAT, _PREFIX_CRC))
-    piece(msgspec.msgpack.encode(meta))
-    for chunk in chunks:
-        if chunk:  # an empty chunk would look like the end mark
-            piece(chunk)
-            count += 1
-    put(_END.pack(0, count, size + _END.size, crc))
-    flush()
-    return size, crc
+            block, written = [], encoder.size
+    file.write(b"".join(block))
+    return encoder.size, encoder.crc
 
 
 class Reader:

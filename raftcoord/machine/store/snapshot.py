@@ -14,7 +14,7 @@ The same state gives the same bytes.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 from zlib import crc32
@@ -28,6 +28,7 @@ from raftcoord.machine.store.tables import AHEAD, Table
 
 MAGIC = "raftcoord-machine"
 FORMAT = 2
+FEED = "feed"
 CHUNK = 64 * 1024
 ROWS_PER_FRAME = 64
 FRAME_BYTES = 1 << 20
@@ -39,6 +40,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _named = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
 _armed = msgspec.msgpack.Decoder(list[tuple[str, int | str, int, int]])
 _events = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
+_rows = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _anything = msgspec.msgpack.Decoder(list[Any])
 
 
@@ -74,7 +76,32 @@ def pack(
     """Yield the state in chunks of at most 64 KiB."""
     buffer = bytearray()
     for body in _bodies(clock, applied, digest, counters, tables, armed, feed):
-        buffer += len(body).to_bytes(4) + crc32(body).to_bytes(4) + body
+        buffer += _frame(body)
+        while len(buffer) >= CHUNK:
+            yield bytes(buffer[:CHUNK])
+            del buffer[:CHUNK]
+    yield bytes(buffer)
+
+
+def _frame(body: bytes) -> bytes:
+    return len(body).to_bytes(4) + crc32(body).to_bytes(4) + body
+
+
+def without(names: Container[str], chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a snapshot without the rows of some tables, or of the feed.
+
+    Omitted rows yield empty chunks, so that the caller can pause. Raises DataDamaged.
+    """
+    buffer, omitted = bytearray(), 0
+    for offset, body in _frames(chunks):
+        name, rows = _named.decode(body) if offset else ("head", b"")
+        if name in names:
+            omitted += len(_rows.decode(rows))
+            yield b""
+        elif name == "end":
+            buffer += _frame(_encode((name, msgspec.msgpack.decode(rows, type=int) - omitted)))
+        else:
+            buffer += _frame(body)
         while len(buffer) >= CHUNK:
             yield bytes(buffer[:CHUNK])
             del buffer[:CHUNK]
@@ -103,7 +130,7 @@ def _bodies(
         yield _encode(("deadlines", flat))
     for events in feed.batches(ROWS_PER_FRAME):
         count += len(events)
-        yield from _split("feed", events)
+        yield from _split(FEED, events)
     yield _encode(("end", count))
 
 
@@ -185,7 +212,7 @@ class Contents:
             for kind, which, deadline, sequence in _armed.decode(raw):
                 self.armed[kind, which] = (deadline, sequence, (kind, which))
                 self._count += 1
-        elif name == "feed":
+        elif name == FEED:
             events = _events.decode(raw)
             self.events += events
             self._count += len(events)

@@ -169,8 +169,8 @@ def _serialize(message: Message) -> bytes:
 class Download(Protocol):
     """An open file."""
 
-    async def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes at `offset`. Raises OSError."""
+    async def read(self, size: int) -> bytes:
+        """Read the next bytes, up to `size`. Raises OSError."""
 
     def close(self) -> None:
         """Close the file."""
@@ -190,11 +190,9 @@ class FileStream(SerializedResponse):
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
         """Write the whole file, unless the client stops reading."""
-        offset = 0
         try:
             await super().prepare(request)
-            while request.method != "HEAD" and (data := await self._file.read(offset, CHUNK)):
-                offset += len(data)
+            while request.method != "HEAD" and (data := await self._file.read(CHUNK)):
                 async with asyncio.timeout(SLOW_READER_TIMEOUT):
                     await request.writer.write(data)
                     await request.writer.drain()

@@ -9,6 +9,7 @@ from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.kinds import Kind
+from raftcoord.machine.successor import without_history
 from raftcoord.server.context import (
     IDEMPOTENCY_KEY,
     AppContext,
@@ -137,10 +138,10 @@ async def get_snapshot(context: AppContext, request: Request) -> Response:
         raise NotReady("an in-memory cluster has no backups", reason="in-memory")
     _, revision = await context.gateway.read(lambda: None)
     file = await context.snapshot(revision)
-    marker = file.marker
+    size = await file.prepare(without_history)
     headers = (
         b"Content-Length: %d\r\nContent-Disposition: attachment; filename=raftcoord-%d.snap\r\n"
-        % (marker.size, file.revision)
+        % (size, file.revision)
     )
     return Response(None, file.revision, headers=NO_STORE + headers, file=file)
 

@@ -1,12 +1,14 @@
 """Verification of backups, and snapshots on demand."""
 
+import asyncio
 from collections.abc import Iterable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from raftcoord.consensus.bootstrap import backups
-from raftcoord.consensus.environment import RealFile
+from raftcoord.consensus.environment import RealEnvironment, RealFile
 from raftcoord.consensus.storage.snapshot_file import SnapshotMeta, write_all
 from raftcoord.errors import DataDamaged, DataMissing, UnknownFormat
 from tests.consensus.harness.scenarios import led_by_a
@@ -52,6 +54,31 @@ def test_a_changed_byte_and_a_missing_one_are_found(backup: Path) -> None:
             taken(other)
         with pytest.raises((DataDamaged, UnknownFormat)):
             backups.read(str(other), lambda chunks: next(iter(chunks), None))
+
+
+async def download(path: Path, snapshots: Mock) -> tuple[int, bytes]:
+    """Return the size and bytes of a backup that omits the second chunk, in many empty steps."""
+    file = await backups.Download.open(RealEnvironment(), snapshots, str(path), Mock(), 7)
+    size = await file.prepare(lambda chunks: [*[b""] * 100, *list(chunks)[:1]])
+    data = b""
+    while part := await file.read(10):
+        data += part
+    file.close()
+    return size, data
+
+
+def test_a_download_is_a_valid_file_of_the_announced_size(backup: Path) -> None:
+    size, data = asyncio.run(download(backup, Mock()))
+    backup.with_name("other").write_bytes(data)
+    assert (size, taken(backup.with_name("other"))) == (len(data), CHUNKS[:1])
+
+
+def test_a_damaged_snapshot_is_not_sent_with_new_checksums(backup: Path) -> None:
+    other, snapshots = backup.with_name("other"), Mock()
+    other.write_bytes(backup.read_bytes().replace(b"some", b"same"))
+    with pytest.raises(DataDamaged):
+        asyncio.run(download(other, snapshots))
+    snapshots.end_download.assert_called_once()
 
 
 def test_a_requested_snapshot_includes_the_requested_index() -> None:
