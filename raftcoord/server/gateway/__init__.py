@@ -8,6 +8,7 @@
 - `early_rejection`: rejects acquires on held locks without a log entry.
 - `read_batcher`: linearizable and stale reads.
 - `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
+- `shared_changes`: large changes of keys, encoded once for all their watchers.
 - `publishers`: watches that are sent a state and then its changes, computed once for all.
 - `concurrency_limit`: load shedding based on latency.
 - `request_ids`: client-supplied request ids and trace contexts.

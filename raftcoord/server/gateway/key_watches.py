@@ -12,6 +12,7 @@ from raftcoord.errors import RevisionForgotten
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.records import KeyChange
 from raftcoord.server.gateway.cursors import Cursor, Watchers
+from raftcoord.server.gateway.shared_changes import Batch, SharedChanges
 
 CONFIRM_INTERVAL: Final = 2.0
 """Seconds between the read barriers that show a watch to be current."""
@@ -19,6 +20,7 @@ MATCHED_AT_ONCE: Final = 16_384
 """Changes times prefix lengths up to which watches are woken by prefix; above it, all are woken."""
 SKIPPED_PER_READ, BYTES_PER_READ = 16, 4_096
 """Versions without a match, and bytes of values, that count as one revision of a turn."""
+_NO_BATCH: Final = Batch([], 0)
 
 
 class KeyWatch(Cursor[KeyChange]):
@@ -26,15 +28,17 @@ class KeyWatch(Cursor[KeyChange]):
 
     Attributes:
         needs_old: the watcher also gets the entries before the changes.
+        batch: the changes that `follow` has just returned, through which to encode them.
     """
 
-    __slots__ = ("_confirm_at", "_confirmed", "needs_old", "span")
+    __slots__ = ("_confirm_at", "_confirmed", "batch", "needs_old", "span")
     _owner: "KeyWatches"
 
     def __init__(self, owner: "KeyWatches", span: Span, seen: int) -> None:
         super().__init__(owner, span.prefix().decode("latin-1"), seen)
         self.span = span
         self.needs_old = False
+        self.batch = _NO_BATCH
         self._confirmed: int | None = None  # the version at a barrier that is not reported yet
         self._confirm_at = 0.0
 
@@ -52,6 +56,7 @@ class KeyWatch(Cursor[KeyChange]):
             The errors of `next` and of `confirm`.
         """
         now, machine = asyncio.get_running_loop().time, self._owner.machine
+        self.batch = _NO_BATCH  # an idle watcher must not keep its last value in memory
         while self._confirmed is None or self.seen < self._confirmed:
             if self._confirmed is None and now() >= self._confirm_at:
                 await confirm()
@@ -66,10 +71,14 @@ class KeyWatch(Cursor[KeyChange]):
         if before >= history.version:
             history.check_future(before)
             return None
-        found, self.seen = history.after(before, self.span, needs_old=self.needs_old)
-        size = sum(len(change.new) + len(change.old) for change in found)
+        shared, read = self._owner.shared, (self.span, before, self.needs_old)
+        batch = shared.find(read)
+        if batch is None:
+            batch = Batch(*history.after(before, self.span, needs_old=self.needs_old))
+            shared.offer(read, batch)
+        found, self.seen, self.batch = batch.changes, batch.seen, batch
         skipped = (self.seen - before) // SKIPPED_PER_READ
-        self._owner.read += 1 + len(found) + skipped + size // BYTES_PER_READ
+        self._owner.read += 1 + len(found) + skipped + batch.size // BYTES_PER_READ
         return found
 
 
@@ -79,6 +88,7 @@ class KeyWatches(Watchers):
     def __init__(self, machine: Machine, limit: int) -> None:
         super().__init__(machine.key_store.version, limit)
         self.machine = machine
+        self.shared = SharedChanges()
 
     def open(self, span: Span, since: int) -> KeyWatch:
         """Open a watch for the changes after the version `since`, which may be in the future.

@@ -5,6 +5,7 @@ Data is fetched from its source only as fast as the client reads it. A client th
 """
 
 import asyncio
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, Protocol
 
 from aiohttp.abc import AbstractStreamWriter
@@ -26,6 +27,8 @@ EVENTS = "text/event-stream"
 SLOW_READER_TIMEOUT = 15.0
 LINGER = 2.0
 """Seconds that a slow reader has to read the final error message."""
+DRAIN_INTERVAL = 0.01
+"""Seconds between checks whether a slow reader has caught up."""
 
 UNBUFFERED = b"X-Accel-Buffering: no\r\n"
 """Makes nginx, and proxies that follow its convention, forward each event immediately. By default
@@ -33,6 +36,12 @@ nginx buffers 4 or 8 KB of a response.
 """
 
 CHUNK: Final = 256 << 10
+SLICE: Final = 32 << 10
+"""Bytes of a watch that are written at once. TLS, and asyncio before Python 3.12, copy what they
+cannot send yet, so a whole message would take its size again for each of its watchers.
+"""
+
+_Piece = bytes | bytearray | memoryview
 
 
 class Message(NamedTuple):
@@ -71,6 +80,7 @@ class EventStream(SerializedResponse):
         """Write messages until the source ends or the client stops reading."""
         try:
             await super().prepare(request)
+            _limit_buffer(request)
             while True:
                 await _write(request, _pieces(await self._messages.next()))
         except RaftcoordError as error:
@@ -103,9 +113,9 @@ class ChunkStream(SerializedResponse):
         """Write messages until the source ends or the client stops reading."""
         try:
             await super().prepare(request)
+            _limit_buffer(request)
             while True:
-                for message in await self._messages.next():
-                    await _write(request, self._line(message.value))
+                await _write(request, self._lines(await self._messages.next()))
         except RaftcoordError as error:
             last = None if self._last_line is None else self._last_line(error)
             line = b"" if last is None else b"".join(self._line(last))
@@ -114,41 +124,77 @@ class ChunkStream(SerializedResponse):
             self._messages.close()
         return None
 
-    def _line(self, value: Any) -> list[Any]:
-        """Return the pieces of a line. Those of a large value are not copied: it can have 24 MB."""
-        pieces: list[Any] = list(value) if type(value) is Pieces else [to_json(value)]
-        pieces[-1] += b"\n"
-        if self._chunked:
-            pieces[0] = b"%x\r\n%b" % (sum(map(len, pieces)), pieces[0])
-            pieces[-1] += b"\r\n"
-        return pieces
+    def _lines(self, messages: list[Message]) -> Iterator[_Piece]:
+        for message in messages:
+            yield from self._line(message.value)
+
+    def _line(self, value: Any) -> list[_Piece]:
+        """Return the pieces of a line. Those of a large value are shared with other responses."""
+        pieces: list[_Piece] = [*value, b"\n"] if type(value) is Pieces else [to_json(value), b"\n"]
+        return [b"%x\r\n" % sum(map(len, pieces)), *pieces, b"\r\n"] if self._chunked else pieces
 
 
-def _pieces(messages: list[Message]) -> list[bytes | memoryview]:
+def _pieces(messages: list[Message]) -> Iterator[_Piece]:
     """Serialize messages. A large encoded value is not copied: a ring can have 25 MB."""
-    pieces: list[bytes | memoryview] = []
-    small: list[bytes] = []
     for message in messages:
         value = message.value
-        if isinstance(value, Encoded) and len(value.json) > CHUNK:
+        if isinstance(value, Encoded) and len(value.json) >= SLICE:
             fields = _serialize(message._replace(value=None)).removesuffix(b"\n")
-            pieces += b"".join((*small, fields, b"data: ")), memoryview(value.json)
-            small = [b"\n\n"]
+            yield from (fields, b"data: ", memoryview(value.json), b"\n\n")
         else:
-            small.append(_serialize(message))
-    return [*pieces, b"".join(small)]
+            yield _serialize(message)
 
 
-async def _write(request: BaseRequest, pieces: list[bytes | memoryview]) -> None:
+def _slices(pieces: Iterable[_Piece]) -> Iterator[_Piece]:
+    """Join small pieces to about `SLICE`, and split large ones without copying them."""
+    joined = bytearray()
+    for piece in pieces:
+        is_large = len(piece) >= SLICE
+        if joined and (is_large or len(joined) >= SLICE):
+            yield joined
+            joined = bytearray()
+        if is_large:
+            yield from (memoryview(piece)[at : at + SLICE] for at in range(0, len(piece), SLICE))
+        else:
+            joined += piece
+    if joined:
+        yield joined
+
+
+async def _write(request: BaseRequest, pieces: Iterable[_Piece]) -> None:
+    """Write the pieces of whole messages, as fast as the client reads them. Raises SlowReader."""
+    slices = _slices(pieces)
     try:
-        async with asyncio.timeout(SLOW_READER_TIMEOUT):
-            for piece in pieces:  # without a wait in between, so that a timeout cuts no message
-                await request.writer.write(piece, drain=False)  # type: ignore[call-arg]
-            await request.writer.drain()
+        for data in slices:
+            await request.writer.write(data, drain=False)  # type: ignore[call-arg]
+            if request.protocol.writing_paused:
+                async with asyncio.timeout(SLOW_READER_TIMEOUT):
+                    await request.writer.drain()
     except TimeoutError:
+        await _finish_or_abort(request, slices)
         raise SlowReader(
             f"nothing was read for {SLOW_READER_TIMEOUT:g} s", seconds=SLOW_READER_TIMEOUT
         ) from None
+
+
+async def _finish_or_abort(request: BaseRequest, rest: Iterator[_Piece]) -> None:
+    """Give a slow reader `LINGER` to take the rest: an error cannot follow half a message."""
+    try:
+        async with asyncio.timeout(LINGER):
+            for data in rest:
+                # aiohttp's drain cannot be awaited again after it was cancelled.
+                while request.protocol.writing_paused:  # noqa: ASYNC110
+                    await asyncio.sleep(DRAIN_INTERVAL)
+                await request.writer.write(data, drain=False)  # type: ignore[call-arg]
+    except TimeoutError:
+        if request.transport is not None:
+            request.transport.abort()
+
+
+def _limit_buffer(request: BaseRequest) -> None:
+    """Make the transport pause after one slice. With TLS, it would buffer 512 KiB."""
+    if request.transport is not None:
+        request.transport.set_write_buffer_limits(SLICE)
 
 
 def _close(request: BaseRequest, last: bytes) -> None:

@@ -211,6 +211,6 @@ async def test_an_expensive_read_waits_for_the_budget(
 
 def test_a_large_event_is_serialized_like_a_small_one() -> None:
     members = ["x" * 1_000] * 300
-    pieces = streaming._pieces([streaming.Message("", "7", Encoded(members))])
+    pieces = list(streaming._pieces([streaming.Message("", "7", Encoded(members))]))
     assert len(pieces) > 1
     assert b"".join(pieces) == b"id: 7\ndata: %b\n\n" % msgspec.json.encode(members)

@@ -76,7 +76,9 @@ class _Messages:
         self.read = read
         self._context = context
         self._request = request
-        self._filters = {enum_name("filters", one, _FILTERS) for one in create.items("filters")}
+        self._filters = frozenset(
+            enum_name("filters", one, _FILTERS) for one in create.items("filters")
+        )
         self._shows_previous = create.flag("prev_kv")
         self._shows_progress = create.flag("progress_notify")
         self._id = create.integer("watch_id")
@@ -103,7 +105,7 @@ class _Messages:
                 found = await self._watch.follow(self._context.gateway.confirm)
             except RevisionForgotten:
                 return [self._cancel_as_compacted()]
-            messages = await self._context.pacer.run(self._encode(found))
+            messages = await self._of_changes(found) if found else []
             reauthorize(self._context, self._request, self.read)
             if messages:
                 return messages
@@ -116,22 +118,25 @@ class _Messages:
         """Return the line that reports the end of the watch; None after it was cancelled."""
         return None if self._is_cancelled else stream_error(error)
 
-    def _encode(self, changes: list[KeyChange]) -> Incremental[list[StreamMessage]]:
+    async def _of_changes(self, changes: list[KeyChange]) -> list[StreamMessage]:
         """Return the message with the events of these changes, unless all are filtered out."""
-        if not changes:
+        form, run = (self._filters, self._shows_previous), self._context.pacer.run
+        events = await self._watch.batch.encoded(form, lambda: run(self._encode(changes)))
+        if not any(events):
             return []
-        pieces, meter = Pieces([bytearray()]), YieldMeter()
         start = b'{"result":%b,"events":[' % to_json(self._result(changes[-1].version))[:-1]
+        return [StreamMessage("", "", Pieces([bytearray(start), *events, bytearray(b"]}}")]))]
+
+    def _encode(self, changes: list[KeyChange]) -> Incremental[list[bytearray]]:
+        """Return the events as JSON with commas in between, in pieces."""
+        pieces, meter, separator = [bytearray()], YieldMeter(), b""
         for event, size in self._events(changes):
             if meter.is_full_before(size):
                 pieces.append(bytearray())
                 yield
-            pieces[-1] += start + to_json(event)
-            start = b","
-        if not any(pieces):
-            return []
-        pieces[-1] += b"]}}"
-        return [StreamMessage("", "", pieces)]
+            pieces[-1] += separator + to_json(event)
+            separator = b","
+        return pieces
 
     def _events(self, changes: list[KeyChange]) -> Iterator[tuple[dict[str, Any], int]]:
         """Yield the events, each with the bytes of its entries."""

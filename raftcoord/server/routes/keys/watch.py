@@ -99,7 +99,8 @@ class _Messages:
             return [self._mark("resync")]
         if not found:
             return [self._mark("current")]
-        return await self._context.pacer.run(self._of_changes(found))
+        run = self._context.pacer.run
+        return await self._watch.batch.encoded("native", lambda: run(self._of_changes(found)))
 
     def _of_changes(self, found: list[KeyChange]) -> Incremental[list[Message]]:
         """Return one message per version. A version can have 4,096 changes, or 16 MiB."""
