@@ -78,7 +78,8 @@ def is_node_specific(failure: RaftcoordError) -> bool:
     """Return whether the failure is specific to this node, so that another node may succeed."""
     if isinstance(failure, NotReady):
         return failure.fields.get("reason") != "not-now"
-    return isinstance(failure, NoLeader)
+    # A node that cannot store or receive entries learns the outcome of no command.
+    return isinstance(failure, NoLeader | OutcomeUnknown)
 
 
 LANE_PREFIX: Final = "raftcoord-lane:"

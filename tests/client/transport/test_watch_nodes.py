@@ -1,4 +1,4 @@
-"""Watches spread over the nodes, and move on when a node is at its limit."""
+"""Watches spread over the nodes, and move on when a node is at its limit. So do writes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Client
-from raftcoord.errors import Overloaded
+from raftcoord.errors import OutcomeUnknown, Overloaded
 from raftcoord.server.gateway.watches import Watches
 from raftcoord.server.routes import status
 from raftcoord.testing.server import InMemoryServer
@@ -59,6 +59,19 @@ def test_watches_do_not_follow_the_requests_to_the_leader(nodes: list[InspectedC
             if all(watches(nodes)):
                 return
         pytest.fail(f"the nodes have {watches(nodes)} watches")
+
+
+def test_a_write_leaves_a_node_that_learns_no_outcomes(
+    nodes: list[InspectedCluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def time_out(*_: Any, **__: Any) -> None:
+        raise OutcomeUnknown("no outcome arrived", reason="timeout", idempotency_key=None)
+
+    with Client([node.address for node in nodes]) as client:
+        while client._core.request("GET", "/v1/status").value["role"] != "leader":
+            pass
+        monkeypatch.setattr(nodes[0].do(lambda server: server.gateway), "send", time_out)
+        assert client.keys.put("written", True) > 0
 
 
 @pytest.mark.parametrize("known", [3, 1], ids=["all-addresses", "only-the-leader"])
