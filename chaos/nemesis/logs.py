@@ -28,18 +28,24 @@ class Collector:
 
     def __init__(self, pipe: Path, log: Path) -> None:
         os.mkfifo(pipe)
-        self.log = log
+        self._log = log
         self._reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
         # The node opens the pipe itself, so its own descriptor stays blocking.
         self._writer = os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)
         self._blocks = 0
+
+    @classmethod
+    def of(cls, context: FaultContext, node: str) -> Collector:
+        """Return the collector of a node in a run that is prepared for `BlockedLog`."""
+        log = context.nodes.place(node).log
+        return next(hook for hook in context.hooks if isinstance(hook, cls) and hook._log == log)
 
     def __call__(self) -> None:
         """Copy the pipe's content to the log, unless it is blocked."""
         with contextlib.suppress(BlockingIOError):
             while not self._blocks:
                 data = os.read(self._reader, 1 << 16)
-                with self.log.open("ab") as log:
+                with self._log.open("ab") as log:
                     log.write(data.replace(FILLER, b""))
 
     def block(self) -> None:
@@ -81,9 +87,7 @@ class BlockedLog(Fault):
             launch.before += ["sh", "-c", 'exec "$@" 2>"$0"', str(pipe)]
 
     def start(self) -> None:
-        log = self.context.nodes.place(self.choose(leader=0.5)).log
-        collectors = (hook for hook in self.context.hooks if isinstance(hook, Collector))
-        self._collector = next(one for one in collectors if one.log == log)
+        self._collector = Collector.of(self.context, self.choose(leader=0.5))
         self._collector.block()
         # The transfer may fail during an overlapping fault, which then causes log lines itself.
         members = self.context.members

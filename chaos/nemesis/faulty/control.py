@@ -1,4 +1,4 @@
-"""Shared memory through which the nemesis controls a faulty node's disk and clock.
+"""Shared memory through which the nemesis controls a faulty node's disk, clock and resolver.
 
 Both processes map the same file, so checking for a fault needs no system call.
 """
@@ -26,6 +26,7 @@ class Control(ctypes.Structure):
         failing_reads: reads of the journal fail.
         flipped_bit: 1 plus the position of a bit that is flipped in each read of the journal.
         delayed_syncs: counted by the node: the syncs that were delayed or blocked.
+        lookups_hang: lookups of host names block, as if the name server did not answer.
         drift: fraction by which the monotonic clock runs fast; negative if it runs slow.
         jumped: seconds that the monotonic clock has jumped ahead in total.
         wall_offset: seconds added to the wall clock.
@@ -40,6 +41,7 @@ class Control(ctypes.Structure):
         ("failing_reads", ctypes.c_bool),
         ("flipped_bit", ctypes.c_uint32),
         ("delayed_syncs", ctypes.c_uint32),
+        ("lookups_hang", ctypes.c_bool),
         ("drift", ctypes.c_double),
         ("jumped", ctypes.c_double),
         ("wall_offset", ctypes.c_double),

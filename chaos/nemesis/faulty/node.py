@@ -1,4 +1,4 @@
-"""Runs a node with a disk and clock that the nemesis controls.
+"""Runs a node with a disk, clock and resolver that the nemesis controls.
 
     python3 -m chaos.nemesis.faulty.node --control FILE -- serve --config n1.toml
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import errno
 import os
+import socket
 import sys
 import time
 from collections.abc import Sequence
@@ -202,6 +203,18 @@ def skew_wall_clock(control: Control) -> None:
     time.localtime = lambda seconds=None, /: bent_parts("localtime", seconds)
 
 
+def block_lookups(control: Control) -> None:
+    """Make this interpreter's `socket.getaddrinfo` block as set in the control."""
+    look_up = socket.getaddrinfo
+
+    def blocking(*args: Any, **options: Any) -> Any:
+        while control.lookups_hang:
+            time.sleep(POLL_INTERVAL)
+        return look_up(*args, **options)
+
+    socket.getaddrinfo = blocking
+
+
 def main(argv: Sequence[str]) -> int:
     """Run the raftcoord command line and return its exit code."""
     border = argv.index("--") if "--" in argv else len(argv)
@@ -215,6 +228,7 @@ def main(argv: Sequence[str]) -> int:
     options = parser.parse_args(argv[:border])
     control = Control.open(options.control)
     skew_wall_clock(control)
+    block_lookups(control)
 
     # Import after patching, so that `from time import time` gets the skewed clock.
     from raftcoord import cli

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import ClassVar
 
 from chaos.nemesis.fault import Fault, FaultContext, NotReached
@@ -22,6 +23,11 @@ def add_flags(context: FaultContext, flags: dict[str, int]) -> None:
             flag = f"--{name.replace('_', '-')}"
             if flag not in launch.flags:
                 launch.flags += [flag, str(value)]
+
+
+def control_file(context: FaultContext, node: str) -> Path:
+    """Return the path of a wrapped node's control."""
+    return context.folder / f"{node}.control"
 
 
 def other_program() -> str | None:
@@ -45,7 +51,7 @@ class WrappedNodeFault(Fault):
         """Make all nodes start under the wrapper, each with its own control file."""
         for node, launch in context.nodes.launch.items():
             if launch.program[-2:] == PRODUCT:
-                file = str(context.folder / f"{node}.control")
+                file = str(control_file(context, node))
                 launch.program[-2:] = ["-m", "chaos.nemesis.faulty.node", "--control", file, "--"]
 
     @property
@@ -60,7 +66,7 @@ class WrappedNodeFault(Fault):
 
     def control_of(self, node: str) -> Control:
         """Return the control of any node."""
-        return Control.open(self.context.folder / f"{node}.control")
+        return Control.open(control_file(self.context, node))
 
     def stop(self) -> None:
         """Clear the fault and restart the node if the fault made it exit."""

@@ -17,6 +17,8 @@ from chaos.nemesis.links import Pair, Rule
 
 CHUNK = 1 << 16
 """Maximum bytes read at once."""
+PACKET = 1_460
+"""Payload of a TCP segment on Ethernet, in bytes."""
 QUEUED = 128
 """Chunks queued per direction before the proxy stops reading."""
 RETRANSMISSION = 0.2
@@ -48,6 +50,10 @@ class Rules:
         """Wait until no rule holds the link."""
         while any(rule.hold for rule in self.of(link)):
             await self._changed.wait()
+
+    def chunk_size(self, link: Pair) -> int:
+        """Return the bytes to read at once. Data trickles through a link with a limited rate."""
+        return PACKET if any(rule.rate for rule in self.of(link)) else CHUNK
 
     async def transmit(self, link: Pair, size: int) -> None:
         """Wait for as long as the link needs for `size` bytes, or until the rules change."""
@@ -82,7 +88,7 @@ class Direction:
 
     async def receive(self, source: asyncio.StreamReader) -> None:
         """Queue all that the source sends, and then its close."""
-        while data := await _read(source):
+        while data := await _read(source, self._rules.chunk_size(self._link)):
             await self.queue(data)
         await self.queue(b"")
 
@@ -142,9 +148,9 @@ async def relay(
                 _reset(writer)
 
 
-async def _read(source: asyncio.StreamReader) -> bytes:
+async def _read(source: asyncio.StreamReader, size: int) -> bytes:
     try:
-        return await source.read(CHUNK)
+        return await source.read(size)
     except OSError:
         return b""
 
