@@ -52,7 +52,7 @@ MAX_REVISION = (1 << 63) - 1
 IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
 LEVEL_WAIT = 1.0
-"""Seconds that a request waits for its feature level. Even a new cluster starts at level 1."""
+"""Seconds that a request waits for the feature level that it needs, which may be about to rise."""
 
 NO_URLS = AllowList(())
 
@@ -167,7 +167,12 @@ class ReadResult(Struct, frozen=True):
 
 
 async def submit(
-    context: AppContext, request: Request, command: AnyCommand, timeout: float = SUBMIT_TIMEOUT
+    context: AppContext,
+    request: Request,
+    command: AnyCommand,
+    timeout: float = SUBMIT_TIMEOUT,
+    *,
+    for_level: Callable[[], AnyCommand] | None = None,
 ) -> CommandResult:
     """Authorize a command and submit it under the request's idempotency key.
 
@@ -175,19 +180,25 @@ async def submit(
 
     Args:
         timeout: seconds to wait for a leader and the outcome; does not apply to an acquire.
+        for_level: returns `command` with the optional features of the cluster's present level,
+            which can rise while the request waits.
 
     Raises:
         The errors of `authorize` and `Gateway.submit`.
     """
     key = idempotency_key(request) if IDEMPOTENCY_KEY in request.headers else None
     gateway = context.gateway
+    if gateway.is_open and gateway.first_level.is_expected and not command.priority:
+        await gateway.first_level.wait(timeout)
     if gateway.machine.access.begun:
         await authorize(context, request, command)
     try:
+        command = command if for_level is None else for_level()
         result = await _send(gateway, request, command, key, timeout)
     except UpgradeUnfinished as error:
         if not await _level_rises(context, error.fields["level"]):
             raise
+        command = command if for_level is None else for_level()
         result = await _send(gateway, request, command, key, timeout)
     if type(result.reply) is Unauthenticated and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.

@@ -12,6 +12,7 @@ from raftcoord.errors import NotReady
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
+from raftcoord.server.gateway.first_level import FirstLevel
 from raftcoord.server.gateway.handoff_ages import HandoffAges
 from raftcoord.server.gateway.in_flight import Proposer, Submission
 from raftcoord.server.gateway.keepalives import Keepalives
@@ -105,6 +106,9 @@ class Gateway:
         self.handoff_ages = HandoffAges(self.machine, self.loop.time)
         self._keepalives = Keepalives(self.submissions, SUBMIT_TIMEOUT)
         self.submissions.before_batch = self._keepalives.join_batch
+        self.first_level = FirstLevel(self.machine)
+        if node.has_leader:
+            self.first_level.leader_known()
         node.before_turn = self._begin_turn
         self.is_open = self._opened = True
 
@@ -257,6 +261,7 @@ class Gateway:
         """
         if not self._opened:
             return
+        self.first_level.state_changed()
         self.reads.reached(revision)
         self.watches.applied(revision, applied)
         waiting = len(self.acquires) > 0
@@ -286,6 +291,7 @@ class Gateway:
     def resync(self) -> None:
         """Catch up on the entries that were skipped by installing a snapshot."""
         if self._opened:
+            self.first_level.state_changed()
             self.acquires.resync(self._node.applied)
             self.decisions.wake_all()
             self.handoff_ages.snapshot_installed()
@@ -295,6 +301,7 @@ class Gateway:
     def leader_changed(self) -> None:
         """Retry parked commands and reads if a leader is now known."""
         if self._opened and self._node.has_leader:
+            self.first_level.leader_known()
             self.submissions.leader_known()
             self.reads.leader_known()
 
@@ -307,6 +314,7 @@ class Gateway:
     def close(self) -> None:
         """Reject new requests and end all waits. Commands already sent continue."""
         self.is_open = False
+        self.first_level.end()
         self._keepalives.send()
         self.acquires.close()
         self.decisions.wake_all()

@@ -1,17 +1,20 @@
 """Requests that need a higher feature level than the cluster has."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
 from raftcoord.commands import BATCHED, LEVELS, BeginTransaction, OpenSession, level_of
 from raftcoord.consensus.raft.pending import TOO_NEW, Done, refused
-from raftcoord.errors import UpgradeUnfinished
+from raftcoord.errors import NoLeader, UpgradeUnfinished
+from raftcoord.server.gateway import first_level
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.operations.leader_duties import features
-from tests.server.harness import Harness, in_loop, raise_level, served, until
+from tests.server.harness import TIMEOUT, Harness, Reply, in_loop, raise_level, served, until
 
 SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 60}
+PARENT = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
 
 
 @pytest.fixture
@@ -40,13 +43,57 @@ async def test_a_command_that_is_too_new_does_not_fail_its_batch(server: Harness
         assert list(map(type, outcomes)) == [CommandResult, UpgradeUnfinished]
 
 
+def begin_traced(server: Harness, **fields: object) -> asyncio.Task[Reply]:
+    server.allow("http://a/")
+    body = SAGA | {"callbacks": {"a": "http://a/"}} | fields
+    return asyncio.create_task(server.request("POST", "/v1/transactions", body, PARENT))
+
+
 @in_loop
-async def test_a_request_waits_for_the_level_of_a_new_cluster(server: Harness) -> None:
+async def test_the_first_commands_wait_for_the_level_of_a_new_cluster(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(first_level, "MAX_WAIT", TIMEOUT)
     async with served(server=server):
-        begun = asyncio.create_task(server.post("/v1/transactions", SAGA))
+        monkeypatch.setattr(
+            server.gateway.first_level, "wait", wait := Mock(wraps=server.gateway.first_level.wait)
+        )
+        begun = begin_traced(server, ask=None)  # which level 1 would accept
+        await until(lambda: begun.done() or wait.called)
+        assert (await server.post("/v1/sessions/1/keepalive")).status == 404
+        raise_level(server)
+        assert (await begun).status == 200
+        assert server.machine.transactions.options(1).trace == PARENT
+
+
+@in_loop
+async def test_a_saga_keeps_its_trace_if_the_last_member_arrives_later(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(first_level, "MAX_WAIT", 0)
+    monkeypatch.setattr("raftcoord.server.context.LEVEL_WAIT", TIMEOUT)
+    async with served(server=server):
+        begun = begin_traced(server)
         await until(lambda: begun.done() or server.gateway.reads.awaits_revision())
         raise_level(server)
         assert (await begun).status == 200
+        assert server.machine.transactions.options(1).trace == PARENT
+
+
+@in_loop
+async def test_an_absent_member_delays_commands_only_after_the_first_election(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(first_level, "MAX_WAIT", 0.01)
+    server.node.has_leader = False
+    async with served(server=server):
+        with pytest.raises(NoLeader):
+            await server.gateway.first_level.wait(0.05)
+        server.node.has_leader = True
+        server.gateway.leader_changed()
+        assert (await server.acquire("a", "w")).status == 200
+        server.gateway.leader_changed()
+        assert (server.machine.level, server.gateway.first_level.is_expected) == (1, False)
 
 
 @in_loop

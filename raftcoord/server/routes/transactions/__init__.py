@@ -33,7 +33,9 @@ _of_transactions = declare.collection(
 
 ROUTES = declare.group(
     *_of_transactions(
-        declare.write("POST", _ALL, begin.begin, schemas.Decided, views.decided),
+        declare.write(
+            "POST", _ALL, begin.begin, schemas.Decided, views.decided, execute=begin.execute
+        ),
         declare.route("GET", _ALL, reads.list_transactions, schemas.Transactions),
         declare.route("GET", _ONE, reads.get_transaction, schemas.Transaction),
         *(

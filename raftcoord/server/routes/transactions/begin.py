@@ -1,5 +1,6 @@
 """The request that begins a transaction."""
 
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -20,9 +21,8 @@ from raftcoord.errors import (
     Forbidden,
     Malformed,
 )
-from raftcoord.server.context import (
-    AppContext,
-)
+from raftcoord.server.context import AppContext, submit
+from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.request_ids import TRACE, TRACE_STATE, trace_context
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.fields import Allowed, Milliseconds
@@ -91,7 +91,7 @@ def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransacti
     for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
         fields.number(field, len(given), 0, TransactionBounds.PARTICIPANTS)
     longest = TransactionBounds.ASK_TIMEOUT if body.ask else TransactionBounds.TRANSACTION_TIMEOUT
-    command = BeginTransaction(
+    return BeginTransaction(
         tuple([fields.name("participants", name) for name in body.participants]),
         fields.milliseconds("timeout", body.timeout, 1, longest),
         body.decide or ("auto" if body.ask else "on_request"),
@@ -103,21 +103,35 @@ def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransacti
         _callbacks(context.callbacks, body.callbacks),
         body.key,
         body.ask,
-        options=_options(context, request, body),
+        options=_options(body),
     )
-    if command.ask or (command.callbacks and context.machine.level >= TRACKED):
-        return structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
+
+
+async def execute(
+    context: AppContext, request: Request, command: BeginTransaction
+) -> CommandResult:
+    """Submit a begin with the features that the cluster's level has when it is sent."""
+    for_level = partial(_for_level, context, request, command)
+    return await submit(context, request, command, for_level=for_level)
+
+
+def _for_level(
+    context: AppContext, request: Request, command: BeginTransaction
+) -> BeginTransaction:
+    """Add the nonce and the trace context, unless that would need a higher level."""
+    level, options = context.machine.level, command.options or CallbackOptions()
+    if command.ask or (command.callbacks and level >= TRACKED):
+        command = structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
+    if command.callbacks and level >= STEP_DETAILS and TRACE.title() not in options.headers:
+        headers = request.headers
+        if trace := trace_context(headers.get(TRACE, ""), headers.getall(TRACE_STATE, ())):
+            command = structs.replace(command, options=structs.replace(options, trace=trace))
     return command
 
 
-def _options(context: AppContext, request: Request, body: _Begin) -> CallbackOptions | None:
+def _options(body: _Begin) -> CallbackOptions | None:
     """Return the options, or None if the request needs nothing of level `STEP_DETAILS`."""
     options = body.options(body.ask, has_urls=bool(body.callbacks))
-    is_traced = body.callbacks and context.machine.level >= STEP_DETAILS
-    if is_traced and TRACE.title() not in options.headers:
-        headers = request.headers
-        trace = trace_context(headers.get(TRACE, ""), headers.getall(TRACE_STATE, ()))
-        options = structs.replace(options, trace=trace)
     # Even default options make the leader reject the command while an older member remains.
     is_large = body.meta is not None and len(msgpack.encode(body.meta)) > bounds.META_BYTES
     return options if is_large or options != CallbackOptions() else None

@@ -1,0 +1,62 @@
+"""The wait of a new cluster's first commands for its feature level.
+
+Every log begins at level 1, and the leader raises the level a moment after its election. Commands
+of that moment would lack all later features: a saga would lose its trace context. A node that
+restarts without a snapshot is also at level 1 until it has applied its log.
+
+The level cannot rise while a member is absent or older. The wait therefore ends `MAX_WAIT` after
+this node has first known a leader, and does not recur until the node restarts.
+"""
+
+import asyncio
+
+from raftcoord.errors import NoLeader
+from raftcoord.machine import Machine
+
+MAX_WAIT = 1.0
+
+
+class FirstLevel:
+    """Whether this node still expects the cluster to leave level 1.
+
+    Attributes:
+        is_expected: commands should `wait`.
+    """
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._ended = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self.is_expected = machine.level == 1 < machine.levels.highest
+
+    async def wait(self, seconds: float) -> None:
+        """Wait until the level has risen, or is no longer expected to.
+
+        Raises:
+            NoLeader: this node has known no leader for `seconds`.
+        """
+        try:
+            async with asyncio.timeout(seconds):
+                await self._ended.wait()
+        except TimeoutError:
+            if self._timer is None and self.is_expected:
+                text = "no leader was found in time; nothing was executed"
+                raise NoLeader(text, retry_after=1) from None
+            await self._ended.wait()
+
+    def leader_known(self) -> None:
+        """Start the period in which the leader can raise the level."""
+        if self.is_expected and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(MAX_WAIT, self.end)
+
+    def state_changed(self) -> None:
+        """End the wait if the level has risen."""
+        if self.is_expected and self._machine.level > 1:
+            self.end()
+
+    def end(self) -> None:
+        """End the wait, whatever the level."""
+        self.is_expected = False
+        self._ended.set()
+        if self._timer is not None:
+            self._timer.cancel()
