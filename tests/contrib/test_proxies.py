@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shutil
 import socket
 import socketserver
-import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,70 +16,18 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.client.options import MAX_WAIT
-from raftcoord.local.data.layout import free_port
 from raftcoord.testing import MemoryCluster
-from tests import debian
 from tests.cluster.harness import wait_for
-from tests.project.runner import ROOT
-
-DEPLOY = ROOT / "docs" / "deploy"
-NGINX = """
-pid {folder}/pid;
-error_log {folder}/log;
-user root;
-events {{}}
-http {{
-    access_log {folder}/access;
-    include {folder}/site.conf;
-}}
-"""
+from tests.contrib.proxies import DEPLOY, Proxy
 
 
-class Proxy:
-    """nginx or HAProxy with its documented configuration, changed only in ports.
-
-    nodes: host:port of each.
-    """
-
-    def __init__(self, name: str, folder: Path, *nodes: str) -> None:
-        package = {"nginx": "nginx-light"}.get(name, name)
-        path = debian.program(
-            lambda: shutil.which(name, path="/usr/sbin:/usr/local/sbin:/usr/bin"), name, package
-        )
-        self.port = free_port(1)
-        self.url = f"http://127.0.0.1:{self.port}"
-        file = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[name]
-        text = re.sub(r"(listen |bind :)80\b", rf"\g<1>{self.port}", (DEPLOY / file).read_text())
-        lines = [line for line in text.splitlines() if "127.0.0.1:8083" not in line]
-        for port, node in zip((8081, 8082), (nodes * 2)[:2], strict=True):
-            lines = [line.replace(f"127.0.0.1:{port}", node) for line in lines]
-        (folder / "site.conf").write_text("\n".join(lines) + "\n")
-        (folder / "main.conf").write_text(NGINX.format(folder=folder))
-        commands = {
-            "nginx": ["-p", folder, "-c", folder / "main.conf", "-g", "daemon off;"],
-            "haproxy": ["-db", "-f", folder / "site.conf"],
-        }
-        self._log = (folder / "output").open("w")
-        self._process = subprocess.Popen([path, *commands[name]], stderr=self._log)
-        wait_for(self._is_open, f"{name} listens")
-
-    def _is_open(self) -> bool:
-        assert self._process.poll() is None, Path(self._log.name).read_text()
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port)) == 0
-
-    def close(self) -> None:
-        self._process.terminate()
-        self._process.wait()
-        self._log.close()
-
-
-@pytest.fixture(params=["nginx", "haproxy"])
+@pytest.fixture(params=["nginx", "haproxy", "nginx-tcp", "haproxy-tcp"])
 def proxy(
     request: pytest.FixtureRequest, raftcoord_cluster: MemoryCluster, tmp_path: Path
 ) -> Iterator[Proxy]:
     """Provide a proxy in front of a node."""
-    made = Proxy(request.param, tmp_path, raftcoord_cluster.address)
+    name, _, mode = request.param.partition("-")
+    made = Proxy(name, tmp_path, raftcoord_cluster.address, tcp=mode == "tcp")
     yield made
     made.close()
 
