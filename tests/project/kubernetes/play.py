@@ -27,6 +27,7 @@ from tests.certificates import DAY, CertificateFolder
 from tests.cluster.harness import wait_for
 from tests.project.kubernetes.controller import VERSIONS, Version
 from tests.project.kubernetes.network import DNS_CACHE, background
+from tests.project.kubernetes.pods import Pod
 from tests.project.kubernetes.statefulset import PATIENCE, StatefulSet
 from tests.project.runner import ROOT
 from tests.released import V0_1_0B, released_build
@@ -302,10 +303,27 @@ class Play:
         with self.maintenance("recovered", lost=["raftcoord-0", "raftcoord-1"]):
             self.set.pods["raftcoord-2"].execute(*documented("recover"))
 
+    def scale_to_zero(self) -> None:
+        """Stop all pods, and end the wait of those that the quorum needs."""
+        pods, text = self.set.pods, "the quorum needs it"
+        before = {name: self.logged(name, text) for name in pods}
+        self.set.spec["replicas"] = 0
+
+        def waiting() -> list[Pod]:
+            return [pod for name, pod in pods.items() if self.logged(name, text) > before[name]]
+
+        pod = wait_for(waiting, "a pod waits", PATIENCE)[0]
+        timeouts = self.logged(pod.name, "stops after waiting")
+        *shell, command = documented("kill 1")
+        # These pods share a PID namespace, so a node is not process 1.
+        pod.execute(*shell, command.replace("1", str(pod.process.pid)))
+        self.set.scale(0)
+        assert self.logged(pod.name, "stops after waiting") == timeouts
+
     @contextmanager
     def maintenance(self, cluster: str, lost: list[str]) -> Iterator[None]:
         """Run idle pods under a new cluster name during the block; then check the new cluster."""
-        self.set.scale(0)
+        self.scale_to_zero()
         for name in lost:
             del self.set.claims[name]
         self.set_variable("RAFTCOORD_CLUSTER_NAME", cluster)
@@ -316,7 +334,7 @@ class Play:
         with self.set.apply():
             del self.set.container["command"]
             for pod in self.set.pods.values():
-                pod.delete(force=True)
+                pod.delete(force=False)
         self.expect_voters()
         with self.load(cluster):  # fails unless the tokens continue above the old ones
             assert self.request("/v1/status")["cluster"] == cluster

@@ -1,6 +1,8 @@
 """The manifests give a valid configuration, and survive the procedures of the manual."""
 
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -40,6 +42,21 @@ def test_the_grace_period_covers_the_wait_for_the_quorum() -> None:
     pre_stop = float(container["lifecycle"]["preStop"]["exec"]["command"][1])
     wait = float(environment(container, "raftcoord-0", "shop")["RAFTCOORD_NODE_STOP_WAIT"])
     assert DNS_CACHE < wait <= pod["terminationGracePeriodSeconds"] - pre_stop - SHUTDOWN
+
+
+def test_the_reader_fetches_the_newest_backup_of_the_cron_job(tmp_path: Path) -> None:
+    _, job = yaml.safe_load_all((MANIFESTS / "backup.yaml").read_text())
+    writer = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    reader = yaml.safe_load((MANIFESTS / "backup-reader.yaml").read_text())["spec"]
+    assert reader["volumes"] == writer["volumes"]
+    assert reader["securityContext"]["runAsUser"] == writer["securityContext"]["runAsUser"]
+    (container,) = reader["containers"]
+    assert container["workingDir"] == container["volumeMounts"][0]["mountPath"]
+    for name in ("20260102T000000Z.snap", "20260101T230000Z.snap", "20260102T010000Z.snap.part"):
+        (tmp_path / name).write_text(name)
+    page = (ROOT / "docs" / "kubernetes.md").read_text()
+    (command,) = re.findall(r"kubectl exec raftcoord-backup-reader -- (.*) > backup.snap", page)
+    assert subprocess.check_output(shlex.split(command), cwd=tmp_path) == b"20260102T000000Z.snap"
 
 
 @pytest.mark.slow
