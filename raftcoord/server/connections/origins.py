@@ -3,7 +3,8 @@
 Any web page can make a browser send requests to 127.0.0.1. Origin and Sec-Fetch-Site reveal such a
 request (W3C Fetch Metadata; RFC 6454). An unknown Host reveals a name that was rebound to this
 address to evade those checks. Rebinding needs a name, so an IP address is always accepted as Host,
-and probes, published ports and load balancers need no configuration.
+and probes, published ports and load balancers need no configuration. /livez and /readyz accept any
+Host, because Envoy's health checks send the name of its pool.
 
 Over plain HTTP to another machine, browsers send no Sec-Fetch-Site, and no Origin with a GET. That
 leaves Referer, which a page can suppress. It is checked for the simple protocol, as its GET writes.
@@ -37,7 +38,11 @@ class Origins:
         """Raise Forbidden if the Host is unknown or the request is cross-site."""
         headers = request.headers
         host = headers.get("Host")
-        if host is not None and not self.is_known_host(host):
+        if (
+            host is not None
+            and not self.is_known_host(host)
+            and not self._accepts_any_host(request)
+        ):
             raise Forbidden(
                 f"{host[:200]!r} is not a host name of this node; add it to http.hosts",
                 reason="unknown-host",
@@ -65,6 +70,10 @@ class Origins:
         if is_known and len(self._known) < _CACHE_SIZE:
             self._known.add(authority)
         return is_known
+
+    def _accepts_any_host(self, request: Request) -> bool:
+        route = self._router.route_at(request.target)
+        return route is not None and route.any_host
 
     def _follows_link(self, request: Request) -> bool:
         """Return whether the request navigates a window, not a frame, to one of our pages."""

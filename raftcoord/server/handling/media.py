@@ -62,6 +62,20 @@ def accepts_html(headers: Headers) -> bool:
     return html > 0 and html >= _weight(weights, JSON)
 
 
+def metrics_type(headers: Headers) -> bytes:
+    """Return the Content-Type of the metrics, whose text is valid in both versions of its format.
+
+    Scrapers that predate version 1.0.0 ask for 0.0.4, and some reject any other.
+    """
+    weights = {"1.0.0": 0.0, "0.0.4": 0.0}  # the first wins a tie
+    for item in _accept(headers).lower().split(","):
+        name, *parameters = (part.strip().replace('"', "") for part in item.split(";"))
+        for version, weight in weights.items():
+            if name == "text/plain" and f"version={version}" in parameters:
+                weights[version] = max(weight, _quality(parameters))
+    return f"text/plain; version={max(weights, key=weights.__getitem__)}; charset=utf-8".encode()
+
+
 def _accept(headers: Headers) -> str:
     return ",".join(headers.getall("Accept", ()))[:MAX_ACCEPT]
 

@@ -69,6 +69,7 @@ class Route(Struct, frozen=True, eq=False):
         priority: whether a request renews, releases or decides something, or manages the node; or
             a function that decides it. Such requests have a separate rate limit.
         is_probe: whether it checks this node. It has no rate limit, and a 5xx status is not logged.
+        any_host: whether it accepts every Host header, so that any site may read its response.
         is_page: whether any site may link to it, because it holds no data and changes nothing.
         audit_name: converts the first path parameter into the resource that the audit log names.
         always_audited: whether it changes the cluster without a command, or exports all data.
@@ -97,6 +98,7 @@ class Route(Struct, frozen=True, eq=False):
     needs: Need | Callable[[Request], Need] | None = FULL_ADMIN
     priority: bool | Callable[[Request], bool] = False
     is_probe: bool = False
+    any_host: bool = False
     is_page: bool = False
     audit_name: Callable[[str], str] | None = None
     always_audited: bool = False
@@ -112,6 +114,11 @@ class Route(Struct, frozen=True, eq=False):
     def is_read(self) -> bool:
         """Whether the route leaves the state unchanged."""
         return self.is_query or (self.method == "GET" and not self.protocol.writes_with_get)
+
+    @property
+    def is_monitoring(self) -> bool:
+        """Whether the route reports on this node, which it does even at the connection limit."""
+        return self.is_probe or (self.is_read and self.priority is True)
 
     def need(self, request: Request) -> Need | None:
         """Return the permission that a request needs before its handler runs."""

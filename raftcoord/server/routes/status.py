@@ -2,13 +2,12 @@
 
 from typing import Annotated
 
-from prometheus_client import CONTENT_TYPE_LATEST
-
 from raftcoord.commands import Need
 from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.errors import NotReady
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling import queries
+from raftcoord.server.handling.media import metrics_type
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
@@ -110,13 +109,15 @@ def _peer(peer: PeerStatus) -> schemas.Peer:
 async def get_metrics(context: AppContext, request: Request) -> Response:
     """Get this node's metrics in the Prometheus text format."""
     text = await render(context)
-    return Response(text, headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
+    return Response(text, headers=NO_STORE, media=metrics_type(request.headers))
 
 
 ROUTES = declare.group(
     declare.route("GET", "/v1/status", get_status, schemas.Status, public=True),
-    declare.route("GET", "/livez", live, schemas.Alive, public=True, is_probe=True),
-    declare.route("GET", "/readyz", ready, schemas.Alive, public=True, is_probe=True),
+    declare.route("GET", "/livez", live, schemas.Alive, public=True, is_probe=True, any_host=True),
+    declare.route(
+        "GET", "/readyz", ready, schemas.Alive, public=True, is_probe=True, any_host=True
+    ),
     declare.route(
         "GET",
         "/metrics",

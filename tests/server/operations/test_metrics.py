@@ -208,3 +208,22 @@ async def test_the_request_histogram_is_declared_once() -> None:
     assert text.count(b"\nraftcoord_request_seconds_count{") == 2
     for line in (b"HELP", b"TYPE"):
         assert text.count(b"# %b raftcoord_request_seconds " % line) == 1
+
+
+@pytest.mark.parametrize(
+    ("accept", "version"),
+    [
+        ("*/*", "1.0.0"),
+        ("text/plain; version=0.0.4", "0.0.4"),
+        ("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5", "0.0.4"),
+        ("text/plain;version=1.0.0;q=0.3,text/plain;version=0.0.4;q=0.2,*/*;q=0.1", "1.0.0"),
+        ("text/plain;version=1.0.0;q=0.2,text/plain;version=0.0.4;q=0.3", "0.0.4"),
+    ],
+)
+@in_loop
+async def test_the_format_has_the_version_that_the_scraper_prefers(
+    accept: str, version: str
+) -> None:
+    async with served() as server:
+        reply = await server.get("/metrics", {"Accept": accept})
+        assert reply.headers["content-type"] == f"text/plain; version={version}; charset=utf-8"
