@@ -11,6 +11,7 @@ import errno
 import logging
 import os
 import random
+import shutil
 import signal
 import sys
 import threading
@@ -85,6 +86,9 @@ class Disk(Protocol):
     def sync_dir(self, path: str) -> None:
         """Return when creations, renames and removals in the folder are durable."""
 
+    def free(self, path: str) -> int:
+        """Return the bytes left for files in the folder; `UNLIMITED` if that is unknown."""
+
     def lock(self, path: str) -> bool:
         """Lock the file until this process exits. Return False if another process holds it."""
 
@@ -123,6 +127,7 @@ class Environment(Protocol):
         """Exit immediately with `status`. A wrong response is worse than none."""
 
 
+UNLIMITED: Final = 1 << 60
 FAILED = 255
 """Exit status of a forked child that raised an exception other than OSError."""
 _NOT_SUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
@@ -262,6 +267,13 @@ class RealDisk:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+    def free(self, path: str) -> int:
+        try:
+            usage = shutil.disk_usage(path)
+        except OSError:
+            return UNLIMITED
+        return usage.free if usage.total else UNLIMITED  # some FUSE file systems report only zeros
 
     def lock(self, path: str) -> bool:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -52,7 +52,7 @@ class Vote(Message, frozen=True, tag="vote"):
     """Durable vote for the receiver in `term`."""
 
 
-class Append(Message, frozen=True, tag="append"):
+class Append(Message, frozen=True, tag="append", omit_defaults=True):
     """Entries that follow (prev_index, prev_term). An empty append is a heartbeat (§5.3).
 
     Attributes:
@@ -60,6 +60,8 @@ class Append(Message, frozen=True, tag="append"):
         round: echoed in the response, to confirm leadership for reads.
         time: the leader's cluster time in ms, from which the next leader may continue; 0 if its
             clock has not started.
+        frees: the leader has appended a command that may free disk space. A follower with a full
+            disk accepts the entries as far as its present file has space. Older builds ignore it.
     """
 
     round: Number
@@ -68,6 +70,7 @@ class Append(Message, frozen=True, tag="append"):
     prev_term: Number
     entries: list[tuple[Number, bytes]]
     time: Number = 0
+    frees: bool = False
 
 
 class Heartbeat(Message, frozen=True, tag="heartbeat"):
@@ -97,6 +100,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
         matched: False if the response carries no log information, as after a `Heartbeat`.
         carried: whether the append contained entries.
         idle: no client is waiting at the sender, so its appends may be deferred.
+        crowded: the sender's log grows faster than it writes snapshots. Older builds ignore it.
     """
 
     round: Number
@@ -108,6 +112,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
     matched: bool = True
     carried: bool = False
     idle: bool = False
+    crowded: bool = False
 
 
 class SnapshotChunk(Message, frozen=True, tag="snapshot-chunk"):

@@ -22,7 +22,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -68,6 +68,14 @@ __all__ = [
 
 _log = logging.getLogger("raftcoord.node")
 
+PERIOD: Final = 0.2
+"""Seconds between the periodic checks."""
+HANG: Final = 4.0
+"""Seconds for which a write to the journal is pending until the disk counts as hanging."""
+PROBE: Final = 5.0
+"""Seconds without a write after which a node tries one. Otherwise an idle cluster would notice a
+hanging disk only after an operator had stopped another node."""
+
 
 class Node:
     """One member of the cluster.
@@ -106,6 +114,7 @@ class Node:
         self._join_requests = JoinRequests(settings)
         self._syncing = False
         self._sync_began = 0.0
+        self._periods = 0  # since a sync began or ended; unlike a clock, it pauses with the process
         self._syncs = Timing()
         self._drained: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -186,16 +195,16 @@ class Node:
         self.wake()
 
     async def stop(self) -> None:
-        """Close all connections and stop writing. Waits only for a sync in progress."""
+        """Close all connections and stop writing. Waits only for a sync, unless it hangs."""
         self._stopped = True
         for timer in (self._timer, self._periodic_timer):
             if timer is not None:
                 timer.cancel()
         if self._raft is not None:
             self._net.close()
-            if self._syncing:
+            if self._syncing and not self.core.disk_hangs:
                 self._drained = self._loop.create_future()
-                await self._drained
+                await asyncio.wait([self._drained], timeout=HANG)
 
     # Public interface.
 
@@ -233,8 +242,8 @@ class Node:
 
     @property
     def has_leader(self) -> bool:
-        """Whether a leader is known."""
-        return self.core.leader is not None
+        """Whether a leader is known, and this node's disk lets it follow."""
+        return self.core.leader is not None and not self.raft.replication.is_left_behind()
 
     @property
     def leads(self) -> bool:
@@ -425,25 +434,30 @@ class Node:
     def _start_sync(self, journal: Journal) -> None:
         if self._syncing or not journal.dirty:
             return
-        job = journal.next_job()
+        self._run_job(journal.next_job())
+
+    def _run_job(self, job: Callable[[], None] | None) -> None:
         if job is not None:
-            self._syncing = True
+            self._syncing, self._periods = True, 0
             self._sync_began = self._environment.monotonic()
             self._environment.run(job, self._synced)
 
     def _synced(self, _: Any, error: BaseException | None) -> None:
-        self._syncing = False
+        self._syncing, self._periods = False, 0
         now = self._environment.monotonic()
         self._syncs.add(now - self._sync_began)
         if now - self._sync_began > RECORD_THRESHOLD:
             self.raft.slowness.took("sync", self._sync_began, now)
         if self._drained is not None:
             self._drained.set_result(None)
+        if self._stopped:
             return
         raft = self.raft
         try:
             raft.core.log.job_done(error)
             raft.replication.synced()
+            if raft.core.disk_hangs:
+                self._resume_after_hang(now - self._sync_began)
             self._net.flush()
             self._start_sync(raft.core.log)
             idle = raft.is_idle()
@@ -475,11 +489,31 @@ class Node:
         self._turn_now()
 
     def _run_periodic(self) -> None:
-        """Run the periodic checks, five times a second."""
-        self._periodic_timer = self._loop.call_later(0.2, self._run_periodic)
-        self.core.log.retry_allocation()
+        """Run the periodic checks."""
+        self._periodic_timer = self._loop.call_later(PERIOD, self._run_periodic)
+        with self.core.stop_on_error():
+            self._check_disk()
+            self.raft.snapshotter.check_space()
         self._stalled_commits.check(self.raft)
         self._leaderless.check(self.raft)
         self._addresses.check(self.raft)
         self._net.set_origin(self.core.history.current.origin)
         self._join_requests.check(self.raft)
+
+    def _check_disk(self) -> None:
+        """Detect a disk that neither fails nor responds, such as a detached network volume."""
+        self._periods += 1
+        waited = self._periods * PERIOD
+        if not self._syncing and waited >= PROBE:
+            self._run_job(self.core.log.probe())
+        elif self._syncing and waited >= HANG and not self.core.disk_hangs:
+            text = "%s: the disk hangs: a write to %s has been pending for %.0f s"
+            _log.error(text, self.settings.id, self.settings.data, waited)
+            self.raft.disk_hangs()
+
+    def _resume_after_hang(self, seconds: float) -> None:
+        _log.info("%s: the disk responds again after %.0f s", self.settings.id, seconds)
+        self.core.disk_hangs = False
+        if self.core.role != LEADER:
+            for link in filter(None, map(self._net.connection, sorted(self._net.connected))):
+                link.close()

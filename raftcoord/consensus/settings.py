@@ -43,6 +43,7 @@ class CoreSettings:
         features: the feature levels of commands; None disables level checks.
         founding: builds a cluster's first command, given a random number below 2^48.
         merge: combines several commands proposed with `gather` into one.
+        may_free_space: returns whether a payload is accepted although the disks are full.
         slow: duration at which an operation is logged as slow; 0 disables this.
         name: returns the request name of a payload, for log lines.
         carried: called for each marked proposal that this leader appended and applied, with its
@@ -67,6 +68,7 @@ class CoreSettings:
     features: Features | None = None
     founding: Callable[[int], bytes] | None = None
     merge: Callable[[list[bytes]], bytes | None] | None = None
+    may_free_space: Callable[[bytes], bool] = lambda _: False
     slow: float = 0.0
     name: Callable[[bytes], str] | None = None
     carried: Callable[[str, float, float, int], None] | None = None

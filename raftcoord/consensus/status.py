@@ -3,8 +3,10 @@
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from raftcoord.consensus.raft.core import CANDIDATE, LEADER, Core
+from raftcoord.consensus.environment import UNLIMITED
+from raftcoord.consensus.raft.core import CANDIDATE, LEADER, Core, time_of
 from raftcoord.consensus.raft.raft import Raft
+from raftcoord.consensus.raft.retention import DiskUse
 from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.timing import Timing
@@ -14,6 +16,8 @@ Role = Literal["leader", "follower", "candidate", "learner"]
 
 LAGGING = 1_000
 """Lag in entries above which a member is behind. A learner with less is promoted to voter."""
+SLOW = 5
+"""Age in seconds of a missing entry above which a member is behind, however few it lacks."""
 
 
 @dataclass(frozen=True)
@@ -27,6 +31,8 @@ class PeerStatus:
         full: whether its disk is full.
         answers: whether it responded within `election_max`. A node without a leader reports this
             too, over three such timeouts.
+        behind: why a member that responds lacks entries that are older than `SLOW`: it is "slow",
+            or so slow that the leader's "memory" or "disk" could not keep them.
     """
 
     connected: bool
@@ -38,6 +44,7 @@ class PeerStatus:
     level: int | None = None
     full: bool | None = None
     answers: bool | None = None
+    behind: Literal["slow", "memory", "disk"] | None = None
 
 
 @dataclass(frozen=True)
@@ -46,13 +53,15 @@ class NodeStatus:
 
     Attributes:
         revision: number of commands applied.
-        ready: whether it knows the leader and has caught up with its commit index.
+        ready: whether it knows the leader, has caught up with its commit index, and can write.
         level: the log's feature level.
         known: highest feature level that this node supports.
         timings: durations of journal syncs ("sync") and of applying in one turn ("apply").
         own: this node as a member; None if it is not in its own current configuration.
         configured: addresses in the configuration file that have differed from the log's for a
             while.
+        disk_hangs: whether a write to its journal has been pending for seconds.
+        disk: its disk space; None if that is unknown.
     """
 
     id: str
@@ -74,6 +83,8 @@ class NodeStatus:
     timings: dict[str, Timing] = field(default_factory=dict)
     own: PeerStatus | None = None
     configured: dict[str, MemberAddress] = field(default_factory=dict)
+    disk_hangs: bool = False
+    disk: DiskUse | None = None
 
 
 def available_voters(status: NodeStatus) -> frozenset[str]:
@@ -90,6 +101,7 @@ def available_voters(status: NodeStatus) -> frozenset[str]:
         and member.connected
         and member.answers is not False
         and not member.full
+        and member.behind is None
         and (member.lag or 0) <= LAGGING
     )
 
@@ -104,6 +116,7 @@ def node_status(
     last = core.last_index()
     peers = {name: _peer_status(raft, name, members[name]) for name in members}
     own = peers.pop(core.me, None)
+    disk = raft.snapshotter.retention.disk_use()
     return NodeStatus(
         id=core.me,
         cluster=cluster,
@@ -114,7 +127,7 @@ def node_status(
         revision=core.machine.revision,
         commit=core.commit,
         last=last,
-        ready=raft.proposals.is_ready(),
+        ready=raft.proposals.is_ready() and not core.disk_hangs,
         full=core.log.full,
         time=raft.proposals.cluster_time(),
         level=core.machine.level,
@@ -124,6 +137,8 @@ def node_status(
         timings={"sync": syncs, "apply": raft.applying},
         own=own if core.is_in(core.history.current) else None,
         configured=configured,
+        disk_hangs=core.disk_hangs,
+        disk=disk if disk.free < UNLIMITED // 2 else None,
     )
 
 
@@ -149,7 +164,23 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     match = raft.replication.position(peer_node(name))
     lag = None if match is None else last - match
     full, answers = core.followers[name].full, name in raft.replication.responding_peers()
-    return replace(status, match=match, lag=lag, full=full, answers=answers)
+    status = replace(status, match=match, lag=lag, full=full, answers=answers)
+    if status.connected and not full and _lacks_old_entries(raft, name):
+        return replace(status, behind=core.followers[name].outrun or ("slow" if answers else None))
+    return status
+
+
+def _lacks_old_entries(raft: Raft, name: str) -> bool:
+    if raft.snapshotter.sender.sends_to(name):
+        return True
+    match = raft.core.followers[name].match_index
+    if not 0 < match < raft.core.commit:
+        return False
+    missing = raft.core.entry_at(match + 1)
+    if missing is None:
+        return True
+    written = time_of(missing[0])  # 0 for a no-op
+    return written > 0 and raft.proposals.cluster_time() - written > SLOW * 1000
 
 
 def role_of(core: Core) -> Role:

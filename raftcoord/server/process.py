@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 
-from raftcoord.commands import LEVELS, Levels
+from raftcoord.commands import LEVELS, Levels, may_free_space
 from raftcoord.consensus.environment import Environment, RealEnvironment
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
@@ -156,6 +156,7 @@ def node_settings(
             founding=partial(founding_payload, first_token=config.first_token),
             merge=partial(merge_keepalives, levels=levels),
             slow=config.log.slow,
+            may_free_space=partial(may_free_space, levels=levels),
             name=partial(request_of, levels=levels),
             carried=None if traces is None else traces.carried,
         ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.processes import restart_after
+from raftcoord.consensus.node import HANG
 
 FAULTS = FaultRegistry()
 
@@ -27,12 +28,12 @@ def slow_disk(ctx: FaultContext) -> bool:
 
 @FAULTS.register(2)
 def stalled_disk(ctx: FaultContext) -> bool:
-    """Temporarily block all jobs on one member's disk."""
+    """Temporarily block all jobs on one member's disk, in half of the cases until it notices."""
     name = ctx.member()
     env = ctx.world.hosts[name].env
     if env is None:
         return False
-    seconds = ctx.rng.uniform(0.1, 3.0)
+    seconds = ctx.rng.choice((ctx.rng.uniform(0.1, 3.0), ctx.rng.uniform(HANG, 2 * HANG)))
     env.stall(seconds)
     ctx.note(f"{name} for {seconds:.2f} s")
     ctx.until(seconds, env.end_stall)

@@ -17,6 +17,7 @@ from random import Random
 from typing import Literal
 
 from chaos.simulation.runtime.inodes import Inode, Resize, Write
+from raftcoord.consensus.environment import UNLIMITED
 
 Moment = Literal["before", "middle", "after"]
 Hook = Callable[[int, str, str, Moment], None]
@@ -305,6 +306,9 @@ class SimDisk:
 
     def exists(self, path: str) -> bool:
         return path in self._names or _is_root(path)
+
+    def free(self, path: str) -> int:
+        return UNLIMITED if self.capacity is None else max(self.capacity - self.used(), 0)
 
     def make_dir(self, path: str) -> None:
         """Create a directory and its parents."""

@@ -5,7 +5,7 @@
 - `replication`: appends and commits, with `deferral`, and one `progress` record per follower.
 - `reads`: linearizable reads.
 - `proposals`: commands from submission to outcome, with `pending` and `keepalive_batcher`.
-- `snapshotter`: snapshots and log compaction, with `snapshot_transfer`.
+- `snapshotter`: snapshots and log compaction, with `snapshot_transfer` and `retention`.
 - `surveys`: questions about the other members' connections.
 
 `interfaces` defines the protocols that the components call.

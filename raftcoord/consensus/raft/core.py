@@ -9,7 +9,7 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.environment import Environment
@@ -38,6 +38,9 @@ FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 REGULAR, NO_OP, CONFIGURATION = b"\0", b"\1", b"\2"
 KINDS = (REGULAR, NO_OP, CONFIGURATION)
 HEADER = 9  # a type byte and 8 bytes of cluster time
+
+Crowding = Literal["crowded", "paused"] | None
+"""Whether the log grows faster than a snapshot is written; see `retention`."""
 
 
 def stamp(kind: bytes, time: int, payload: bytes) -> bytes:
@@ -103,6 +106,9 @@ class Core(Binding):
         self.run_id = journal.incarnation << 16 | journal.boot & 0xFFFF
         self.required_sync = 0
         """Journal position that must be synced before `send_durable` sends a message."""
+        self.crowding: Crowding = None
+        self.disk_hangs = False
+        """Whether a write to the journal has been pending for seconds; see `Raft.disk_hangs`."""
         self.bytes_since_snapshot = 0
         self.last_snapshot = (0, 0)
         """(index, revision) of the last snapshot."""

@@ -74,7 +74,7 @@ class Elections:
         self.leader_heard_at = _NEVER
         if self._leaderless_since is None:
             self._leaderless_since = core.now()
-        if not core.may_campaign() or core.log.tail_cut:
+        if not core.may_campaign() or core.log.tail_cut or core.disk_hangs:
             return
         if forced:
             self._become_candidate()

@@ -40,6 +40,12 @@ class StateMachine(Protocol):
     def pack(self) -> Iterator[bytes]:
         """Serialize the whole state."""
 
+    def packed_size(self) -> int:
+        """Estimate the bytes that `pack` would yield, rather too high than too low."""
+
+    def memory(self) -> int:
+        """Return the bytes that the state may take. The log's limit is in proportion."""
+
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a serialized one, atomically."""
 

@@ -43,6 +43,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 Done = Callable[[Outcome], None]
 
 NO_LEADER = "no-leader"
+NO_DISK = "no-disk"
 OVERLOADED = "overloaded"
 STORAGE_FULL = "storage-full"
 TOO_LARGE = "too-large"
@@ -53,6 +54,9 @@ TOO_NEW = "too-new"
 NO_LEADER_TEXT = "no leader is known here: one is being elected, or this node is cut off"
 _REFUSALS: dict[str, Callable[[], RaftcoordError]] = {
     NO_LEADER: lambda: NoLeader(NO_LEADER_TEXT, retry_after=0.1),
+    NO_DISK: lambda: NotReady(
+        "the disk of this node is full or hangs; use another node", reason="disk", retry_after=0.1
+    ),
     OVERLOADED: lambda: Overloaded("too many pending commands; retry later", retry_after=0.5),
     STORAGE_FULL: lambda: StorageFull(
         "the disk of the leader, or of a majority, is full", retry_after=1.0

@@ -1,6 +1,7 @@
 """The leader's record of one follower, like `Progress` in etcd-io/raft."""
 
 from dataclasses import dataclass
+from typing import Literal
 
 from raftcoord.consensus.transport.peers import PeerNode
 
@@ -21,6 +22,7 @@ class Progress:
         in_flight: number of appends with entries that have no response yet.
         probing: the follower rejected an append, and gets one at a time until the logs match.
         full: the follower's disk was full at its last response.
+        crowded: its log grew faster than its snapshots, at its last response; see `retention`.
         echoed_round: highest round that the follower has echoed; see `reads`.
         sent_commit: the commit index that was last sent over the current connection.
         awaited_index: index of the last entry that the follower forwarded, until it commits;
@@ -31,6 +33,11 @@ class Progress:
             an append at or below it has lost acknowledged entries.
         known_index: highest index that the follower had at an earlier connection or in an earlier
             term. For display only.
+        catches_up_from: index of the snapshot that it gets, or of the last entry that it has
+            acknowledged while it lacked committed ones; 0 if there is none.
+        progressed_at: monotonic time of its last response while it was catching up.
+        outrun: what the leader lacked to keep the entries that the follower needed, until the
+            follower has caught up; see `retention`.
     """
 
     node: PeerNode
@@ -41,6 +48,7 @@ class Progress:
     in_flight: int = 0
     probing: bool = False
     full: bool = False
+    crowded: bool = False
     echoed_round: int = 0
     sent_commit: int = 0
     awaited_index: int = 0
@@ -48,6 +56,9 @@ class Progress:
     deferred: bool = False
     match_at_disconnect: int = 0
     known_index: int = 0
+    catches_up_from: int = 0
+    progressed_at: float = 0.0
+    outrun: Literal["memory", "disk"] | None = None
 
     def check(self, last: int) -> None:
         """Assert the record's invariants on a leader whose last entry has the index `last`."""

@@ -24,6 +24,7 @@ from raftcoord.consensus.raft.core import (
 from raftcoord.consensus.raft.elections import Elections
 from raftcoord.consensus.raft.keepalive_batcher import KeepaliveBatcher
 from raftcoord.consensus.raft.pending import (
+    NO_DISK,
     NO_LEADER,
     OVERLOADED,
     STORAGE_FULL,
@@ -164,7 +165,8 @@ class Proposals:
         core = self._core
         if core.role == LEADER:
             return self.writable
-        return core.leader is not None and self._replication.ready_term == core.term
+        caught_up = self._replication.ready_term == core.term
+        return core.leader is not None and caught_up and not self._replication.is_left_behind()
 
     # Appending and forwarding.
 
@@ -210,6 +212,11 @@ class Proposals:
             core.notify(done, unknown("the leader did not answer in time"))
         queued = self.queue.take(APPEND_SLICE, self._may_forward)
         for proposal in chain(self.keepalives.drain(), queued):
+            if proposal.done is not None and (
+                core.disk_hangs or self._replication.is_left_behind()
+            ):
+                self._refuse(proposal, NO_DISK)  # this node could not apply it
+                continue
             if proposal.done is None or core.leader is None:
                 self._refuse(proposal, NO_LEADER)
                 continue
@@ -261,7 +268,7 @@ class Proposals:
         """
         core = self._core
         index = core.last_index()
-        has_space = self._replication.has_space()
+        has_space, is_crowded = self._replication.has_space(), self._replication.is_crowded()
         # If the whole queue fits easily, skip the check for each proposal.
         is_tight = has_space and core.log.free_bytes < self.queue.size + 2 * MAX_PAYLOAD
         if is_tight and not self._fits(0):
@@ -271,23 +278,31 @@ class Proposals:
             queued = chain(self._due_keepalives(now, due, is_tight=is_tight), queued)
         self._uncommitted.commit(core.commit)
         for proposal in queued:
-            if not has_space:
+            if not has_space and not self._may_free_space(proposal.payload):
                 self._refuse(proposal, STORAGE_FULL)
                 continue
             max_bytes = core.settings.backlog_bytes * (2 if proposal.priority else 1)
-            if index - core.commit >= core.settings.backlog or self._uncommitted.size >= max_bytes:
+            is_long = index - core.commit >= core.settings.backlog
+            is_large = self._uncommitted.size >= max_bytes
+            if is_long or is_large or (is_crowded and has_space and not proposal.priority):
                 self._refuse(proposal, OVERLOADED)
                 continue
             if not self._level_allows(proposal.payload):
                 self._refuse(proposal, TOO_NEW)
                 continue
             index += 1
+            if not has_space:
+                self._replication.freeing_index = index
             self._uncommitted.add(index, len(proposal.payload))
             self._tail_time = max(self._tail_time, now)
             core.add_entry(stamp(REGULAR, self._tail_time, proposal.payload), index, core.term)
             for part in proposal.parts or (proposal,):
                 self._appended(part, index)
         return True
+
+    def _may_free_space(self, payload: bytes) -> bool:
+        """Return whether to append a command to the rest of the present file on full disks."""
+        return self._fits(len(payload)) and self._core.settings.may_free_space(payload)
 
     def _fits(self, size: int) -> bool:
         """Return whether `size` payload bytes can be written now; see `Journal.fitting`."""

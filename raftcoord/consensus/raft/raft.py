@@ -20,6 +20,7 @@ from raftcoord.consensus.raft.reads import Reads
 from raftcoord.consensus.raft.replication import Replication
 from raftcoord.consensus.raft.snapshotter import Snapshotter
 from raftcoord.consensus.raft.surveys import Surveys
+from raftcoord.consensus.rules.elections import is_quorum
 from raftcoord.consensus.rules.levels import common_level
 from raftcoord.consensus.rules.membership import (
     Configuration,
@@ -184,11 +185,29 @@ class Raft:
         """Adopt a higher term (§5.1), then dispatch the message by type."""
         # Inlines `stop_on_error`, which costs more than handling many of the messages.
         try:
+            if self.core.disk_hangs and self._ignores(message):
+                return
             if message.term > self.core.term and not isinstance(message, _IGNORES_TERM):
                 self.elections.follow(message.term, None)
             self._handlers[type(message)](node, message)
         except Exception:  # noqa: BLE001  # see `stop_on_error`
             self.core.stop_process(traceback.format_exc())
+
+    def disk_hangs(self) -> None:
+        """Leave the cluster's work to the others, until the driver clears `Core.disk_hangs`.
+
+        A leader hands over. Any other node acts as if it were partitioned, so that it rejects
+        requests, and its clients and watchers move to another node. The driver reconnects it
+        afterwards, because a leader assumes that a connection loses no message.
+        """
+        core = self.core
+        core.disk_hangs = True
+        if core.role != LEADER:
+            self.elections.follow(core.term, None)
+        core.host.wake()
+
+    def _ignores(self, message: msg.Message) -> bool:
+        return self.core.role != LEADER and not isinstance(message, msg.Survey | msg.SurveyAnswer)
 
     def connected(self, node: PeerNode) -> None:
         """Restart replication to a newly connected peer and check its feature level."""
@@ -234,6 +253,8 @@ class Raft:
             _log.warning("%s: followers lack disk space for its entries, stepping down", core.me)
             self.elections.follow(core.term, None)
             core.deadline = now + STUCK_BACKOFF * core.settings.election_max
+        elif self._transfer is None and core.disk_hangs:
+            self._transfer_for_working_disk()
         elif self._transfer is None and core.log.full:
             self._transfer_for_space()
         else:
@@ -467,6 +488,19 @@ class Raft:
                 _log.warning("%s: disk is full, handing over to %s", core.me, node.id)
                 self.transfer(node.id, lambda _: None)
                 return
+
+    def _transfer_for_working_disk(self) -> None:
+        """Hand over if the others can elect a leader: this node cannot make a vote durable."""
+        core = self.core
+        working = [
+            name
+            for name in self.replication.responding_peers()
+            if core.vote_counts(peer_node(name)) and not core.followers[name].full
+        ]
+        caught_up = [name for name in working if core.followers[name].match_index >= core.commit]
+        if caught_up and is_quorum(working, core.voters):
+            _log.warning("%s: the disk hangs, handing over to %s", core.me, caught_up[0])
+            self.transfer(caught_up[0], lambda _: None)
 
 
 _IGNORES_TERM = (msg.PreVoteRequest, msg.Join, msg.Survey, msg.SurveyAnswer, msg.TooOld)

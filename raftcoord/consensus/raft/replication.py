@@ -37,6 +37,9 @@ class Replication:
         self._first_command = FirstCommand(core)
         self._matched = (0, 0, "")
         self.heard_time = (0, 0)
+        self.freeing_index = 0
+        """Index of the last entry that this leader has appended although the disks were full."""
+        self._heard_commit = 0
         self._round = 0
         self._recount = True
         self.deferred_appends = DeferredAppends(core)
@@ -48,6 +51,7 @@ class Replication:
         if (predecessor := core.followers.get(leader)) is not None:
             predecessor.known_index = max(predecessor.known_index, index)
         self._recount = True
+        self.freeing_index = 0
         self.deferred_appends = DeferredAppends(core)
         core.start_leading()
         self._first_command.become_leader()
@@ -113,6 +117,21 @@ class Replication:
         if not full:
             return not core.log.full
         return not core.log.full and is_quorum(core.voters - full, core.voters)
+
+    def is_crowded(self) -> bool:
+        """Return whether new work must wait for a snapshot of this leader or of a majority."""
+        core = self._core
+        if core.crowding:
+            return True
+        crowded = [name for name, follower in core.followers.items() if follower.crowded]
+        if not crowded:
+            return False
+        responding = {core.me, *self.responding_peers()}
+        return not is_quorum(responding.difference(crowded), core.voters)
+
+    def is_left_behind(self) -> bool:
+        """Return whether the others commit entries that this follower's full disk cannot take."""
+        return self._core.log.full and self._heard_commit > self._core.last_index()
 
     def push_commit(self, node: PeerNode, index: int) -> None:
         """Send the commit index to a follower, unless it knows that `index` is committed."""
@@ -227,6 +246,7 @@ class Replication:
             prev_index=previous[1],
             prev_term=previous[2],
             entries=entries,
+            frees=self.freeing_index > core.commit,
         )
         core.send(follower.node, append)
 
@@ -251,7 +271,7 @@ class Replication:
         known = core.same_incarnation(node)
         if known:
             follower.heard_at = core.now()
-        follower.full = m.full
+        follower.full, follower.crowded = m.full, m.crowded
         follower.echoed_round = max(m.round, follower.echoed_round)
         self._serve_reads()
         if m.digest is not None:
@@ -278,7 +298,10 @@ class Replication:
         )
         if not m.counts or not known:
             match = 0
-        self._recount = self._recount or match > follower.match_index
+        if match > follower.match_index:
+            self._recount = True
+            if match < core.commit:
+                follower.catches_up_from, follower.progressed_at = match, core.now()
         follower.match_index = match
         follower.check(core.last_index())
 
@@ -361,6 +384,7 @@ class Replication:
                 matched=matched,
                 carried=carried,
                 idle=core.settings.deferral > 0 and not core.host.has_waiters(),
+                crowded=core.crowding is not None,
             ),
         )
 
@@ -379,13 +403,14 @@ class Replication:
             self._respond(node, 0, ok=False, index=0, matched=False)
             return
         self.heard_time = (m.term, m.time)
+        self._heard_commit = m.commit
         fitting = self._fitting_entries(m)
         if fitting == 0 and m.entries:
             if core.log.full:
                 # Acknowledge nothing more, but report the end of the log.
                 self._respond(node, m.round, ok=False, index=core.last_index() + 1)
             else:
-                # The next file is being allocated. A later heartbeat brings the entries again.
+                # A file or a snapshot is being written. A later heartbeat brings the entries again.
                 self._respond(node, m.round, ok=True, index=0, matched=False)
             return
         if m.prev_index <= core.commit:
@@ -425,13 +450,15 @@ class Replication:
         """Return how many of the entries can be made durable now.
 
         Entries waiting in memory for a file would block every later vote and response. With a full
-        disk, new client commands are rejected. The node still accepts configurations, entries of
-        earlier terms, and the no-op that a new leader needs to serve any request.
+        disk, new client commands are rejected, unless they precede one that may free space. The
+        node still accepts configurations, entries of earlier terms, and the no-op that a new leader
+        needs to serve any request.
         """
+        core = self._core
         entries: Iterable[tuple[int, bytes]] = m.entries
-        if self._core.log.full:
+        if core.crowding == "paused" or (core.log.full and not m.frees):
             entries = takewhile(lambda it: it[0] < m.term or it[1][:1] != REGULAR, entries)
-        return self._core.log.fitting([len(command) for _, command in entries])
+        return core.log.fitting([len(command) for _, command in entries])
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
         """Advance the commit index as far as the logs are known to match."""

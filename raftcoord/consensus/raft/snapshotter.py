@@ -12,6 +12,7 @@ from raftcoord.consensus.raft.core import LEADER, Core
 from raftcoord.consensus.raft.elections import Elections
 from raftcoord.consensus.raft.interfaces import StateMachine
 from raftcoord.consensus.raft.proposals import Proposals
+from raftcoord.consensus.raft.retention import Retention
 from raftcoord.consensus.raft.snapshot_transfer import SnapshotReceiver, SnapshotSender
 from raftcoord.consensus.rules.membership import encode_configuration
 from raftcoord.consensus.storage.records import SnapshotMarker
@@ -34,8 +35,8 @@ large snapshots are written less often: with a million locks after 2 seconds of 
 APPLY_PER_SNAPSHOT = 2.0
 """Replay may also take this multiple of the time that the previous snapshot took. Otherwise a slow
 node with a large state would spend more time on snapshots than on applying entries."""
-KEPT_BYTES = 64 << 20
-"""Maximum bytes of entries kept before the last snapshot, for lagging members."""
+MEASURE_INTERVAL: Final = 2.0
+"""Seconds between measurements of the free disk space."""
 SLICE: Final = 0.005
 """Maximum seconds of installation work per turn."""
 MAX_YIELDS: Final = 32
@@ -102,6 +103,8 @@ class Snapshotter:
         self._installation: Installation | None = None
         self._old_state: Iterator[None] | None = None
         self.sender = SnapshotSender(core.environment, core.snapshots, self._send_chunk)
+        self.retention = Retention(core, self.sender)
+        self._measure_at = 0.0
         self._receiver = SnapshotReceiver(core.environment, core.snapshots)
 
     def maintain(self) -> None:
@@ -110,12 +113,7 @@ class Snapshotter:
         if self._marked is not None and self._marked[0] <= core.log.synced:
             marker = self._marked[1]
             self._marked = None
-            kept_from = self._kept_from(marker.index)
-            if kept_from > core.log[0][1]:
-                core.log.forget(kept_from)
-            core.history.forget(core.log[0][1])
-            keep = {marker.name, *self.sender.in_use()}
-            core.environment.run(lambda: core.snapshots.sweep(keep), self._swept, lane="bulk")
+            self._compact(marker)
         if self._installation is not None:
             self._continue_install(self._installation)
         elif self._old_state is not None:
@@ -123,7 +121,8 @@ class Snapshotter:
         size = 0 if core.log.snapshot is None else core.log.snapshot.size
         if self._requests:
             self._serve_requests()
-        long = core.bytes_since_snapshot >= max(core.settings.snapshot_bytes, size)
+        allowed = min(size, self.retention.limit // 4)
+        long = core.bytes_since_snapshot >= max(core.settings.snapshot_bytes, allowed)
         behind = core.machine.revision - core.last_snapshot[1]
         slow = self.apply_time >= max(
             REPLAY_SECONDS, size / LOADED_PER_SECOND, APPLY_PER_SNAPSHOT * self._write_time
@@ -131,17 +130,32 @@ class Snapshotter:
         caught_up = core.applied == core.commit  # do not interrupt the replay after a restart
         if long or (slow and caught_up) or behind >= MAX_REPLAY_COMMANDS:
             self.take_snapshot()
+        core.crowding = self.retention.crowding() if self._writing else None
 
-    def _kept_from(self, index: int) -> int:
-        """Return the first index to keep when compacting for a snapshot at `index`."""
+    def _compact(self, marker: SnapshotMarker) -> None:
+        """Remove the entries and snapshots that a durably marked snapshot has replaced."""
         core = self._core
-        first, size = max(index - core.settings.trailing_entries, core.log[0][1]), 0
-        for at in range(index, first, -1):
-            entry = core.entry_at(at)
-            size += 0 if entry is None else len(entry[0])
-            if size > KEPT_BYTES:
-                return at
-        return first
+        kept_from = self.retention.kept_from(marker.index)
+        if kept_from > core.log[0][1]:
+            core.log.forget(kept_from)
+        core.history.forget(core.log[0][1])
+        keep = {marker.name, *self.sender.in_use()}
+        core.environment.run(lambda: core.snapshots.sweep(keep), self._swept, lane="bulk")
+
+    def check_space(self) -> None:
+        """Follow the free disk space and the budget. The driver calls this periodically."""
+        core = self._core
+        core.log.retry_allocation()
+        if self._writing or self._marked is not None:
+            return  # a measurement would count the new snapshot twice: as a file and as reserve
+        if core.now() >= self._measure_at:
+            self._measure_at = core.now() + MEASURE_INTERVAL
+            core.log.measure_disk()
+        self.retention.update()
+        if core.log.snapshot is not None and self.retention.keeps_too_much():
+            self._compact(core.log.snapshot)
+        if core.log.full:
+            self.take_snapshot()
 
     def snapshot_with(self, index: int, done: Callable[[SnapshotMarker | None], None]) -> None:
         """Call `done` with a snapshot that includes the applied `index`; None if writing fails."""
@@ -163,6 +177,7 @@ class Snapshotter:
     def _swept(self, _: object, error: BaseException | None) -> None:
         if error is not None:
             _log.warning("%s: old snapshots could not be removed: %s", self._core.me, error)
+        self._core.log.measure_disk()
 
     def take_snapshot(self) -> None:
         """Write a snapshot in a forked child, so that the loop keeps running."""
@@ -199,7 +214,7 @@ class Snapshotter:
                 finish(marker, error)
 
         def finish(marker: SnapshotMarker | None, error: BaseException | None) -> None:
-            self._writing = False
+            self._writing, core.crowding = False, None
             if error is not None or marker is None:
                 self._retry_at = core.now() + 5.0
                 _log.warning("%s: no snapshot was written: %s", core.me, error)
@@ -239,8 +254,12 @@ class Snapshotter:
         if marker is None or marker.index < index:
             if self._core.applied >= index:
                 self.take_snapshot()
-        elif not self.sender.sends_to(node.id):
-            self.sender.start(node.id, marker)
+        else:
+            follower = self._core.followers[node.id]
+            follower.progressed_at = follower.heard_at  # it acknowledges nothing while it installs
+            if not self.sender.sends_to(node.id):
+                follower.catches_up_from = marker.index
+                self.sender.start(node.id, marker)
 
     def _send_chunk(self, member: str, marker: SnapshotMarker, offset: int, data: bytes) -> None:
         core = self._core

@@ -144,6 +144,10 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         found = recover(environment.disk, path, cluster, node)
         segment = opening.reopen(environment.disk, path, found, segment_bytes)
         preallocator = Preallocator(environment, path, segment_bytes, found.highest + 1)
+        marker = found.contents.snapshot
+        covered, size = (0, 0) if marker is None else (marker.index, marker.size)
+        later = sum(len(command) for command, index, _ in found.contents.entries if index > covered)
+        preallocator.reserve = lambda: size + 2 * later  # until the state is loaded
         preallocator.prepare_now()
         journal = cls(environment, path, found, segment, preallocator)
         journal._restart()

@@ -3,6 +3,8 @@
 One spare file is always allocated ahead, in the bulk lane. If the disk is full, `full` is set while
 the current file still has space, and allocation is retried until it succeeds. Records for a file
 that is not ready wait in memory.
+
+The disk also counts as full if the spare file would take the space of the next snapshot.
 """
 
 import errno
@@ -61,6 +63,8 @@ class Preallocator:
 
     Attributes:
         wake: called on the loop when a file becomes ready.
+        reserve: returns the bytes that must stay free besides the spare file.
+        free_disk: free bytes at the last measurement, less the files allocated since.
     """
 
     def __init__(
@@ -74,6 +78,9 @@ class Preallocator:
         self._busy = False
         self.full = False
         self.wake: Callable[[], None] = lambda: None
+        self.reserve: Callable[[], int] = lambda: 0
+        self.free_disk = environment.disk.free(folder)
+        self._measuring = False
 
     @property
     def next_number(self) -> int:
@@ -88,6 +95,9 @@ class Preallocator:
     def prepare_now(self) -> None:
         """Allocate the spare file, blocking. A full disk only sets `full`."""
         spare = self._spare
+        if not self._leaves_reserve():
+            self._set_full(full=True)
+            return
         try:
             spare.file = prepare(self._environment.disk, self._folder, spare.path, None, spare.size)
         except OSError as error:
@@ -96,7 +106,25 @@ class Preallocator:
             self._set_full(full=True)
             return
         spare.allocated = spare.size
+        self.free_disk = max(self.free_disk - spare.size, 0)
         self._planned.popleft()
+
+    def _leaves_reserve(self) -> bool:
+        return self.free_disk - self._spare.size >= self.reserve()
+
+    def measure(self) -> None:
+        """Update `free_disk` after the bulk lane's earlier jobs, and retry a failed allocation."""
+        if self._measuring:
+            return
+        self._measuring = True
+
+        def done(free: int | None, error: BaseException | None) -> None:
+            self._measuring = False
+            if free is not None:
+                self.free_disk = free
+            self.work()
+
+        self._environment.run(lambda: self._environment.disk.free(self._folder), done, lane="bulk")
 
     def next(self, needed: int) -> Segment:
         """Return the next segment, of at least `needed` bytes. It may not be ready yet."""
@@ -114,8 +142,11 @@ class Preallocator:
         """Start allocating the next planned file, unless an allocation is running."""
         if self._busy or not self._planned:
             return
-        self._busy = True
         segment = self._planned[0]
+        if segment is self._spare and not self._leaves_reserve():
+            self._set_full(full=True)
+            return
+        self._busy = True
         size, file, disk, folder = segment.size, segment.file, self._environment.disk, self._folder
 
         def done(made: File | None, error: BaseException | None) -> None:
@@ -123,6 +154,7 @@ class Preallocator:
             if error is not None:
                 self._failed(error)
                 return
+            self.free_disk = max(self.free_disk - (size - segment.allocated), 0)
             segment.file, segment.allocated = made, size
             self._set_full(full=False)
             if segment.ready:

@@ -102,8 +102,33 @@ class JournalWriter:
 
     @property
     def full(self) -> bool:
-        """Whether the disk is too full for the next file. The current file may have space."""
-        return self._preallocator.full
+        """Whether the disk is too full for the next file. The current file may have space.
+
+        A new file first takes an entry: a snapshot cannot replace the earlier files without one.
+        """
+        if not self._preallocator.full:
+            return False
+        return self.first_in_file <= self._contents.last or not self._segment.ready
+
+    @property
+    def first_in_file(self) -> int:
+        """Index of the first entry in the current file, which may not have been added yet."""
+        return self._contents.starts[self._segment.number]
+
+    @property
+    def segment_bytes(self) -> int:
+        """Usual size of a file."""
+        return self._preallocator.segment_bytes
+
+    @property
+    def file_bytes(self) -> int:
+        """Approximate size of all files, including the spare one."""
+        return len(self._contents.starts) * self.segment_bytes + self._preallocator.free_bytes
+
+    @property
+    def free_disk(self) -> int:
+        """Bytes that the file system has left; see `measure_disk`."""
+        return self._preallocator.free_disk
 
     @property
     def free_bytes(self) -> int:
@@ -142,9 +167,18 @@ class JournalWriter:
     def wake(self, wake: Callable[[], None]) -> None:
         self._preallocator.wake = wake
 
+    def reserve_disk(self, reserve: Callable[[], int]) -> None:
+        """Allocate a spare file only if `reserve()` bytes stay free."""
+        self._preallocator.reserve = reserve
+
+    def measure_disk(self) -> None:
+        """Update `free_disk` off the loop."""
+        self._preallocator.measure()
+
     def retry_allocation(self) -> None:
         """Retry a failed allocation of the next file. The driver calls this periodically."""
-        self._preallocator.work()
+        if self._preallocator.full:
+            self._preallocator.measure()
 
     def _append(
         self, kind: Kind, payload: bytes, *, guarded: bool = False, wants_sync: bool = True
@@ -224,6 +258,16 @@ class JournalWriter:
         self._covered = last.position
         return lambda: _write(job)
 
+    def probe(self) -> Callable[[], None] | None:
+        """Return a job that writes to the disk and changes nothing; None if no file is ready.
+
+        It counts as a job of `next_job`: run it only while there is no other, and report its end.
+        """
+        file, offset = self._segment.file, self._offset
+        if file is None or not self._segment.ready or offset >= self._segment.size:
+            return None
+        return lambda: file.write_durable(offset, b"\0")  # the file is blank from there on
+
     def _guard(self, batch: _Batch) -> None:
         # If the batch is not the open one, a roll to the next file closed it. That file's header
         # ends this file at the batch, so the closing marker counts only until the header is
@@ -243,6 +287,8 @@ class JournalWriter:
         """
         if error is not None:
             raise error
+        if not self._job:  # a probe
+            return
         last = self._job[-1]
         self._job = []
         assert self.synced <= last.position <= self.position, "syncs end in the order of writing"

@@ -81,9 +81,11 @@ def warnings_of(machine: Machine) -> list[str]:
 
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
     """Return the problems found in a node's status and the state machine's alarms."""
-    found = list(_node_problems(status))
-    for name, member in members_of(status).items():
-        found += _member_problems(status.id, name, member)
+    found = list(_disk_problems(status))
+    if not status.disk_hangs:  # it would blame the others for the messages that it ignores
+        found += _node_problems(status)
+        for name, member in members_of(status).items():
+            found += _member_problems(status.id, name, member)
     for name, configured in status.configured.items():
         member = members_of(status)[name]
         found += differences(status.id, name, configured, MemberAddress(member.peer, member.http))
@@ -93,6 +95,20 @@ def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
             f"entry {alarm.index} hit a bug and was rolled back: {alarm.what}, {alarm.error}"
         )
     return found
+
+
+def _disk_problems(status: NodeStatus) -> Iterator[str]:
+    disk = status.disk
+    if status.disk_hangs:
+        yield (
+            f"the disk of {status.id} hangs: the node counts for no majority until its write ends;"
+            " check the volume"
+        )
+    elif disk is not None and not status.full and disk.needed > NEARLY_FULL * disk.usable:
+        yield (
+            f"the disk of {status.id} is nearly full: the node needs {disk.needed >> 20} of the"
+            f" {disk.usable >> 20} MiB that it can use; enlarge the disk, or delete data"
+        )
 
 
 def _node_problems(status: NodeStatus) -> Iterator[str]:
@@ -108,7 +124,7 @@ def _node_problems(status: NodeStatus) -> Iterator[str]:
             f"{status.id} knows no leader but reaches a majority: either an election is in"
             f" progress, or {status.id} was removed from the cluster"
         )
-    elif not status.ready:
+    elif not status.ready and not status.full:
         yield f"{status.id} has not caught up with {status.leader} yet"
 
 
@@ -150,6 +166,15 @@ def _member_problems(observer: str, name: str, member: PeerStatus) -> Iterator[s
         yield f"{name} is connected to {observer} and does not answer"
     if member.lag is not None and member.lag > LAGGING:
         yield f"{name} is {member.lag} entries behind"
+    if member.behind == "slow":
+        yield (
+            f"{name} is behind: it is catching up, or its link or disk is too slow for the writes"
+        )
+    elif member.behind is not None:
+        yield (
+            f"{name} is behind: the {member.behind} of {observer} cannot hold the entries that"
+            f" arrive while {name} catches up; speed up its link, or write less for a while"
+        )
     if member.full:
         yield f"the disk of {name} is full: it rejects writes"
 

@@ -47,6 +47,7 @@ class Log:
     def __init__(self) -> None:
         self.clock = 0
         self.level = 2
+        self.budget = 1 << 30
         self.revision = 0
         self.seen: list[bytes] = []
         self.unknown: bytes | None = None
@@ -72,6 +73,12 @@ class Log:
         """Yield the payloads in chunks of two."""
         for start in range(0, len(self.seen), 2):
             yield msgpack.packb([self.clock, self.revision, self.seen[start : start + 2]])
+
+    def packed_size(self) -> int:
+        return sum(len(payload) + 16 for payload in self.seen)
+
+    def memory(self) -> int:
+        return self.budget
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         *_, prepared = self.prepare(chunks)

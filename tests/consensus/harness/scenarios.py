@@ -38,6 +38,6 @@ def write_until_full(world: World, name: str, through: str = "A") -> int:
 
 
 def retry_allocations(world: World) -> None:
-    """Retry failed allocations, as the driver does periodically."""
+    """Retry failed allocations and free space, as the driver does periodically."""
     for member in world.members.values():
-        member.journal.retry_allocation()
+        member.raft.snapshotter.check_space()

@@ -1,8 +1,8 @@
 """Behaviour with full disks.
 
-If the leader's disk or a majority of disks is full, the leader appends no client commands: they
-could not commit and would accumulate in memory. A full leader transfers leadership if a healthy
-voter has space.
+If the leader's disk or a majority of disks is full, the leader appends only client commands that
+may free space: others could not commit and would accumulate in memory. A full leader transfers
+leadership if a healthy voter has space.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ class FullDisks(Judge):
     def __init__(self) -> None:
         self._could: dict[tuple[str, int], float] = {}
         self._most: dict[str, float] = {}
+        self._rolled_at = -1.0
 
     def fault(self, time: float, name: str, detail: str) -> None:
         self._forget()
@@ -53,7 +54,11 @@ class FullDisks(Judge):
         core = self.world.hosts[member].node.core
         if core.settings.advance is not None and command[HEADER:] == core.settings.advance(term):
             return
-        if core.log.full:
+        if core.settings.may_free_space(command[HEADER:]):
+            return
+        if index == core.log.first_in_file:
+            self._rolled_at = time  # the leader learns only now that the next file has no space
+        if core.log.full and time != self._rolled_at:
             text = f"the disk of {member} is full, and as leader it appends entry {index}"
             raise Violation(BOUNDS, text)
         since = self._most.get(member)
