@@ -76,6 +76,7 @@ class AppContext:
         stalls_since: returns the causes of delays at this node since a time of `requests.now`.
         traces: creates tracing spans; None if disabled.
         extra_problems: returns descriptions of this node's problems outside consensus.
+        extra_warnings: returns this node's advice that is no problem yet.
         expiries: returns the expiries of the certificates that this node depends on.
         health: ages at which problems are reported.
         dtm: defaults for dtm transactions.
@@ -97,6 +98,7 @@ class AppContext:
     stalls_since: Callable[[float], dict[str, float]] = lambda began: {}
     traces: Traces | None = None
     extra_problems: Callable[[], list[str]] = list
+    extra_warnings: Callable[[], list[str]] = list
     require_reached: Callable[[], Awaitable[None]] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
     callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)
@@ -188,6 +190,8 @@ async def submit(
     """
     key = idempotency_key(request) if IDEMPOTENCY_KEY in request.headers else None
     gateway = context.gateway
+    if isinstance(command, Acquire):
+        request.end_with_input()
     if gateway.is_open and gateway.first_level.is_expected and not command.priority:
         await gateway.first_level.wait(timeout)
     if gateway.machine.access.begun:

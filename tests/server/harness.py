@@ -11,9 +11,9 @@ import msgspec
 
 from raftcoord.commands import LEVELS, Batch, Envelope, decode
 from raftcoord.machine import Machine, levels
+from raftcoord.server.connections.listening import bind
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations.leader_duties import features
-from raftcoord.server.process import _bind
 from raftcoord.server.saga_callbacks.urls import AllowList
 from raftcoord.testing.server import InMemoryServer
 from tests.server import contract
@@ -108,7 +108,7 @@ class Harness(InMemoryServer):
 
     @property
     def open_connections(self) -> int:
-        return self.http_server._open
+        return self.http_server.admission.regular
 
     @property
     def active_requests(self) -> int:
@@ -214,7 +214,7 @@ async def served(
     """Run a server on a free port of the address `host`."""
     server = server or Harness(level=level, **gateway)
     manager = opened(server, simple_protocol=simple_protocol, connections=connections)
-    acceptor = await asyncio.get_running_loop().create_server(manager, sock=_bind(host, 0))
+    acceptor = await asyncio.get_running_loop().create_server(manager, sock=bind(host, 0))
     server.port = acceptor.sockets[0].getsockname()[1]
     try:
         yield server

@@ -113,8 +113,9 @@ class Dialer:
         except (aiohttp.ClientConnectorError, OtherCluster):
             raise
         except aiohttp.ServerDisconnectedError:
-            text = "connection closed without a response; the node may require https://"
-            failure = NoResponse(text, sent=False)
+            causes = "" if url.startswith("https:") else "require https://, or "
+            text = f"the node may {causes}be at its connection limit"
+            failure = NoResponse(f"connection closed without a response; {text}", sent=False)
         except self.UNREACHABLE as error:
             failure = error
         # A proxy may decline WebSockets with an error page, or break the connection.

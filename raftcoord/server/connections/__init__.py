@@ -4,5 +4,6 @@
 - `reading` serves requests with a simple syntax (`heads`) directly from the received bytes.
 - `stream` serves many concurrent requests on one WebSocket.
 
-All three pass every request to `dispatch`. `connection`, `origins` and `tls_listener` support them.
+All three pass every request to `dispatch`. `listening`, `tls_listener`, `admission`, `connection`
+and `origins` support them.
 """

@@ -1,8 +1,14 @@
-"""One HTTP connection, served by aiohttp."""
+"""One HTTP connection, served by aiohttp.
+
+The end of the input does not show whether the client has gone or has only closed its sending side
+(RFC 9112 §9.6). Complete requests therefore still get their responses, unless they have called
+`Request.end_with_input`. asyncio cannot keep a TLS connection half open.
+"""
 
 import asyncio
 import logging
 
+from aiohttp import StreamReader
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 from multidict import CIMultiDict
 
@@ -10,6 +16,7 @@ from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.handling.problems import problem
+from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import CLOSE, SerializedResponse, serialize
 
 _log = logging.getLogger("raftcoord.door")
@@ -28,9 +35,19 @@ class Connection(RequestHandler):
 
     Attributes:
         address: the client's IP address; empty if unknown.
+        is_spare: whether it exceeds the connection limit; see `admission`.
     """
 
-    __slots__ = ("_app", "_head_timer", "address")
+    __slots__ = (
+        "_app",
+        "_finished_count",
+        "_head_timer",
+        "_input_ended",
+        "_last_body",
+        "_request",
+        "address",
+        "is_spare",
+    )
 
     def __init__(self, server: Server, app: HttpApp) -> None:
         super().__init__(
@@ -43,7 +60,12 @@ class Connection(RequestHandler):
         )
         self._app = app
         self._head_timer: asyncio.TimerHandle | None = None
+        self._request: Request | None = None  # the one in progress
+        self._finished_count = 0  # of the requests that aiohttp has parsed
+        self._last_body: StreamReader | None = None
+        self._input_ended = False
         self.address = ""
+        self.is_spare = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.address = peer_address(transport)
@@ -52,15 +74,50 @@ class Connection(RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         if self._head_timer is not None:
             self._head_timer.cancel()
+        self._request = self._last_body = None
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
+        if self._messages:
+            self._last_body = self._messages[-1][1]
         # If aiohttp still waits for a request, the data was only part of a head.
         if data and self._head_timer is None and self._awaits_request():
             self._head_timer = self._loop.call_later(
                 HEAD_TIMEOUT, self._on_head_timeout, self._request_count
             )
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Return whether the connection stays open for responses."""
+        self._input_ended = True
+        if self._request is not None:
+            self._request.input_ended = True
+            if self._request.ends_with_input:
+                return False
+        is_plain = self.transport is not None and not self.transport.get_extra_info("sslcontext")
+        return is_plain and self._owes_response()
+
+    def begin(self, request: Request) -> None:
+        """Record the request that is now in progress."""
+        self._request = request
+        request.input_ended = self._input_ended
+
+    async def finish_response(
+        self, request: BaseRequest, resp: StreamResponse, start_time: float | None
+    ) -> tuple[StreamResponse, bool]:
+        """Write a response, and close the connection if no further request can follow."""
+        result = await super().finish_response(request, resp, start_time)
+        self._request = None
+        self._finished_count += 1
+        if self._input_ended and not self._owes_response():
+            self.close()
+        return result
+
+    def _owes_response(self) -> bool:
+        """Return whether a request awaits its response, and no body is incomplete."""
+        if self._last_body is not None and not self._last_body.is_eof():
+            return False
+        return self._request is not None or self._finished_count < self._request_count
 
     def _awaits_request(self) -> bool:
         """Return whether aiohttp has responded to every request and waits for the next one."""

@@ -125,6 +125,7 @@ class ReadingConnection(Connection):
         # Errors, too, are written by a task. libuv polls again, up to 48 times, while 1,024 or more
         # sockets are readable, so that many clients that retry at once would starve the timers.
         self._is_serving = True
+        self.begin(request)
         self._next_request.set_result(request)
         if self._worker is None:
             self._worker = self._loop.create_task(self._work())
@@ -137,6 +138,7 @@ class ReadingConnection(Connection):
             and self._boundaries.at_boundary
             and self._boundaries.request_count == self._request_count
             and not self._paused
+            and not self.is_spare
         )
 
     def _pass_to_aiohttp(self, data: bytes) -> None:
@@ -207,7 +209,10 @@ class ReadingConnection(Connection):
             transport.close()
         elif self._buffered:
             self._process_buffered()
+        if self._input_ended and not self._owes_response():
+            transport.close()
 
     def _finish(self) -> None:
+        self._request = None
         self._is_serving = False
         self._app.request_finished()

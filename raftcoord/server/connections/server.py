@@ -6,11 +6,14 @@ responses, and that layer costs throughput (39,000 against 33,000 requests/s wit
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 from functools import partial
+from typing import cast
 
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
 from raftcoord.errors import LimitReached, RaftcoordError
+from raftcoord.server.connections.admission import Admission
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import HeadReader
@@ -34,13 +37,20 @@ class HttpServer(Server):
     """Protocol factory for the HTTP port.
 
     Args:
-        limit: maximum number of open connections; further ones are closed immediately.
+        limit: maximum number of open connections; see `admission`.
+        node: the node's id, for messages.
         per_address: maximum number of connections from one address; 0 disables this limit.
         read_heads: whether `ReadingConnection` is used. If not, aiohttp parses every request.
     """
 
     def __init__(
-        self, app: HttpApp, limit: int, *, per_address: int = 0, read_heads: bool = True
+        self,
+        app: HttpApp,
+        limit: int,
+        *,
+        node: str = "this node",
+        per_address: int = 0,
+        read_heads: bool = True,
     ) -> None:
         # When a client disconnects, its handler is cancelled, which undoes its acquire.
         super().__init__(self._serve, handler_cancellation=True)
@@ -48,9 +58,8 @@ class HttpServer(Server):
             HeadReader(app.origins.is_known_host) if read_heads and is_supported() else None
         )
         self.app = app
-        self._limit = limit
+        self.admission = Admission(limit, node)
         self._per_address = per_address
-        self._open = 0
         self._by_network: Counter[str] = Counter()
 
     def __call__(self) -> RequestHandler:
@@ -58,20 +67,13 @@ class HttpServer(Server):
             return Connection(self, self.app)
         return ReadingConnection(self, self.app, self.heads)
 
-    @property
-    def free_connections(self) -> int:
-        """Number of further connections that the server would accept."""
-        return self._limit - self._open
-
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
-        """Enforce the connection limits, which leave file descriptors for storage and peers."""
+        """Enforce the connection limits."""
         super().connection_made(handler, transport)
         assert isinstance(handler, Connection)
-        self._open += 1
+        self.admission.add(handler, transport)
         from_network = self._count(handler, 1) if self._per_address else 0
-        if self._open > self._limit:
-            transport.abort()
-        elif from_network > self._per_address:
+        if from_network > self._per_address:
             detail = f"{self._per_address} connections from this address are open already"
             error = LimitReached(detail, field="connections_per_address", limit=self._per_address)
             transport.write(handler.closing_response(error, 429))
@@ -80,7 +82,7 @@ class HttpServer(Server):
     def connection_lost(self, handler: RequestHandler, exc: BaseException | None = None) -> None:
         super().connection_lost(handler, exc)
         assert isinstance(handler, Connection)
-        self._open -= 1
+        self.admission.remove(handler)
         if self._per_address:
             self._count(handler, -1)
 
@@ -102,13 +104,19 @@ class HttpServer(Server):
     async def _respond(self, http: BaseRequest) -> StreamResponse:
         app = self.app
         request = Request(http.method, _target(http), http.headers, http.transport, None, http)
+        client = cast("Connection", http.protocol)
+        client.begin(request)
         try:
             app.origins.check(request)
+            if client.is_spare and not self.admission.promote(client):
+                self._require_monitoring(request)
         except RaftcoordError as error:
             request.id = given_id(request.headers)
             response = app.error_response(error, request)
         else:
             response = await app.handle(request)
+        if response.upgrade or response.messages is not None:
+            request.end_with_input()
         if response.upgrade:
             return StreamSocket(app)
         if response.messages is not None or response.file is not None:
@@ -118,7 +126,7 @@ class HttpServer(Server):
             if response.media is not None:
                 return ChunkStream(response, response.messages, chunked=http.version.minor > 0)
             return EventStream(response, response.messages, response.revision)
-        keep_alive = http.keep_alive and http.content.is_eof()
+        keep_alive = http.keep_alive and http.content.is_eof() and not client.is_spare
         connection = CLOSE if not keep_alive else b"" if http.version.minor else KEEP_ALIVE
         abandon = partial(app.context.gateway.abandon, request.sent)
         try:
@@ -129,6 +137,14 @@ class HttpServer(Server):
             raise
         data, rest = app.serialize(request, response, connection)
         return SerializedResponse(data, keep_alive, rest, abandon)
+
+    def _require_monitoring(self, request: Request) -> None:
+        """Raise Overloaded unless a spare connection may serve this request."""
+        with suppress(RaftcoordError):
+            if self.app.resolve(request).is_monitoring:
+                return
+        self.admission.count_rejection()
+        raise self.admission.error()
 
 
 def _target(http: BaseRequest) -> str:

@@ -1,7 +1,8 @@
 """TLS listener that counts unfinished handshakes towards the connection limit.
 
 The event loop's own listener reports a connection only after the handshake. Clients that connect
-and stay silent could then exhaust the node's file descriptors (400 of them crashed a node).
+and stay silent could then exhaust the node's file descriptors (400 of them crashed a node). At the
+limit, a new handshake replaces the oldest one, for the reason given in `admission`.
 """
 
 import asyncio
@@ -11,12 +12,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from raftcoord.server.connections.admission import SPARE
 from raftcoord.server.connections.server import HttpServer
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds allowed for the TLS handshake, and for the TLS shutdown."""
-ACCEPT_BATCH: Final = 100
-"""Maximum number of connections accepted per event loop iteration."""
+ACCEPT_BATCH: Final = SPARE
+"""Maximum number of connections accepted per event loop iteration. With more, a handshake could be
+replaced before its task has started, which would leave its socket open."""
 PAUSE: Final = 0.5
 """Seconds to pause after the system failed to provide a socket."""
 
@@ -36,7 +39,7 @@ class TlsListener:
         self._server = server
         self._context = context
         self._loop = asyncio.get_running_loop()
-        self._handshakes: set[asyncio.Task[None]] = set()
+        self._handshakes: dict[asyncio.Task[None], None] = {}  # the oldest comes first
         self._pause: asyncio.TimerHandle | None = None
         self._listen()
 
@@ -62,13 +65,19 @@ class TlsListener:
                 self._loop.remove_reader(self._listener)
                 self._pause = self._loop.call_later(PAUSE, self._listen)
                 return
-            if len(self._handshakes) >= self._server.free_connections:
-                connection.close()
-                continue
+            admission = self._server.admission
+            if len(self._handshakes) >= admission.free + SPARE:
+                oldest = next(iter(self._handshakes))
+                del self._handshakes[oldest]
+                oldest.cancel()
+                admission.count_rejection()
             connection.setblocking(False)
             task = self._loop.create_task(self._handshake(connection))
-            self._handshakes.add(task)
-            task.add_done_callback(self._handshakes.discard)
+            self._handshakes[task] = None
+            task.add_done_callback(self._forget)
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        self._handshakes.pop(task, None)
 
     async def _handshake(self, connection: socket.socket) -> None:
         with suppress(OSError):  # includes TLS errors, which the client has already seen

@@ -48,6 +48,8 @@ class Request(msgspec.Struct, eq=False):
         sent: the command that the handler has sent, if any.
         submitted: the state machine has seen the command, so a permission error has been audited.
         waited: seconds spent in waits that the client asked for, besides a lock's queue.
+        input_ended: the client has closed its sending side, or the whole connection.
+        ends_with_input: `end_with_input` was called.
     """
 
     method: str
@@ -70,11 +72,23 @@ class Request(msgspec.Struct, eq=False):
     sent: Sent | None = None
     submitted: bool = False
     waited: float = 0.0
+    input_ended: bool = False
+    ends_with_input: bool = False
 
     @property
     def address(self) -> str:
         """The client's IP address; empty if unknown."""
         return peer_address(self.transport)
+
+    def end_with_input(self) -> None:
+        """Treat the end of the input, now or later, as a disconnect, which cancels the handler.
+
+        A request that acquires, waits or watches must call this. A client that has died would
+        otherwise keep a lock, a place in a queue or a connection.
+        """
+        self.ends_with_input = True
+        if self.input_ended and self.transport is not None:
+            self.transport.close()
 
     async def next_turn(self) -> None:
         """Wait until the event loop has time for milliseconds of work, and the client reads."""

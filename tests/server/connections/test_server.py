@@ -299,15 +299,36 @@ async def test_a_bug_becomes_a_500_with_an_incident_id(monkeypatch, caplog) -> N
 @in_loop
 async def test_the_number_of_connections_is_bounded(monkeypatch) -> None:
     async with served(connections=3) as server:
+        admission = server.http_server.admission
         kept: list[Connection] = [await server.connect() for _ in range(3)]
         for connection in kept:
             assert (await connection.request("GET", "/livez")).status == 200
-        rejected = await server.connect()
-        with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
-            await rejected.request("GET", "/livez")
-        rejected.close()
+        for path, status in (("/livez", 200), ("/v1/locks", 503), ("/v1/watch", 503), ("/x", 503)):
+            spare = await server.connect()
+            assert (await spare.request("GET", path)).status == status
+            assert await spare.reader.read() == b""
+            spare.close()
+        assert (await server.acquire("a", "w")).json()["reason"] == "connections"
+        waiting = await server.connect()
+        await until(lambda: len(server.http_server.connections) == 4)
         kept.pop().close()
         await until(lambda: server.open_connections == 2)
-        assert (await server.get("/livez")).status == 200
+        for _ in range(2):  # it has become a regular connection
+            assert (await waiting.request("GET", "/v1/locks")).status == 200
+        waiting.close()
+        await until(lambda: server.open_connections == 2)
+        assert admission.problems(), "a client was rejected just now"
+        monkeypatch.setattr("raftcoord.server.connections.admission.REPORT_FOR", 0)
+        assert admission.problems() == []
         for connection in kept:
             connection.close()
+
+
+@in_loop
+async def test_only_the_two_probes_accept_any_host() -> None:
+    async with served() as server:
+        for path in ("/livez", "/readyz", "/readyz?reached=false"):
+            assert (await server.get(path, {"Host": "pool"})).status == 200
+            assert (await server.get(path, {"Host": "pool", "Origin": "http://a"})).status == 403
+        for path in ("/v1/status", "/metrics", "/health", "/livez/x", "/v1/keys/livez", "/"):
+            assert (await server.get(path, {"Host": "pool"})).status == 403

@@ -9,7 +9,6 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -18,6 +17,7 @@ import pytest
 from raftcoord.errors import ConfigInvalid
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.config.sections import TlsConfig
+from raftcoord.server.connections.admission import SPARE, Admission
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.operations.certificates import Certificates
@@ -156,7 +156,8 @@ def until(reached: Callable[[], bool], what: str) -> None:
 class Greeter(asyncio.Protocol):
     """Fake HTTP server with capacity for two connections; sends "hello" after the handshake."""
 
-    free_connections = 2
+    def __init__(self) -> None:
+        self.admission = Admission(2, "n1")
 
     def __call__(self) -> asyncio.Protocol:
         return self
@@ -165,21 +166,21 @@ class Greeter(asyncio.Protocol):
         transport.write(b"hello")  # type: ignore[attr-defined]
 
 
-def test_pending_handshakes_count_against_the_connection_limit(office: CertificateFolder) -> None:
+def test_pending_handshakes_count_against_the_connection_limit(
+    office: CertificateFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcoord.server.connections.tls_listener.HANDSHAKE_TIMEOUT", 600)
+
     async def scenario() -> None:
         made = Certificates(office.files("n1"), "n1")
         sock = socket.create_server(("127.0.0.1", 0))
         sock.setblocking(False)
         address = sock.getsockname()
         listener = TlsListener(sock, cast(HttpServer, Greeter()), made.http_context)
-        silent = [await asyncio.open_connection(*address) for _ in range(3)]
-        assert await silent[2][0].read() == b""
-        silent[0][1].close()
+        silent = [await asyncio.open_connection(*address) for _ in range(2 + SPARE + 1)]
+        assert await silent[0][0].read() == b""
         trusted = ssl.create_default_context(cafile=office.ca)
-        while True:  # until the listener notices the closed connection
-            with suppress(ConnectionError):
-                reader, writer = await asyncio.open_connection(*address, ssl=trusted)
-                break
+        reader, writer = await asyncio.open_connection(*address, ssl=trusted)
         assert await reader.readexactly(5) == b"hello"
         for _, other in (*silent, (reader, writer)):
             other.close()

@@ -14,7 +14,8 @@ from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import Config, development, load
 from raftcoord.server.config.keys import Key
 from raftcoord.server.config.sections import KEYS, AuditConfig, HttpConfig, LimitsConfig, TlsConfig
-from raftcoord.server.process import Process, _bind
+from raftcoord.server.connections.listening import bind
+from raftcoord.server.process import Process
 from tests.server.harness import until
 
 GOOD = """
@@ -363,7 +364,7 @@ def start(config: Config) -> None:
         listening = replace(config.http, port=0), replace(config.peers, port=0)
         chosen = replace(config, members=alone, http=listening[0], peers=listening[1])
         node = Process(chosen, "init", RealEnvironment())
-        await node.start(_bind("127.0.0.1", 0))
+        await node.start(bind("127.0.0.1", 0))
         try:
             await until(lambda: node.node.status().ready)
         finally:

@@ -23,6 +23,7 @@ from raftcoord.errors import CannotListen
 from raftcoord.local.data.layout import free_port
 from raftcoord.server import process
 from raftcoord.server.config.config import development
+from raftcoord.server.connections.listening import bind
 from raftcoord.server.operations.collector import loading
 from tests.cluster.own_nodes import NodeProcess, request
 
@@ -198,7 +199,7 @@ def test_a_name_may_stand_for_an_ipv6_address(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     monkeypatch.setattr(socket.socket, "bind", lambda listener, address: None)
     for host, family in (("both", socket.AF_INET), ("six", socket.AF_INET6)):
-        with process._bind(host, 0) as listener:
+        with bind(host, 0) as listener:
             assert listener.family == family
 
 
@@ -213,7 +214,7 @@ def test_a_privileged_port_and_an_invalid_data_folder_are_reported(
     assert (code, "Not a directory: 'file'" in message) == (74, True), message
     monkeypatch.setattr(socket.socket, "bind", refused)
     with pytest.raises(CannotListen, match=r"127\.0\.0\.1:80: choose a port from 1024") as raised:
-        process._bind("127.0.0.1", 80)
+        bind("127.0.0.1", 80)
     assert raised.value.exit_code == process.NOT_PERMITTED
 
 

@@ -113,6 +113,7 @@ async def _execute_and_wait(
         while (found := context.machine.dtm.find(body.gid)) and not _has_ended(found):
             if not accepted or now() >= deadline or not context.gateway.is_open:
                 break
+            request.end_with_input()
             await context.gateway.decisions.wait(found.number, deadline - now())
     request.waited += now() - began
     if found is not None and found.record.decision == "abort" and goal == "succeed":

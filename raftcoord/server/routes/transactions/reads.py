@@ -65,6 +65,7 @@ async def get_transaction(context: AppContext, request: Request, params: _Get) -
         record = context.machine.transactions.find(number)
         if record is None or selection_of(record) not in pending:
             continue  # it changed before this task resumed, so its event has already passed
+        request.end_with_input()
         await context.gateway.decisions.wait(number, remaining)
         request.waited += remaining - (deadline - loop.time())
 

@@ -1,0 +1,97 @@
+"""The limit on open connections, which leaves file descriptors for storage and peers.
+
+A node that closed every further connection would look dead to its probes, and could not tell
+anyone why. So it accepts a few *spare* connections beyond the limit, for one request each:
+monitoring gets its response, and any other request an error that names the limit. A new spare
+connection replaces the oldest, so that silent clients cannot occupy them all.
+"""
+
+import asyncio
+import logging
+from math import inf
+from typing import Final
+
+from raftcoord.errors import Overloaded
+from raftcoord.server.connections.connection import Connection
+
+_log = logging.getLogger("raftcoord.door")
+
+SPARE: Final = 32
+"""Maximum number of connections beyond the limit."""
+REPORT_FOR: Final = 10.0
+"""Seconds for which a rejection is a problem: at the limit, connections come and go."""
+WARNING_INTERVAL: Final = 60.0
+"""Minimum seconds between warnings."""
+
+
+class Admission:
+    """Count of a server's connections.
+
+    Args:
+        limit: maximum number of regular connections.
+        node: the node's id, for messages.
+
+    Attributes:
+        regular: number of open connections, without the spare ones.
+    """
+
+    def __init__(self, limit: int, node: str) -> None:
+        self.regular = 0
+        self._limit = limit
+        self._spare: dict[Connection, asyncio.Transport] = {}  # the oldest comes first
+        self._rejected_at = self._warned_at = -inf
+        self._now = asyncio.get_running_loop().time
+        self._problem = (
+            f"{node} has reached its limit of {limit} connections, and rejects new ones: close"
+            " unused ones, or raise limits.connections and the open-file limit (ulimit -n)"
+        )
+
+    @property
+    def free(self) -> int:
+        """Number of further regular connections that the server would accept."""
+        return self._limit - self.regular
+
+    def add(self, connection: Connection, transport: asyncio.Transport) -> None:
+        """Count a new connection, as a spare one if the limit is reached."""
+        if self.free > 0:
+            self.regular += 1
+            return
+        self._warn()
+        connection.is_spare = True
+        self._spare[connection] = transport
+        if len(self._spare) > SPARE:
+            self._spare.pop(next(iter(self._spare))).abort()
+            self.count_rejection()
+
+    def remove(self, connection: Connection) -> None:
+        """Stop counting a closed connection."""
+        if connection.is_spare:
+            self._spare.pop(connection, None)
+        else:
+            self.regular -= 1
+
+    def promote(self, connection: Connection) -> bool:
+        """Make a spare connection regular if the limit allows it by now; return whether it does."""
+        if self.free > 0 and self._spare.pop(connection, None) is not None:
+            connection.is_spare = False
+            self.regular += 1
+        return not connection.is_spare
+
+    def count_rejection(self) -> None:
+        """Record that a client was turned away at the limit."""
+        self._rejected_at = self._now()
+        self._warn()
+
+    def error(self) -> Overloaded:
+        """Return the error for a request on a spare connection."""
+        return Overloaded(self._problem, reason="connections", limit=self._limit)
+
+    def problems(self) -> list[str]:
+        """Return the problem of a node that is at its limit, or has just been."""
+        is_recent = self._now() - self._rejected_at < REPORT_FOR
+        return [self._problem] if self.free <= 0 or is_recent else []
+
+    def _warn(self) -> None:
+        if self._now() - self._warned_at >= WARNING_INTERVAL:
+            self._warned_at = self._now()
+            _log.warning("%s", self._problem)
