@@ -342,6 +342,18 @@ def _detach_child(parent: int, exit_pipe: int) -> None:
         os._exit(1)
 
 
+def memory_hint(error: BaseException | None) -> str:
+    """Return a line to append to a fatal error that a lack of memory has caused; otherwise ""."""
+    while error is not None:
+        if isinstance(error, MemoryError) or getattr(error, "errno", None) == errno.ENOMEM:
+            return (
+                "\nraftcoord: the node is out of memory; raise its memory limit (cgroup or ulimit),"
+                " or give its machine more memory"
+            )
+        error = error.__context__
+    return ""
+
+
 class RealEnvironment:
     """`Environment` of a real process."""
 
@@ -403,7 +415,7 @@ class RealEnvironment:
 
     def stop(self, reason: str, status: int = NodeError.exit_code) -> NoReturn:
         try:
-            sys.stderr.write(f"raftcoord: {reason}\n")
+            sys.stderr.write(f"raftcoord: {reason.rstrip()}{memory_hint(sys.exception())}\n")
             # A node's stderr is a queue: only closing it waits for its lines, for a limited time.
             sys.stderr.close()
         finally:

@@ -13,10 +13,10 @@ from contextlib import suppress
 from functools import partial
 
 from raftcoord.commands import LEVELS, Levels, may_free_space
-from raftcoord.consensus.environment import Environment, RealEnvironment
+from raftcoord.consensus.environment import Environment, RealEnvironment, memory_hint
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
-from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
+from raftcoord.errors import DataDamaged, DataMissing, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.network import split_address
 from raftcoord.server.app import build
@@ -24,6 +24,7 @@ from raftcoord.server.config.config import Config
 from raftcoord.server.config.logs import configure, formatter
 from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
 from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.listening import bind, listen
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.context import AppContext
@@ -42,6 +43,7 @@ from raftcoord.server.operations.leader_duties import (
     request_of,
 )
 from raftcoord.server.operations.members import Members
+from raftcoord.server.operations.memory_limit import MemoryLimit, read_limit
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.restarts import Restarts
@@ -63,7 +65,7 @@ TRANSFER_TIMEOUT = 1.0
 DEFERRAL = 0.02
 """Seconds by which a follower without clients may lag under load (`consensus.raft.deferral`)."""
 RESERVED_FILES = 256
-"""File descriptors reserved for the journal, snapshots and peer connections."""
+"""File descriptors reserved for the journal, snapshots, peers and spare connections."""
 MAX_FILES = 65_536
 CANNOT_START = 74
 """Exit code for operating-system errors (sysexits: EX_IOERR)."""
@@ -86,13 +88,12 @@ def _run(config: Config, start: Start) -> int:
         sys.stderr.write(f"raftcoord: {error.detail}{_recovery_hint(config, error)}\n")
         return error.exit_code
     except OSError as error:
-        sys.stderr.write(
-            f"raftcoord: {config.id} cannot continue: {error}{_disk_space_hint(config, error)}\n"
-        )
+        hint = _disk_space_hint(config, error) + memory_hint(error)
+        sys.stderr.write(f"raftcoord: {config.id} cannot continue: {error}{hint}\n")
         lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
         return NOT_PERMITTED if lacks_permission else CANNOT_START
-    except Exception:  # noqa: BLE001  # the interpreter would write it to a stderr that can block
-        sys.stderr.write(traceback.format_exc())
+    except Exception as error:  # noqa: BLE001  # the interpreter would use a stderr that can block
+        sys.stderr.write(f"{traceback.format_exc().rstrip()}{memory_hint(error)}\n")
         return 1
     return 0
 
@@ -174,14 +175,17 @@ async def _serve(config: Config, start: Start) -> None:
     # Shells ignore SIGINT for the background jobs of a script: Ctrl-C there is not for the node.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         loop.add_signal_handler(signal.SIGINT, on_signal)
+    if (limit := read_limit()) is not None:  # loading the data may already exceed it
+        _log.info("%s: the memory limit is %s", config.id, limit)
     # Bind first: a node that cannot get its port should not touch the data.
-    with _bind(config.http.host, config.http.port) as listener:
+    with bind(config.http.host, config.http.port) as listener:
         process = await _create_process(config, start, stop)
         if process is None or not await _completes(process.node.prepare(), stop):
             return
         with loading():
             await process.start(listener)
         limit_passes()
+        process.memory.open()  # not in `start`: a simulated node must not read the system's limit
         await stop.wait()
         _log.info("%s: stopping", config.id)
         if config.stop_wait:
@@ -279,6 +283,7 @@ class Process:
         self.members = Members(self.node, self.gateway)
         self.restarts = Restarts(self.node, self.gateway, environment)
         self.capacity = Capacity()
+        self.memory = MemoryLimit(config.id, self.machine)
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
@@ -300,6 +305,7 @@ class Process:
                 traces=self.traces,
                 require_reached=self.restarts.require_reached,
                 extra_problems=self._problems,
+                extra_warnings=self.memory.warnings,
                 expiries=self._certificate_health.expiries,
                 health=config.health,
                 capacity=self.capacity,
@@ -316,7 +322,8 @@ class Process:
 
     def _problems(self) -> list[str]:
         """Return this node's problems outside consensus."""
-        found = self._certificate_health.problems()
+        found = self._certificate_health.problems() + self.memory.problems()
+        found += self.http_server.admission.problems()
         for writer in (log_writer(), self.audit and self.audit.file):
             if writer is not None:
                 found += writer.problems(self.config.id)
@@ -347,7 +354,7 @@ class Process:
         await self.node.start()
         # Listen only now. While the data is loading, connections are refused, so that clients try
         # another node instead of waiting here.
-        _listen(listener)
+        listen(listener)
         name, boot = _gateway_name(self.node), self.node.boot
         if self.audit is not None:
             self.audit.gateway, self.audit.boot = name, boot
@@ -362,6 +369,7 @@ class Process:
         self.http_server = HttpServer(
             self.app,
             limit=min(limits.connections or available, available),
+            node=self.config.id,
             per_address=limits.connections_per_address,
         )
         loop = asyncio.get_running_loop()
@@ -385,6 +393,7 @@ class Process:
                 await self.members.transfer(self.restarts.successor)
         self.server.close()
         self.capacity.close()
+        self.memory.close()
         if self.certificates is not None:
             self.certificates.close()
         await self.notifier.close()
@@ -413,43 +422,6 @@ def _gateway_name(node: Node) -> str:
     """
     name = node.settings.id
     return name if not node.incarnation else f"{name}#{node.incarnation:x}"
-
-
-def _bind(host: str, port: int) -> socket.socket:
-    try:
-        found = {one[0] for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
-        # Prefer IPv4: clients that resolve `localhost` to both families expect it.
-        family = socket.AF_INET if socket.AF_INET in found else socket.AF_INET6
-        listener = socket.socket(family, socket.SOCK_STREAM)
-    except OSError as error:  # the name is unknown, or IPv6 is switched off
-        raise _port_problem(host, port, error) from error
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    if family == socket.AF_INET6:  # "::" accepts IPv4 clients too, whatever net.ipv6.bindv6only is
-        listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    try:
-        listener.bind((host, port))
-    except OSError as error:
-        listener.close()
-        raise _port_problem(host, port, error) from error
-    listener.setblocking(False)
-    return listener
-
-
-def _listen(listener: socket.socket) -> None:
-    host, port = listener.getsockname()[:2]
-    try:
-        listener.listen(1_024)
-    except OSError as error:
-        raise _port_problem(host, port, error) from error
-
-
-def _port_problem(host: str, port: int, error: OSError) -> CannotListen:
-    if error.errno == errno.EADDRINUSE:
-        text = f"{host}:{port} is in use by another program: stop that one, or choose another"
-        return CannotListen(f"{text} http.port (flag --port)", host=host, port=port)
-    if error.errno == errno.EACCES:
-        return PortReserved.of(host, port)
-    return CannotListen(f"cannot listen on {host}:{port}: {error.strerror}", host=host, port=port)
 
 
 def _host_names(config: Config) -> set[str]:

@@ -15,13 +15,16 @@ from raftcoord.consensus.status import PeerStatus
 from raftcoord.machine.events import SHOWN
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
+from raftcoord.server.connections.admission import Admission
 from raftcoord.server.console import FILES
 from raftcoord.server.operations import line_writer
 from raftcoord.server.operations.health import problems
 from raftcoord.testing.node import LocalNode
+from tests.server.harness import served
 from tests.server.operations.test_capacity import every_memory_problem
 from tests.server.operations.test_expiry import every_certificate_problem
 from tests.server.operations.test_health import every_state_problem
+from tests.server.operations.test_memory_limit import checked
 
 LANGUAGES = ("en", "zh")
 SCRIPTS = {
@@ -78,7 +81,7 @@ def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     }
     found = set()
     others = asyncio.run(every_state_problem()) + every_certificate_problem(tmp_path)
-    others += asyncio.run(every_memory_problem()) + every_process_problem()
+    others += asyncio.run(every_memory_problem()) + asyncio.run(every_process_problem())
     for problem in every_problem() + others:
         matching = [key for key, pattern in patterns.items() if re.fullmatch(pattern, problem)]
         assert matching, problem
@@ -86,9 +89,12 @@ def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     assert found == patterns.keys()
 
 
-def every_process_problem() -> list[str]:
-    """Return each message about a node's logs."""
-    return [
+async def every_process_problem() -> list[str]:
+    """Return each message about a node's logs, connections and memory limit."""
+    async with served() as server:
+        memory = checked(server, limit=512, budget=1_024, used=500)
+        found = memory.problems() + memory.warnings() + Admission(0, "n1").problems()
+    return found + [
         text.format(name=name, node="n1", error="Broken pipe")
         for name in ("log", "audit log")
         for text in (line_writer.BLOCKED, line_writer.FAILING)

@@ -138,6 +138,9 @@ export default {
   "wrong.log-fails": "the log of {a} cannot be written, so lines are lost: {b}",
   "wrong.audit-blocked": "the audit log of {a} is blocked, so lines can be lost: check its reader or its disk",
   "wrong.audit-fails": "the audit log of {a} cannot be written, so lines are lost: {b}",
+  "wrong.connections": "{a} has reached its limit of {b} connections, and rejects new ones: close unused ones, or raise limits.connections and the open-file limit (ulimit -n)",
+  "wrong.limit-below-budget": "the memory limit of {a} is {b}, but the budget of {c} needs {d}: raise the limit, or lower the budget with `{e}`",
+  "wrong.limit-near": "{a} can run out of memory: its limit is {b}, and the state has grown to {c}: raise the limit, or lower the budget with `{d}`",
   "wrong.no-backup": "no backup is recorded: run `{a}`, and check its schedule",
   "wrong.old-backup": "no backup has been saved for {a}: run `{b}`, and check its schedule",
 

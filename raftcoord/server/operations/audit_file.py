@@ -48,7 +48,7 @@ class AuditFile(LineWriter):
             self._reopen()
         self._send(lines)
 
-    def _report_failure(self, lost: int, error: OSError) -> None:
+    def _report_failure(self, lost: int, error: Exception) -> None:
         if lost:
             _log.error("%s: %d lines of the audit log are lost: %s", self._path, lost, error)
 

@@ -105,7 +105,7 @@ class LineWriter(ABC):
         """Write lines with `_send`. Raises OSError."""
 
     @abstractmethod
-    def _report_failure(self, lost: int, error: OSError) -> None:
+    def _report_failure(self, lost: int, error: Exception) -> None:
         """Report elsewhere that a write has failed, and lost this many lines."""
 
     def _send(self, lines: list[bytes]) -> None:
@@ -156,8 +156,8 @@ class LineWriter(ABC):
     def _deliver(self, lines: list[bytes], missing: int) -> None:
         try:
             self._write([*lines, self._notice(missing)] if missing else lines)
-        except OSError as error:
-            self._error = error.strerror or str(error)
+        except (OSError, MemoryError) as error:
+            self._error = getattr(error, "strerror", None) or repr(error)
             self._failed += len(lines)
             self._report_failure(len(lines), error)
         else:

@@ -44,7 +44,7 @@ class _LogWriter(LineWriter):
             size += len(line) + 1
         self._send(lines[start:])
 
-    def _report_failure(self, lost: int, error: OSError) -> None:
+    def _report_failure(self, lost: int, error: Exception) -> None:
         """Do nothing: there is no other log, and `problems` reports the error."""
 
 

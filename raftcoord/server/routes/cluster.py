@@ -75,7 +75,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
         ],
         "tolerated_failures": tolerated_failures(status),
         "problems": problems_of(context, backlog, may_read),
-        "warnings": warnings_of(context.machine),
+        "warnings": warnings_of(context.machine) + context.extra_warnings(),
     }
     return Response(view, status.revision, headers=NO_STORE)
 

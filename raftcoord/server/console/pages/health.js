@@ -97,6 +97,18 @@ const SENTENCES = [
     /^the audit log of (\S+) is blocked, so lines can be lost: check its reader or its disk$/,
   ],
   ["audit-fails", /^the audit log of (\S+) cannot be written, so lines are lost: (.+)$/],
+  [
+    "connections",
+    /^(\S+) has reached its limit of (\d+) connections, and rejects new ones: close unused ones, or raise limits\.connections and the open-file limit \(ulimit -n\)$/,
+  ],
+  [
+    "limit-below-budget",
+    /^the memory limit of (\S+) is (.+), but the budget of (.+) needs (.+): raise the limit, or lower the budget with `(.+)`$/,
+  ],
+  [
+    "limit-near",
+    /^(\S+) can run out of memory: its limit is (.+), and the state has grown to (.+): raise the limit, or lower the budget with `(.+)`$/,
+  ],
   ["no-backup", /^no backup is recorded: run `(.+)`, and check its schedule$/],
   ["old-backup", /^no backup has been saved for (.+): run `(.+)`, and check its schedule$/],
 ];

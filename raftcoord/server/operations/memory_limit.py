@@ -1,0 +1,170 @@
+"""The memory that the system allows this node, compared with the memory budget.
+
+The kernel kills a process that exceeds its cgroup's limit, so the node can name that cause only
+beforehand. A budget that does not fit is a warning, because many clusters never come near theirs.
+It becomes a problem when the state approaches what the limit can hold.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from math import ceil
+from pathlib import Path, PurePosixPath
+from typing import Final, NamedTuple
+
+from raftcoord.commands import BUDGETED
+from raftcoord.machine.budget import MEMORY
+from raftcoord.machine.machine import Machine
+from raftcoord.server.operations.capacity import NEARLY_FULL
+
+_log = logging.getLogger("raftcoord.capacity")
+
+MIB: Final = 1 << 20
+INTERVAL: Final = 2.0
+"""Seconds between checks. Both the budget and a container's limit can change at any time."""
+_UNLIMITED: Final = 1 << 62
+"""cgroup v1 shows no limit as 2**63, rounded down to a page."""
+_ADVICE: Final = "raise the limit, or lower the budget with `raftcoord budget set --memory SIZE`"
+
+
+def memory_needed(budget: int) -> int:
+    """Return the bytes that a node needs while its state has `budget` bytes (docs/capacity.md)."""
+    return 128 * MIB + budget * 5 // 2
+
+
+class Limit(NamedTuple):
+    """A limit on this process's memory, in bytes.
+
+    Attributes:
+        source: where the operator has set it.
+        reserved: address space that counts towards it but holds no data, such as threads' stacks.
+    """
+
+    size: int
+    source: str
+    reserved: int = 0
+
+    @property
+    def usable(self) -> int:
+        return self.size - self.reserved
+
+    def __str__(self) -> str:
+        return f"{self.size // MIB} MiB ({self.source})"
+
+
+def read_limit(root: Path = Path("/")) -> Limit | None:
+    """Return the tightest limit; None if there is none.
+
+    Args:
+        root: the folder that contains proc and sys.
+    """
+    limits = [*_cgroup_limits(root), *_resource_limits(root)]
+    return min(limits, key=lambda limit: limit.usable, default=None)
+
+
+def _cgroup_limits(root: Path) -> Iterator[Limit]:
+    """Yield the limits of this process's cgroup and its ancestors (cgroups(7)).
+
+    A container may see only its own cgroup, as the root, although /proc names the host's path.
+    """
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers:
+            mount, name = root / "sys/fs/cgroup", "memory.max"
+        elif "memory" in controllers.split(","):
+            mount, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+        else:
+            continue
+        own = PurePosixPath(path.lstrip("/"))
+        for group in (own, *own.parents):
+            text = _read(mount / group / name).strip()
+            if text.isdecimal() and int(text) < _UNLIMITED:
+                yield Limit(int(text), "cgroup")
+
+
+def _resource_limits(root: Path) -> Iterator[Limit]:
+    import resource  # not available on Windows
+
+    for kind, source, counted, resident in (
+        (resource.RLIMIT_AS, "ulimit -v", "VmSize", "VmRSS"),
+        (resource.RLIMIT_DATA, "ulimit -d", "VmData", "RssAnon"),
+    ):
+        size = resource.getrlimit(kind)[0]
+        if 0 <= size < _UNLIMITED:
+            lines = map(str.split, _read(root / "proc/self/status").splitlines())
+            sizes = {it[0].rstrip(":"): int(it[1]) << 10 for it in lines if it[2:] == ["kB"]}
+            yield Limit(size, source, sizes.get(counted, 0) - sizes.get(resident, 0))
+
+
+def _read(path: Path) -> str:
+    with suppress(OSError):
+        return path.read_text(errors="surrogateescape")
+    return ""
+
+
+class MemoryLimit:
+    """Comparison of a node's limit with its state and the budget.
+
+    Attributes:
+        limit: the limit at the last check; None if there is none, and before `open`.
+    """
+
+    def __init__(self, node: str, machine: Machine) -> None:
+        self.limit: Limit | None = None
+        self._node = node
+        self._machine = machine
+        self._logged: object = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def open(self) -> None:
+        """Check now, and then every `INTERVAL` until `close`."""
+        self._timer = asyncio.get_running_loop().call_later(INTERVAL, self.open)
+        self.check(read_limit())
+
+    def close(self) -> None:
+        """Stop checking."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def check(self, limit: Limit | None) -> None:
+        """Adopt the present limit, and log a warning or problem that is new."""
+        self.limit = limit
+        problems, warnings = self.problems(), self.warnings()
+        # The figures in the texts drift, which is no news.
+        news = (str(limit), self._budget(), bool(problems), bool(warnings))
+        if news != self._logged:
+            self._logged = news
+            for text in problems or warnings:
+                _log.log(logging.ERROR if problems else logging.WARNING, "%s", text)
+
+    def warnings(self) -> list[str]:
+        """Return the warning about a budget that the limit cannot hold."""
+        limit, budget = self.limit, self._budget()
+        if limit is None or budget is None or memory_needed(budget) <= limit.usable:
+            return []
+        needed = ceil((memory_needed(budget) + limit.reserved) / MIB)
+        text = (
+            f"the memory limit of {self._node} is {limit}, but the budget of {budget // MIB} MiB"
+            f" needs {needed} MiB: {_ADVICE}"
+        )
+        return [text]
+
+    def problems(self) -> list[str]:
+        """Return the problem of a state that nears the limit, with no budget to stop it in time."""
+        limit, used = self.limit, self._machine.budget.used
+        if limit is None or (self._budget() is not None and not self.warnings()):
+            return []
+        # The formula's fixed part provides for load. An idle node runs with less, so it leaves
+        # some space even under a lower limit.
+        space = max(limit.usable - memory_needed(0), limit.size // 4)
+        if memory_needed(used) - memory_needed(0) < NEARLY_FULL * space:
+            return []
+        text = (
+            f"{self._node} can run out of memory: its limit is {limit}, and the state has grown to"
+            f" {used // MIB} MiB: {_ADVICE}"
+        )
+        return [text]
+
+    def _budget(self) -> int | None:
+        return self._machine.budget.limit(MEMORY) if self._machine.level >= BUDGETED else None
