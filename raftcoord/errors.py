@@ -639,8 +639,8 @@ class StorageFull(ClusterError):
 
 
 class NotReady(ClusterError):
-    """The node is starting, stopping or partitioned, or a membership change is in progress
-    (`not-now`).
+    """The node is starting, stopping or partitioned, its disk is full or hangs (`disk`), or a
+    membership change is in progress (`not-now`).
 
     Fields: reason.
     """
