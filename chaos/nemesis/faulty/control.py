@@ -22,7 +22,7 @@ class Control(ctypes.Structure):
         sync_delay: seconds added to each sync.
         stalled: JOURNAL, OTHER_FILES or their union: the files whose syncs block.
         hung: every change of a file or folder blocks, and so does every sync.
-        full: files cannot grow.
+        full: files cannot grow, and the disk reports no free space.
         failing_reads: reads of the journal fail.
         flipped_bit: 1 plus the position of a bit that is flipped in each read of the journal.
         delayed_syncs: counted by the node: the syncs that were delayed or blocked.

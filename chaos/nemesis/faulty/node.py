@@ -149,6 +149,9 @@ class FaultyDisk(RealDisk):
         if log := self._undo_log(path):
             log.folder_synced(path)
 
+    def free(self, path: str) -> int:
+        return 0 if self._control.full else super().free(path)
+
     def _undo_log(self, path: str) -> UnsyncedChanges | None:
         return self._unsynced if self._unsynced and self._unsynced.tracks(path) else None
 
