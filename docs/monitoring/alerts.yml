@@ -34,6 +34,21 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full."
           what_to_do: "Free disk space. The node resumes automatically."
 
+      - alert: RaftcoordDiskFills
+        expr: predict_linear(raftcoord_disk_spare_bytes[1h], 4 * 3600) < 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within 4 hours."
+          what_to_do: "Enlarge the disk, or find what fills it."
+
+      - alert: RaftcoordDiskHangs
+        expr: raftcoord_disk_hangs == 1
+        labels: {severity: page}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs, so the node counts for no majority."
+          what_to_do: "Check its volume, and stop no other node. The node resumes automatically."
+
       - alert: RaftcoordMetABug
         expr: raftcoord_alarms > 0
         labels: {severity: ticket}

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcoord.consensus.raft.retention import DiskUse
 from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.status import PeerStatus
 from raftcoord.machine.events import SHOWN
@@ -24,6 +25,7 @@ from tests.server.harness import served
 from tests.server.operations.test_capacity import every_memory_problem
 from tests.server.operations.test_expiry import every_certificate_problem
 from tests.server.operations.test_health import every_state_problem
+from tests.server.operations.test_members import member, status
 from tests.server.operations.test_memory_limit import checked
 
 LANGUAGES = ("en", "zh")
@@ -82,11 +84,18 @@ def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     found = set()
     others = asyncio.run(every_state_problem()) + every_certificate_problem(tmp_path)
     others += asyncio.run(every_memory_problem()) + asyncio.run(every_process_problem())
-    for problem in every_problem() + others:
+    for problem in every_problem() + every_disk_problem() + others:
         matching = [key for key, pattern in patterns.items() if re.fullmatch(pattern, problem)]
         assert matching, problem
         found.add(matching[0])
     assert found == patterns.keys()
+
+
+def every_disk_problem() -> list[str]:
+    """Return each message about a node's disk, and about members that are behind."""
+    peers = {cause: member(behind=cause) for cause in ("slow", "memory", "disk")}
+    low = status(disk=DiskUse(0, 1, 1), peers=peers)
+    return problems(low, []) + problems(status(disk_hangs=True), [])
 
 
 async def every_process_problem() -> list[str]:

@@ -36,6 +36,8 @@ FREED, MAX_UNFREED = 2_048, 65_536
 """Replaced rows that a commit or pause frees, and that it may leave to later ones. Freeing those of
 the largest entry at once takes 55 ms."""
 
+SCANNED_BYTES = 1 << 20
+"""Bytes that a scan decodes at once. 256 of the largest values would take 192 MiB, in 3 copies."""
 CHARGED_PER_YIELD = 1 << 20
 """Bytes of loaded rows that one step charges. Counting their objects takes about 3 ms."""
 MINOR_GROWTH = 256
@@ -95,7 +97,7 @@ class Table(Rows[K, R]):
         store.tables[name] = self
 
     def scan(self) -> Iterator[tuple[list[K], list[R]]]:
-        """Yield all keys and their records in batches of `PER_YIELD`, in the table's order."""
+        """Yield all keys and their records in small batches, in the table's order."""
         keys, records = iter(self.rows), iter(self.rows.values())
         while batch := list(islice(keys, PER_YIELD)):
             yield batch, list(islice(records, PER_YIELD))
@@ -170,8 +172,12 @@ class PackedTable(Table[K, R]):
         rows: Any = self.rows
         keys, values = iter(rows), iter(rows.values())
         while batch := list(islice(keys, PER_YIELD)):
-            data = ARRAY + len(batch).to_bytes(2) + b"".join(islice(values, PER_YIELD))
-            yield batch, self._unpack_all(data)
+            packed = list(islice(values, PER_YIELD))
+            size = max(len(packed) * SCANNED_BYTES // sum(map(len, packed)), 1)
+            for at in range(0, len(batch), size):
+                part = packed[at : at + size]
+                data = ARRAY + len(part).to_bytes(2) + b"".join(part)
+                yield batch[at : at + size], self._unpack_all(data)
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
         rows: Any = self.rows

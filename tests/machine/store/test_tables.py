@@ -4,6 +4,7 @@ from itertools import pairwise
 from random import Random
 from weakref import WeakSet
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,7 +13,7 @@ from raftcoord.machine.store import deadlines as deadlines_module
 from raftcoord.machine.store import sorted_keys
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.sorted_keys import SortedKeys
-from raftcoord.machine.store.tables import FREED, Record, Store, Table
+from raftcoord.machine.store.tables import FREED, SCANNED_BYTES, PackedTable, Record, Store, Table
 
 
 class Item(Record, frozen=True):
@@ -24,6 +25,22 @@ def chunk_sizes(keys: SortedKeys[int]) -> list[int]:
     chunks, index = keys._chunks, keys._lasts
     assert index == [chunk[-1] for chunk in chunks if chunk]
     return [len(chunk) for chunk in chunks]
+
+
+class Blob(Record, frozen=True):
+    value: bytes
+
+
+@pytest.mark.parametrize("size", [1, 100_000, 2 * SCANNED_BYTES])
+def test_a_scan_decodes_few_large_records_at_once(size: int) -> None:
+    store = Store()
+    table = PackedTable(store, "blobs", int, Blob, survives_restore=True)
+    count = 300 if size < SCANNED_BYTES else 3
+    table.load(dict.fromkeys(range(count), msgspec.msgpack.encode(Blob(bytes(size)))))
+    batches = list(table.scan())
+    assert [key for keys, _ in batches for key in keys] == list(range(count))
+    for keys, records in batches:
+        assert len(keys) == len(records) <= max(SCANNED_BYTES // size, 1)
 
 
 @pytest.mark.parametrize("seed", range(20))

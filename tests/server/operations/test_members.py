@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus.raft.pending import NOT_NOW, Done, Outcome, refused
+from raftcoord.consensus.raft.retention import DiskUse
 from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.operations.health import problems
@@ -69,6 +70,11 @@ ALONE = {"peers": {"n2": member(connected=False), "n3": member()}}
         ({"peers": {"n2": member(lag=1_001)}}, ["n2 is 1001 entries behind"]),
         ({"peers": {"n2": member(full=True)}}, ["the disk of n2 is full"]),
         ({"own": member(full=True)}, ["the disk of n1 is full"]),
+        ({"disk": DiskUse(0, 100 << 20, 80 << 20)}, []),
+        ({"disk": DiskUse(0, 100 << 20, 81 << 20)}, ["nearly full: the node needs 81 of the 100"]),
+        ({"disk_hangs": True, "leader": None} | ALONE, ["the disk of n1 hangs"]),
+        ({"peers": {"n2": member(behind="slow")}}, ["n2 is behind: it is catching up"]),
+        ({"peers": {"n2": member(behind="disk")}}, ["n2 is behind: the disk of n1"]),
         ({"own": member(level=2)}, ["stays at feature level 1 until n2, n3 can support level 2"]),
         ({"level": 2, "own": member(level=2), "peers": {}}, []),
         ({"own": member(level=2), "peers": {"n2": member(level=2)}}, []),

@@ -20,6 +20,23 @@ const SENTENCES = [
   ["silent", /^(.+) is connected to (.+) and does not answer$/],
   ["entries-behind", /^(.+) is (\d+) entries behind$/],
   ["disk-full", /^the disk of (.+) is full: it rejects writes$/],
+  [
+    "disk-hangs",
+    /^the disk of (.+) hangs: the node counts for no majority until its write ends; check the volume$/,
+  ],
+  [
+    "disk-low",
+    /^the disk of (.+) is nearly full: the node needs (\d+) of the (\d+) MiB that it can use; enlarge the disk, or delete data$/,
+  ],
+  ["slow", /^(.+) is behind: it is catching up, or its link or disk is too slow for the writes$/],
+  [
+    "outrun-memory",
+    /^(.+) is behind: the memory of (.+) cannot hold the entries that arrive while .+ catches up; speed up its link, or write less for a while$/,
+  ],
+  [
+    "outrun-disk",
+    /^(.+) is behind: the disk of (.+) cannot hold the entries that arrive while .+ catches up; speed up its link, or write less for a while$/,
+  ],
   ["level-held", /^the cluster stays at feature level (\d+) until (.+) can support level (\d+) too$/],
   [
     "address-differs",
