@@ -350,6 +350,11 @@ def memory_hint(error: BaseException | None) -> str:
                 "\nraftcoord: the node is out of memory; raise its memory limit (cgroup or ulimit),"
                 " or give its machine more memory"
             )
+        if isinstance(error, RuntimeError) and error.args == ("can't start new thread",):
+            return (
+                "\nraftcoord: the node is out of memory or threads; raise its memory limit"
+                " (ulimit -v) or its limit on processes (ulimit -u, pids.max)"
+            )
         error = error.__context__
     return ""
 

@@ -324,7 +324,7 @@ class Process:
         """Return this node's problems outside consensus."""
         found = self._certificate_health.problems() + self.memory.problems()
         found += self.http_server.admission.problems()
-        for writer in (log_writer(), self.audit and self.audit.file):
+        for writer in (log_writer(), None if self.audit is None else self.audit.file):
             if writer is not None:
                 found += writer.problems(self.config.id)
         return found

@@ -113,11 +113,18 @@ def test_a_node_warns_of_its_ulimit_and_serves(tmp_path: Path, option: str) -> N
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not enforce these limits")
-@pytest.mark.parametrize("method", ["Machine.apply_slice", "Process.start"])
-def test_a_memory_error_is_named_at_the_exit(tmp_path: Path, method: str) -> None:
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "Machine.apply_slice = lambda *_: bytearray(2 << 30)",
+        "Process.start = lambda *_: bytearray(2 << 30)",
+        "Process.start = lambda *_: (threading.stack_size(2 << 30), threading.Thread().start())",
+    ],
+)
+def test_a_lack_of_memory_is_named_at_the_exit(tmp_path: Path, fault: str) -> None:
     program = (
         "from raftcoord.cli import main; from raftcoord.server.process import Machine, Process;"
-        f" {method} = lambda *_: bytearray(2 << 30); main()"
+        f" import threading; {fault}; main()"
     )
     command = limited("-v", "-c", program, "serve", "--dev", f"--port={free_port(1)}")
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE)
