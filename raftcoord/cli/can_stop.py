@@ -25,6 +25,7 @@ from raftcoord.server.operations.majority import connected_majority, missing_con
 UNSAFE = 1
 INTERVAL = 1.0
 """Seconds between two rounds of requests, and so the time in which a member must catch up."""
+_SEE = "see `raftcoord cluster show` and its log"
 
 
 @dataclass(frozen=True)
@@ -114,9 +115,9 @@ def judge(stopping: Collection[str], responses: Responses, earlier: Responses) -
         text = f"cluster {latest['cluster']} has no member {unknown[0]}; its members are {known}"
         raise Malformed(text, field="member", allowed=known)
     unfit = {
-        name: text
+        name: defect
         for name in sorted(votes)
-        if (text := next(_defects(name, votes[name], responses, earlier), None))
+        if (defect := next(_defects(name, votes[name], responses, earlier), None))
     }
     views = {name: _connections(responses.views[name]) for name in votes if name not in unfit}
     obstacles = [f"{name} {text}" for name, text in unfit.items()] + missing_connections(views)
@@ -166,11 +167,11 @@ def _defects(name: str, is_voter: bool, responses: Responses, earlier: Responses
     if own["full"]:
         yield "has a full disk"
     if own["leader"] is None:
-        yield "knows no leader"
+        yield f"knows no leader; {_SEE}"
     if own["term"] != latest["term"]:
         yield f"is in term {own['term']}, and {latest['node']} in term {latest['term']}"
     if not own["ready"]:
-        yield "is not ready; `raftcoord cluster show` and its log say why"
+        yield f"is not ready; {_SEE}"
     if (missing := max(one["revision"] for one in earlier.views.values()) - own["revision"]) > 0:
         yield f"is behind: it has not applied {missing} commands"
     # A follower of a released build reports that it is ready even while its disk hangs.
