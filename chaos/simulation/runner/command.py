@@ -52,7 +52,7 @@ def register(
         choices=CHOICES,
         default="mixed",
         help="three: three nodes; five: five nodes with membership changes; upgrade: a rolling"
-        " upgrade from feature level 1 or 3; sagas: sagas, TCC and reliable messages; budget:"
+        " upgrade from feature level 1, 3 or 4; sagas: sagas, TCC and reliable messages; budget:"
         " memory limits that stay close to the use; keys: keys and their watches; access: access"
         " control; mixed (default): any of these but access, by seed; both: three and five",
     )
