@@ -7,13 +7,15 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
 from chaos.nemesis.fault import Fault, FaultContext, NotReached
-from chaos.nemesis.faulty.node import FaultyEnvironment, skew_wall_clock
+from chaos.nemesis.faulty.control import Control
+from chaos.nemesis.faulty.node import FaultyDisk, FaultyEnvironment, skew_wall_clock
 from chaos.nemesis.registry import ALL, FAULTS, parse_kinds
 from chaos.running.client_process import Plan
 from chaos.running.clients import Clients
@@ -253,6 +255,27 @@ def test_fault_has_its_effect_and_loses_no_write(
         assert sorted(fault.nodes) == sorted(context.nodes.ids)
     elif role is not None:
         assert (fault.nodes == (trial.leader,)) == (role == "leader")
+
+
+def test_hung_disk_blocks_every_change_until_it_is_healed(tmp_path: Path) -> None:
+    control = Control()
+    disk = FaultyDisk(control)
+    with contextlib.closing(disk.open(str(tmp_path / "journal"), create=True)) as file:
+        changes = (
+            lambda: file.write(b"x"),
+            lambda: file.write_durable(0, b"x"),
+            lambda: file.allocate(4_096),
+            file.sync,
+            lambda: disk.open(str(tmp_path / "new"), create=True).close(),
+            lambda: disk.sync_dir(str(tmp_path)),
+        )
+        control.hung = True
+        with ThreadPoolExecutor(len(changes)) as threads:
+            pending = [threads.submit(change) for change in changes]
+            done, _ = wait(pending, timeout=0.2)
+            control.heal_disk()
+    assert not done
+    assert [each.result() for each in pending] == [None] * len(changes)
 
 
 def test_clock_jump_on_a_follower_causes_no_election(context: FaultContext) -> None:
