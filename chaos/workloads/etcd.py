@@ -14,7 +14,7 @@ REWIND = 400
 """Revisions by which a watch sometimes goes back, so that its backlog needs several messages."""
 
 
-def _span(prefix: str) -> dict[str, str]:
+def _span(prefix: str) -> dict[str, Any]:
     return {"key": prefix, "range_end": prefix[:-1] + chr(ord(prefix[-1]) + 1)}
 
 
