@@ -40,7 +40,7 @@ SETTINGS = "[raft]\nelection_timeout = 5\n"
 
 def disk_needed(budget: int) -> int:
     """Return the bytes of disk space that the manual asks for."""
-    return 128 * MIB + 3 * budget
+    return 128 * MIB + budget * 7 // 2
 
 
 def _size_of(folder: Path) -> int:

@@ -359,6 +359,16 @@ def memory_hint(error: BaseException | None) -> str:
     return ""
 
 
+def _drop_free_pages() -> None:
+    """Give up a forked child's share of the pages that hold no objects, if the C library can.
+
+    Otherwise the kernel copies each of them when the parent reuses it. After a node has installed a
+    snapshot, they are as large as its state.
+    """
+    if sys.platform == "linux":
+        getattr(ctypes.CDLL(None), "malloc_trim", int)(0)  # musl lacks malloc_trim(3)
+
+
 class RealEnvironment:
     """`Environment` of a real process."""
 
@@ -401,6 +411,7 @@ class RealEnvironment:
             try:
                 _detach_child(parent, exit_pipe)
                 os.nice(CHILD_NICENESS)
+                _drop_free_pages()
                 job()
                 status = 0
             except OSError as error:

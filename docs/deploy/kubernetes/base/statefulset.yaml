@@ -103,9 +103,9 @@ spec:
               exec: {command: [sleep, "5"]}
           resources:
             # No CPU limit: a throttled leader misses heartbeats.
-            # The memory is 2.5 times the default budget (docs/capacity.md); change both together.
-            requests: {cpu: 500m, memory: 2560Mi}
-            limits: {memory: 2560Mi}
+            # The memory follows from the default budget (docs/capacity.md); change both together.
+            requests: {cpu: 500m, memory: 2816Mi}
+            limits: {memory: 2816Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
