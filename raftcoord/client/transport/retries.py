@@ -20,6 +20,7 @@ from raftcoord.errors import (
     NoLeader,
     NotReady,
     OutcomeUnknown,
+    Overloaded,
     RaftcoordError,
     UpgradeUnfinished,
     rest_wanted,
@@ -78,6 +79,8 @@ def is_node_specific(failure: RaftcoordError) -> bool:
     """Return whether the failure is specific to this node, so that another node may succeed."""
     if isinstance(failure, NotReady):
         return failure.fields.get("reason") != "not-now"
+    if isinstance(failure, Overloaded):
+        return failure.fields.get("reason") == "connections"
     # A node that cannot store or receive entries learns the outcome of no command.
     return isinstance(failure, NoLeader | OutcomeUnknown)
 

@@ -30,7 +30,7 @@ _ADVICE: Final = "raise the limit, or lower the budget with `raftcoord budget se
 
 def memory_needed(budget: int) -> int:
     """Return the bytes that a node needs while its state has `budget` bytes (docs/capacity.md)."""
-    return 128 * MIB + budget * 5 // 2
+    return 128 * MIB + 3 * budget
 
 
 class Limit(NamedTuple):

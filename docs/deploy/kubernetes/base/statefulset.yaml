@@ -104,8 +104,8 @@ spec:
           resources:
             # No CPU limit: a throttled leader misses heartbeats.
             # The memory follows from the default budget (docs/capacity.md); change both together.
-            requests: {cpu: 500m, memory: 2816Mi}
-            limits: {memory: 2816Mi}
+            requests: {cpu: 500m, memory: 3200Mi}
+            limits: {memory: 3200Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
