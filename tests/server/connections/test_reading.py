@@ -231,6 +231,7 @@ async def test_requests_are_sent_together_as_soon_as_the_cluster_allows_it(
 ) -> None:
     monkeypatch.setattr("tests.server.harness.LEVEL", 1)
     server, wire = wired()
+    server.gateway.first_level.end()
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
     raise_level(server)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from types import SimpleNamespace as Namespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -74,8 +75,9 @@ async def test_a_demoted_admin_gets_no_backup() -> None:
 
         async def snapshot(revision: int) -> Any:
             apply_remotely(server, PutIdentity("other", ()))
-            marker = Namespace(size=9)
-            return Namespace(marker=marker, revision=1, close=lambda: closed.append(True))
+            return Namespace(
+                prepare=AsyncMock(return_value=9), revision=1, close=lambda: closed.append(True)
+            )
 
         object.__setattr__(server.context, "snapshot", snapshot)
         assert (await other("GET", "/v1/snapshot")).status == 403
