@@ -74,6 +74,7 @@ class Submission(Struct, eq=False):
         key: idempotency key of the request.
         mark: the client's request id and trace context, or ""; see `request_ids`.
         weight: places that the command takes in a batch.
+        reserved: whether it counts towards the capacity that is reserved for priority commands.
         entry: the log entry that carries the command; None until it is sent.
     """
 
@@ -87,6 +88,7 @@ class Submission(Struct, eq=False):
     key: str | None
     mark: str
     weight: int
+    reserved: bool
     entry: "SentEntry | None" = None
     finished: bool = False
 

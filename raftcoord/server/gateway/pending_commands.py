@@ -197,7 +197,8 @@ class PendingCommands:
         seq, low, priority, now = self._next, self._lowest(), command.priority, self.now()
         # The node's own commands use the reserved capacity. They cannot simply have priority,
         # which also changes how the state machine applies them.
-        self._check_capacity(priority or command.internal, seq - low)
+        reserved = priority or command.internal
+        self._check_capacity(reserved, seq - low)
         levels, level = self._machine.levels, self._machine.level
         version = levels.version(command, level)
         named = None if key is None else keyed(key, command)
@@ -216,7 +217,17 @@ class PendingCommands:
         gather = command.gather and key is None  # a merged entry would lose the idempotency key
         weight = command.batch_places
         submission = self._open[seq] = Submission(
-            self, seq, encoded, on_done, priority, gather, now + timeout, key, mark, weight
+            self,
+            seq,
+            encoded,
+            on_done,
+            priority,
+            gather,
+            now + timeout,
+            key,
+            mark,
+            weight,
+            reserved,
         )
         if mark:
             self._marks[seq] = mark
@@ -224,7 +235,7 @@ class PendingCommands:
                 self._marks.popitem(last=False)
         if now >= self.limiter.sample_at and not priority:
             self.limiter.sample(submission, len(self._open), self._done, now)
-        self._load[priority] += 1
+        self._load[reserved] += 1
         self._deadlines.add(submission, timeout)
         return submission
 
@@ -322,7 +333,7 @@ class PendingCommands:
         submission.finished = True
         submission.on_done = ignore  # break the reference cycle with the callback's owner
         del self._open[submission.seq]
-        self._load[submission.priority] -= 1
+        self._load[submission.reserved] -= 1
         self._done += 1
         if submission is self.limiter.sampled:
             self.limiter.end(self._done, self._loop.time())
