@@ -164,7 +164,7 @@ def test_wait_repeats_the_check(members: Members) -> None:
 
 def test_a_check_without_an_answer_has_another_exit_status(members: Members) -> None:
     done = members.run("can-stop", "n9")
-    assert (done.exit_code, "its members are n1, n2, n3" in done.stderr) == (64, True)
+    assert (done.exit_code, "its members are n1, n2, n3" in done.output) == (64, True)
     assert members.run("can-stop", "n1", at="n9:80").exit_code == 69
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import pytest
@@ -236,7 +237,10 @@ def test_nothing_that_was_done_is_reported_as_failed(driver: Driver, name: str) 
     wanted = OPERATIONS[name]
 
     async def scenario(driver: Driver) -> None:
-        prepared = await wanted.prepare(driver)
+        while True:
+            with suppress(Unavailable):  # the short timeout also limits connecting
+                prepared = await wanted.prepare(driver)
+                break
         proxy_of(driver).fail_writes("error page")
         with pytest.raises(RaftcoordError) as raised:
             await wanted.act(driver, prepared)
