@@ -192,10 +192,11 @@ async def submit(
     gateway = context.gateway
     if isinstance(command, Acquire):
         request.end_with_input()
-    if gateway.is_open and gateway.first_level.is_expected and not command.priority:
-        await gateway.first_level.wait(timeout)
     if gateway.machine.access.begun:
         await authorize(context, request, command)
+    # After the check: a node that catches up meanwhile has not authenticated the request.
+    if gateway.is_open and gateway.first_level.is_expected and not command.priority:
+        await gateway.first_level.wait(timeout)
     try:
         command = command if for_level is None else for_level()
         result = await _send(gateway, request, command, key, timeout)
