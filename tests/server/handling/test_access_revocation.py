@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from types import SimpleNamespace as Namespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,7 +14,7 @@ from raftcoord.commands.access import OPERATOR, BeginAccess, DeleteCredential, P
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.handling.auth import Auth, operator_credential
 from tests.server.handling.test_access import SECRET, ApiClient, identity, locked_down
-from tests.server.harness import TIMEOUT, Harness, in_loop, served
+from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
 
 
 def apply_remotely(server: Harness, command: AnyCommand) -> None:
@@ -152,3 +152,20 @@ async def test_a_lagging_node_authenticates_after_catching_up(credential: str | 
         reply = await pending
         assert reply.status == (401 if credential is None else 200), reply.json()
         assert bool(server.machine.locks.get("a").holders) is (credential is not None)
+
+
+@in_loop
+async def test_a_request_that_waits_for_the_first_level_is_authenticated_afterwards(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A node that starts empty learns of the level and of access control together."""
+    monkeypatch.setattr("raftcoord.server.gateway.first_level.MAX_WAIT", TIMEOUT)
+    async with served(server=Harness(level=1)) as server:
+        object.__setattr__(server.context, "auth", Auth(SECRET))
+        wait = Mock(wraps=server.gateway.first_level.wait)
+        monkeypatch.setattr(server.gateway.first_level, "wait", wait)
+        pending = asyncio.create_task(ApiClient(server, operator_credential(SECRET)).acquire("a"))
+        await until(lambda: wait.called)
+        raise_level(server)
+        apply_remotely(server, BeginAccess("root", "public", b"digest"))
+        assert (await pending).status == 200
