@@ -20,6 +20,7 @@ from raftcoord.server.connections.admission import Admission
 from raftcoord.server.console import FILES
 from raftcoord.server.operations import line_writer
 from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.shares import FullShare
 from raftcoord.testing.node import LocalNode
 from tests.server.harness import served
 from tests.server.operations.test_capacity import every_memory_problem
@@ -99,10 +100,11 @@ def every_disk_problem() -> list[str]:
 
 
 async def every_process_problem() -> list[str]:
-    """Return each message about a node's logs, connections and memory limit."""
+    """Return each message about a node's logs and limits."""
     async with served() as server:
         memory = checked(server, limit=512, budget=1_024, used=500)
         found = memory.problems() + memory.warnings() + Admission(0, "n1").problems()
+    found.append(FullShare("shop", "limits.max_lock_waiters").describe("n1"))
     return found + [
         text.format(name=name, node="n1", error="Broken pipe")
         for name in ("log", "audit log")

@@ -144,6 +144,7 @@ export default {
   "wrong.audit-blocked": "the audit log of {a} is blocked, so lines can be lost: check its reader or its disk",
   "wrong.audit-fails": "the audit log of {a} cannot be written, so lines are lost: {b}",
   "wrong.connections": "{a} has reached its limit of {b} connections, and rejects new ones: close unused ones, or raise limits.connections and the open-file limit (ulimit -n)",
+  "wrong.share-held": "identity {a} holds its whole share of {b} on {c}, and gets no more: find out why it needs so many, or raise that limit",
   "wrong.limit-below-budget": "the memory limit of {a} is {b}, but the budget of {c} needs {d}: raise the limit, or lower the budget with `{e}`",
   "wrong.limit-near": "{a} can run out of memory: its limit is {b}, and the state has grown to {c}: raise the limit, or lower the budget with `{d}`",
   "wrong.no-backup": "no backup is recorded: run `{a}`, and check its schedule",

@@ -144,6 +144,7 @@ export default {
   "wrong.audit-blocked": "{a} 的审计日志输出受阻，可能丢失内容：请检查其读取方或磁盘",
   "wrong.audit-fails": "{a} 的审计日志无法写入，内容正在丢失：{b}",
   "wrong.connections": "{a} 已达到 {b} 个连接的上限，正在拒绝新连接：请关闭不用的连接，或提高 limits.connections 和打开文件数上限（ulimit -n）",
+  "wrong.share-held": "身份 {a} 已用尽其在 {c} 上 {b} 的份额，无法再获得更多：请查明它为何需要这么多，或提高该上限",
   "wrong.limit-below-budget": "{a} 的内存上限为 {b}，而 {c} 的预算需要 {d}：请提高上限，或用 `{e}` 降低预算",
   "wrong.limit-near": "{a} 可能耗尽内存：其上限为 {b}，而状态已增长到 {c}：请提高上限，或用 `{d}` 降低预算",
   "wrong.no-backup": "没有任何备份记录：请运行 `{a}`，并检查定时任务",

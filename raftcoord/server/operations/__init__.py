@@ -4,6 +4,7 @@
 - `health`: the problems reported by /v1/cluster.
 - `backlog`: owed handoffs, failing callbacks and the backup's age, for problems and metrics.
 - `capacity`: how long the memory budget lasts, and when to warn.
+- `shares`: the identities that hold their whole share of a limit.
 - `memory_limit`: whether the budget fits into the memory that the system allows.
 - `request_log`, `traces`: slow and failed requests, and OpenTelemetry spans.
 - `audit`, `audit_file`: the audit log.

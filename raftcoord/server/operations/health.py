@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Final, Protocol
 
-from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, BudgetBounds, TransactionBounds
+from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, BudgetBounds, Need, TransactionBounds
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
@@ -27,9 +27,8 @@ from raftcoord.server.operations.capacity import (
     shortages,
 )
 from raftcoord.server.operations.members import members_of
+from raftcoord.server.operations.shares import HIDDEN, full_shares, may_name
 
-HIDDEN: Final = "(hidden)"
-"""Replacement for a name that the caller has no permission to read."""
 _SET_ONE: Final = "set one with `raftcoord budget set --memory SIZE`"
 
 MayRead = Callable[[Kind, str], bool]
@@ -53,11 +52,17 @@ class HealthSources(Protocol):
     def capacity(self) -> Capacity: ...
 
 
-def problems_of(
-    context: HealthSources, backlog: Backlog, may_read: MayRead = lambda kind, name: True
-) -> list[str]:
-    """Return all problems that this node knows of."""
-    status, machine = context.status(), context.machine
+def problems_of(context: HealthSources, backlog: Backlog, caller: str | None = None) -> list[str]:
+    """Return all problems that this node knows of.
+
+    Args:
+        caller: the identity whose permissions decide which names are shown; None shows all.
+    """
+    status, machine, access = context.status(), context.machine, context.machine.access
+
+    def may_read(kind: Kind, name: str) -> bool:
+        return caller is None or not access.begun or access.allows(caller, Need("read", kind, name))
+
     return [
         *problems(status, machine.alarms),
         *_tolerance_problems(status),
@@ -66,6 +71,7 @@ def problems_of(
         *_callback_problems(backlog.failures, may_read),
         *_transaction_problems(context),
         *memory_problems(context),
+        *_share_problems(context, status.id, caller),
         *_backup_problems(machine, context.health.max_backup_age),
     ]
 
@@ -248,6 +254,12 @@ def memory_problems(context: HealthSources) -> Iterator[str]:
             f"transactions use {used * 100:.0f} % of their size limit, at which new ones are"
             " rejected: repair failing participants, or shorten the retention"
         )
+
+
+def _share_problems(context: HealthSources, node: str, caller: str | None) -> Iterator[str]:
+    for share in full_shares(context.gateway):
+        is_named = may_name(context.machine.access, caller, share.identity)
+        yield (share if is_named else share._replace(identity=HIDDEN)).describe(node)
 
 
 def _backup_problems(machine: Machine, max_age: float) -> Iterator[str]:

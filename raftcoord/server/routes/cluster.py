@@ -8,7 +8,6 @@ from raftcoord.commands import BackupRecorded, Need, RecordBackup
 from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.kinds import Kind
 from raftcoord.machine.successor import without_history
 from raftcoord.server.context import (
     IDEMPOTENCY_KEY,
@@ -47,11 +46,7 @@ class _Transfer(Fields):
 async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
     backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
-    status, access = context.status(), context.machine.access
-
-    def may_read(kind: Kind, name: str) -> bool:
-        return not access.begun or access.allows(request.caller.identity, Need("read", kind, name))
-
+    status = context.status()
     view: schemas.Cluster = {
         "cluster": status.cluster,
         "node": status.id,
@@ -74,7 +69,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
             for name, member in members_of(status).items()
         ],
         "tolerated_failures": tolerated_failures(status),
-        "problems": problems_of(context, backlog, may_read),
+        "problems": problems_of(context, backlog, request.caller.identity),
         "warnings": warnings_of(context.machine) + context.extra_warnings(),
     }
     return Response(view, status.revision, headers=NO_STORE)

@@ -119,6 +119,10 @@ const SENTENCES = [
     /^(\S+) has reached its limit of (\d+) connections, and rejects new ones: close unused ones, or raise limits\.connections and the open-file limit \(ulimit -n\)$/,
   ],
   [
+    "share-held",
+    /^identity (.+) holds its whole share of (\S+) on (\S+), and gets no more: find out why it needs so many, or raise that limit$/,
+  ],
+  [
     "limit-below-budget",
     /^the memory limit of (\S+) is (.+), but the budget of (.+) needs (.+): raise the limit, or lower the budget with `(.+)`$/,
   ],

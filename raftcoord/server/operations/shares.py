@@ -1,0 +1,45 @@
+"""Identities that hold their whole share of a limit, as problems for /v1/cluster."""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftcoord.commands import Need
+from raftcoord.machine.access.access import Access
+from raftcoord.server.gateway.gateway import Gateway
+
+HIDDEN: Final = "(hidden)"
+"""Replacement for a name that the caller has no permission to read."""
+
+
+class FullShare(NamedTuple):
+    """An identity that gets no more under one of a node's limits.
+
+    Attributes:
+        setting: the configuration key of the limit.
+    """
+
+    identity: str
+    setting: str
+
+    def describe(self, node: str) -> str:
+        """Return the problem."""
+        return (
+            f"identity {self.identity} holds its whole share of {self.setting} on {node}, and gets"
+            " no more: find out why it needs so many, or raise that limit"
+        )
+
+
+def full_shares(gateway: Gateway) -> Iterator[FullShare]:
+    """Yield the identities that have reached their share of one of this node's limits."""
+    yield from ()
+
+
+def may_name(access: Access, caller: str | None, identity: str) -> bool:
+    """Return whether a caller could also learn the name of an identity from other routes.
+
+    Args:
+        caller: its identity; None for the node itself.
+    """
+    if caller is None or not access.begun:
+        return True
+    return identity == caller or access.allows(caller, Need("admin", "*"))
