@@ -24,6 +24,7 @@ from raftcoord.commands.locks import *
 from raftcoord.commands.rings import *
 from raftcoord.commands.sessions import *
 from raftcoord.commands.simple import *
+from raftcoord.commands.transaction_access import *
 from raftcoord.commands.transactions import *
 from raftcoord.commands.versions import *
 

@@ -49,8 +49,8 @@ class Rule(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     Args:
         verb: read, write or admin; each includes the previous ones.
         kind: kind of resource; "*" covers all kinds, and access control itself.
-        prefix: prefix of the resource names. Transactions, sessions and the cluster have no names,
-            so only rules without a prefix apply to them.
+        prefix: prefix of the resource names; for transactions, of their keys or gids. Sessions and
+            the cluster have no names, so only rules without a prefix apply to them.
     """
 
     verb: Verb

@@ -6,6 +6,7 @@ from typing import ClassVar, Final, Literal
 from msgspec import Struct, field, structs
 
 from raftcoord.commands.base import Command, Need
+from raftcoord.commands.transaction_access import transaction_need
 from raftcoord.commands.transactions import TransactionBounds
 
 
@@ -83,7 +84,7 @@ class BeginDtm(Command, frozen=True, tag="transaction.dtm-begin"):
         return structs.replace(self, nonce=0, retention=None)  # the node chooses both
 
     def needs(self) -> Iterable[Need]:
-        return (Need("write", "transactions"),)
+        return (transaction_need("write", self.gid),)
 
 
 class RegisterDtmBranch(Command, frozen=True, tag="transaction.dtm-register"):
@@ -93,7 +94,7 @@ class RegisterDtmBranch(Command, frozen=True, tag="transaction.dtm-register"):
     branch: DtmBranch
 
     def needs(self) -> Iterable[Need]:
-        return (Need("write", "transactions"),)
+        return (transaction_need("write", self.gid),)
 
 
 class AbortDtm(Command, frozen=True, tag="transaction.dtm-abort"):
@@ -108,4 +109,4 @@ class AbortDtm(Command, frozen=True, tag="transaction.dtm-abort"):
     reason: str = ""
 
     def needs(self) -> Iterable[Need]:
-        return (Need("write", "transactions"),)
+        return (transaction_need("write", self.gid),)

@@ -12,6 +12,7 @@ from msgspec import field
 
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
+from raftcoord.commands.transaction_access import name_of_key, transaction_need
 
 
 class TransactionBounds:
@@ -65,8 +66,6 @@ DROPPED_RESULT: Final = b""
 """Placeholder for a participant's result that exceeded a limit."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-
-_WRITE = Need("write", "transactions")
 
 
 class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -218,7 +217,7 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
         return msgspec.structs.replace(self, nonce=0, options=chosen)
 
     def needs(self) -> Iterable[Need]:
-        yield _WRITE
+        yield transaction_need("write", name_of_key(self.key))
         for guard in self.guards:
             yield from guard.needs()
 
@@ -246,7 +245,7 @@ class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
     report: AttemptReport | None = None
 
     def needs(self) -> Iterable[Need]:
-        return (_WRITE,)
+        return (transaction_need("write", self.id),)
 
 
 class CommitTransaction(Command, frozen=True, tag="transaction.commit"):
@@ -259,7 +258,7 @@ class CommitTransaction(Command, frozen=True, tag="transaction.commit"):
     id: int
 
     def needs(self) -> Iterable[Need]:
-        return (_WRITE,)
+        return (transaction_need("write", self.id),)
 
 
 class RollbackTransaction(Command, frozen=True, tag="transaction.rollback"):
@@ -272,7 +271,7 @@ class RollbackTransaction(Command, frozen=True, tag="transaction.rollback"):
     id: int
 
     def needs(self) -> Iterable[Need]:
-        return (_WRITE,)
+        return (transaction_need("write", self.id),)
 
 
 class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
@@ -293,7 +292,7 @@ class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
     report: AttemptReport | None = None
 
     def needs(self) -> Iterable[Need]:
-        return (_WRITE,)
+        return (transaction_need("write", self.id),)
 
 
 class ReportFailure(Command, frozen=True, tag="transaction.failure"):
@@ -314,7 +313,7 @@ class ReportFailure(Command, frozen=True, tag="transaction.failure"):
     decision: Vote | None = None
 
     def needs(self) -> Iterable[Need]:
-        return (_WRITE,)
+        return (transaction_need("write", self.id),)
 
 
 class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
@@ -329,7 +328,7 @@ class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
     id: int
 
     def needs(self) -> Iterable[Need]:
-        return (Need("admin", "transactions"),)
+        return (transaction_need("admin", self.id),)
 
 
 class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
@@ -342,7 +341,7 @@ class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
     id: int
 
     def needs(self) -> Iterable[Need]:
-        return (_WRITE,)
+        return (transaction_need("write", self.id),)
 
 
 class CallbackNote(

@@ -121,6 +121,8 @@ HISTORY_LIMIT: Final = 5
 values before keys and versions."""
 RANDOM_VERSIONS: Final = 5
 """At this level, a store of keys that was never written moves to a random version."""
+TRANSACTION_PREFIXES: Final = 5
+"""From this level on, a rule's prefix applies to transactions, and their events have their name."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404

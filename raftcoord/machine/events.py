@@ -89,12 +89,17 @@ class LockReleased(Struct, frozen=True, gc=False):
     simple: bool = False
 
 
-class TransactionEvent(Struct, frozen=True, gc=False):
-    """State of a transaction after the entry."""
+class TransactionEvent(Struct, frozen=True, omit_defaults=True, gc=False):
+    """State of a transaction after the entry.
+
+    Args:
+        name: decides which watchers see the event; empty below level `TRANSACTION_PREFIXES`.
+    """
 
     state: str
     decision: str | None
     reason: str | None
+    name: str = ""
 
 
 class AlarmRaised(Struct, frozen=True, gc=False):

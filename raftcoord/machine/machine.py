@@ -182,7 +182,7 @@ class Machine:
         self.add(Reports(store, self.transactions))
         self.dtm = self.add(DtmTransactions(store, self.transactions))
         self.simple = self.add(Simple(store, locks, self.transactions))
-        self.access = Access(store, sessions)
+        self.access = Access(store, sessions, self.transactions.stored.name)
         revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
         self.add(AccessChanges(store, self.access, revocation.start_scan))
         self.add(Replays(self.idempotency_keys, locks, sessions))

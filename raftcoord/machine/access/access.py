@@ -7,14 +7,21 @@
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Any
 
 from msgspec import Struct
-from msgspec.structs import asdict
 
-from raftcoord.commands import AccessBounds, Command, Need, Verb, lock_need
+from raftcoord.commands import (
+    TRANSACTION_PREFIXES,
+    AccessBounds,
+    Command,
+    Need,
+    TransactionNeed,
+    Verb,
+    lock_need,
+)
 from raftcoord.commands.access import OPERATOR, VERBS, Rule
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.sessions import KeepAlive
@@ -24,6 +31,8 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Record, Store, Table
 
 ALL_RIGHTS = Rule("admin", "*")
+MAX_NAMED_PREFIXES = 3
+"""Prefixes that an error names. Errors are replicated, so a change needs a new feature level."""
 
 
 class Role(Record, frozen=True):
@@ -96,10 +105,18 @@ def index_rules(role: Role) -> RuleIndex:
 
 
 class Access:
-    """The tables of roles, identities and credentials."""
+    """The tables of roles, identities and credentials.
 
-    def __init__(self, store: Store, sessions: Sessions) -> None:
+    Args:
+        transaction_name: returns the name of the transaction with an id, or None without a record.
+    """
+
+    def __init__(
+        self, store: Store, sessions: Sessions, transaction_name: Callable[[int], str | None]
+    ) -> None:
+        self._store = store
         self._sessions = sessions
+        self._transaction_name = transaction_name
         self._indexes: dict[str, RuleIndex] = {}
         self.roles: Table[str, Role] = Table(
             store, "roles", str, Role, survives_restore=True, ordered=True
@@ -127,7 +144,26 @@ class Access:
             role = self.roles.rows.get(name)
             if role is not None and self._index_of(name, role).covers(need):
                 return True
-        return False
+        return type(need) is TransactionNeed and self._allows_by_prefix(identity, need)
+
+    def _allows_by_prefix(self, identity: str, need: TransactionNeed) -> bool:
+        """Return whether a rule with a prefix covers a transaction; see `transaction_access`."""
+        if self._store.level < TRANSACTION_PREFIXES:
+            return False
+        name = self._transaction_name(need.target) if isinstance(need.target, int) else need.target
+        if name is None:
+            return bool(self._prefixes(identity, need))
+        return self.allows(identity, Need(need.verb, need.kind, name))
+
+    def _prefixes(self, identity: str, need: Need) -> list[str]:
+        """Return the first few prefixes for which the identity has the need's verb and kind."""
+        record, found = self.identities.rows.get(identity), set[str]()
+        for name in () if record is None else record.roles:
+            if (role := self.roles.rows.get(name)) is not None:
+                prefixes = self._index_of(name, role).prefixes
+                for kind in (need.kind, "*"):
+                    found.update(prefixes.get((need.verb, kind), ())[:MAX_NAMED_PREFIXES])
+        return sorted(found)[:MAX_NAMED_PREFIXES]
 
     def _index_of(self, name: str, role: Role) -> RuleIndex:
         found = self._indexes.get(name)
@@ -152,8 +188,17 @@ class Access:
 
     def require(self, identity: str, need: Need) -> None:
         """Raise Forbidden unless the identity has the permission."""
-        if not self.allows(identity, need):
-            raise refuse(Forbidden, reason="no-rule", identity=identity, **asdict(need))
+        if self.allows(identity, need):
+            return
+        fields = {"identity": identity, "verb": need.verb, "kind": need.kind, "name": need.name}
+        if (
+            type(need) is TransactionNeed
+            and self._store.level >= TRANSACTION_PREFIXES
+            and (prefixes := self._prefixes(identity, need))
+        ):
+            by_id = {"id": need.target} if isinstance(need.target, int) else {}
+            raise refuse(Forbidden, reason="prefix", **fields, **by_id, prefixes=prefixes)
+        raise refuse(Forbidden, reason="no-rule", **fields)
 
     def check(self, command: Command, identity: str, credential: str = "") -> None:
         """Check that the caller may send the command.

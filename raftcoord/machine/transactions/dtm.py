@@ -6,6 +6,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import asdict, replace
 
 from raftcoord.commands import (
+    DTM_KEY_PREFIX,
     AbortDtm,
     BeginDtm,
     BeginTransaction,
@@ -37,7 +38,6 @@ from raftcoord.machine.transactions.records import (
 )
 from raftcoord.machine.transactions.transactions import Transactions
 
-KEY_PREFIX: Final = "dtm/"
 DEFAULT_TIMEOUT: Final = 35_000
 """dtm's default for a TCC or message, in ms. A saga has no timeout by default."""
 
@@ -75,7 +75,7 @@ class DtmTransactions(Resource):
             OutcomeLost: it was open in the backup that the cluster was restored from.
             Malformed: its key belongs to a transaction without a plan, or not of this `kind`.
         """
-        number = self._transactions.named(KEY_PREFIX + gid)
+        number = self._transactions.named(DTM_KEY_PREFIX + gid)
         if number is None:
             return None
         details = self._transactions.details(number)
@@ -140,7 +140,7 @@ class DtmTransactions(Resource):
             "auto",
             meta={"trans_type": kind},
             callbacks={name: url for name, url in voters.items() if url},
-            key=KEY_PREFIX + command.gid,
+            key=DTM_KEY_PREFIX + command.gid,
             ask="at_once" if kind == "tcc" or command.options.concurrent else "in_order",
             nonce=command.nonce,
             retention=command.retention,

@@ -6,16 +6,18 @@
 
 from typing import Any
 
+from raftcoord.commands import TRANSACTION_PREFIXES
 from raftcoord.machine.events import Collection, TransactionEvent
-from raftcoord.machine.transactions.records import Transaction
+from raftcoord.machine.transactions.records import Transaction, name_of
 
 TRANSACTIONS = Collection("transactions", has_names=False)
 TRANSACTIONS.hides("transaction.retry")
 
 
-def event_of(record: Transaction) -> TransactionEvent:
+def event_of(record: Transaction, level: int) -> TransactionEvent:
     """Return the data of an event that leaves the transaction in this state."""
-    return TransactionEvent(record.state, record.decision, record.reason)
+    name = name_of(record) if level >= TRANSACTION_PREFIXES else ""
+    return TransactionEvent(record.state, record.decision, record.reason, name)
 
 
 @TRANSACTIONS.shows(

@@ -1,5 +1,7 @@
 """Paginated listing of transactions."""
 
+from collections.abc import Callable
+
 from msgspec.msgpack import encode
 
 from raftcoord.machine.transactions.table import Selection, selection_of
@@ -20,6 +22,7 @@ def page(
     after: int | None = None,
     limit: int = 100,
     prefix: str = "",
+    is_visible: Callable[[int], bool] = lambda number: True,
 ) -> tuple[list[TransactionView], int | None]:
     """Return a page of transactions sorted by id, and the next cursor (None at the end).
 
@@ -31,6 +34,7 @@ def page(
         after: cursor from the previous page.
         limit: maximum number of transactions.
         prefix: only transactions whose key starts with this text.
+        is_visible: returns whether the caller may read the transaction with an id.
     """
     found: list[TransactionView] = []
     shown = size = 0
@@ -38,7 +42,7 @@ def page(
         if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED or size >= MAX_BYTES:
             return found, after
         after = number
-        view = _match(transactions, number, state, prefix)
+        view = _match(transactions, number, state, prefix, is_visible)
         if view is None:
             size += transactions.stored.finished.size(number)
         else:
@@ -49,13 +53,17 @@ def page(
 
 
 def _match(
-    transactions: Transactions, number: int, state: Selection | None, prefix: str
+    transactions: Transactions,
+    number: int,
+    state: Selection | None,
+    prefix: str,
+    is_visible: Callable[[int], bool],
 ) -> TransactionView | None:
     if state == "lost":
         lost = transactions.lost[number]
         matches = lost.last == number and (lost.key or "").startswith(prefix)
-        return transactions.get_lost(number) if matches else None
+        return transactions.get_lost(number) if matches and is_visible(number) else None
     record = transactions.find(number)
-    if record is None or not (record.key or "").startswith(prefix):
+    if record is None or not (record.key or "").startswith(prefix) or not is_visible(number):
         return None
     return transactions.get(number) if state in (None, record.state, selection_of(record)) else None

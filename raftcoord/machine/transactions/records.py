@@ -15,6 +15,7 @@ from raftcoord.commands import (
     TransactionBounds,
     TransactionState,
     Vote,
+    name_of_key,
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownParticipant
@@ -158,6 +159,11 @@ class Progress(Record, frozen=True):
     def uid(self, number: int) -> str:
         """Return an identifier that no other cluster issues, even one with the same name."""
         return f"{number}-{self.nonce:014x}"
+
+
+def name_of(record: Transaction | Lost) -> str:
+    """Return the name that the prefixes of rules apply to; empty if the transaction has none."""
+    return name_of_key(record.key) if record.named is None else record.named.key
 
 
 def new_transaction(command: BeginTransaction, time: int) -> Transaction:

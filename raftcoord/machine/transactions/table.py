@@ -23,7 +23,7 @@ from raftcoord.machine.transactions.callbacks import Callbacks
 from raftcoord.machine.transactions.finished import Details, FinishedTable
 from raftcoord.machine.transactions.owners import ACCOUNT, Owners
 from raftcoord.machine.transactions.progress import ProgressTable
-from raftcoord.machine.transactions.records import Lost, Transaction
+from raftcoord.machine.transactions.records import Lost, Transaction, name_of
 
 Selection = Literal[TransactionState, "undoing", "lost"]
 """Filter of a listing."""
@@ -83,6 +83,13 @@ class TransactionTable:
         if record is None and (details := self.finished.get(number)) is not None:
             return details.record
         return record
+
+    def name(self, number: int) -> str | None:
+        """Return the name of a stored or lost transaction, or None for an id without a record."""
+        record: Transaction | Lost | None = self.get(number)
+        if record is None and number not in self._ranges:
+            record = self.lost.get(number)
+        return None if record is None else name_of(record)
 
     def details(self, number: int, record: Transaction) -> Details:
         """Return the details of a transaction with this record."""

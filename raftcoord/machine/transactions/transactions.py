@@ -407,7 +407,7 @@ class Transactions(TransactionReads, Resource):
             self._emit("transaction.progress", number, record)
 
     def _emit(self, kind: str, number: int, record: Transaction) -> None:
-        self._store.emit(kind, str(number), event_of(record))
+        self._store.emit(kind, str(number), event_of(record, self._store.level))
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes and the sessions' holdings, in steps."""

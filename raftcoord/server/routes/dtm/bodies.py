@@ -13,6 +13,7 @@ from typing import Annotated
 from msgspec import DecodeError, Meta, Raw, Struct, json
 
 from raftcoord.commands import (
+    DTM_KEY_PREFIX,
     AbortDtm,
     BeginDtm,
     DtmBounds,
@@ -24,7 +25,6 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.versions import STEP_DETAILS, TRACKED
 from raftcoord.errors import Malformed
-from raftcoord.machine.transactions.dtm import KEY_PREFIX
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Body
@@ -158,7 +158,7 @@ def abort_command(body: GlobalBody) -> AbortDtm:
 
 def check_gid(gid: str) -> str:
     """Validate a gid, which must also fit into a key. Raises Malformed."""
-    fields.name("gid", KEY_PREFIX + fields.text("gid", gid))
+    fields.name("gid", DTM_KEY_PREFIX + fields.text("gid", gid))
     return gid
 
 
