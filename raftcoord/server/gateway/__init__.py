@@ -5,12 +5,13 @@
 - `keepalives`: merges the keepalives of many sessions.
 - `first_level`: the wait of a new cluster's first commands for its feature level.
 - `group_commit`: when to propose the next batch.
-- `waiters`: requests that wait for a lock or a transaction's decision.
+- `waiters`, `decision_waiters`: requests that wait for a lock or a transaction's decision.
 - `early_rejection`: rejects acquires on held locks without a log entry.
 - `read_batcher`: linearizable and stale reads.
 - `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
 - `shared_changes`: large changes of keys, encoded once for all their watchers.
 - `publishers`: watches that are sent a state and then its changes, computed once for all.
+- `shared_limit`: a limit with a reserve, so that one identity cannot lock out the others.
 - `concurrency_limit`: load shedding based on latency.
 - `request_ids`: client-supplied request ids and trace contexts.
 

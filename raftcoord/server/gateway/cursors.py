@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 
 from raftcoord.errors import NotReady, RevisionForgotten
 from raftcoord.server.gateway.publishers import too_many_watches
+from raftcoord.server.gateway.shared_limit import SharedLimit
 
 READ_PER_TURN = 64
 
@@ -72,15 +73,16 @@ class Watchers:
     """This node's watches of one history.
 
     Attributes:
+        places: those of the open watches.
         revision: last revision that was matched against the waiting watches.
         read: approximate number of revisions read in this event-loop iteration.
     """
 
     def __init__(self, revision: int, limit: int) -> None:
         self.revision = revision
-        self._limit = limit
+        self.places = SharedLimit(limit)
         self._closed = False
-        self._open: dict[Cursor[Any], None] = {}
+        self._open: dict[Cursor[Any], str] = {}  # each with its identity
         self._lengths: Counter[int] = Counter()
         self._waiting: dict[str, dict[Cursor[Any], asyncio.Future[None]]] = {}
         self.read = 0
@@ -90,17 +92,17 @@ class Watchers:
     def __len__(self) -> int:
         return len(self._open)
 
-    def _add(self, watch: Cursor[Any]) -> None:
+    def _add(self, watch: Cursor[Any], identity: str) -> None:
         """Register a watch. Raises Overloaded if too many are open."""
-        if len(self._open) >= self._limit:
+        if not self.places.take(identity):
             raise too_many_watches()
-        self._open[watch] = None
+        self._open[watch] = identity
         self._lengths[len(watch.prefix)] += 1
 
     def remove(self, watch: Cursor[Any]) -> None:
         """Unregister a watch."""
         if watch in self._open:
-            del self._open[watch]
+            self.places.release(self._open.pop(watch))
             self._lengths[len(watch.prefix)] -= 1
             if not self._lengths[len(watch.prefix)]:
                 del self._lengths[len(watch.prefix)]

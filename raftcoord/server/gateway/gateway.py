@@ -12,6 +12,7 @@ from raftcoord.errors import NotReady
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
 from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
+from raftcoord.server.gateway.decision_waiters import DecisionWaiters
 from raftcoord.server.gateway.first_level import FirstLevel
 from raftcoord.server.gateway.handoff_ages import HandoffAges
 from raftcoord.server.gateway.in_flight import Proposer, Submission
@@ -19,7 +20,7 @@ from raftcoord.server.gateway.keepalives import Keepalives
 from raftcoord.server.gateway.outcomes import CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
-from raftcoord.server.gateway.waiters import Acquire, AcquireWait, DecisionWaiters, LockWaiters
+from raftcoord.server.gateway.waiters import Acquire, AcquireWait, LockWaiters
 from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
 
 _log = logging.getLogger("raftcoord.gateway")

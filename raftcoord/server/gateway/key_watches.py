@@ -90,7 +90,7 @@ class KeyWatches(Watchers):
         self.machine = machine
         self.shared = SharedChanges()
 
-    def open(self, span: Span, since: int) -> KeyWatch:
+    def open(self, span: Span, since: int, identity: str) -> KeyWatch:
         """Open a watch for the changes after the version `since`, which may be in the future.
 
         Raises:
@@ -99,7 +99,7 @@ class KeyWatches(Watchers):
         """
         self.check_open()
         watch = KeyWatch(self, span, since)
-        self._add(watch)
+        self._add(watch, identity)
         return watch
 
     def catch_up(self) -> None:

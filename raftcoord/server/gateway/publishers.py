@@ -12,9 +12,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 from copy import copy
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from raftcoord.errors import NoLeader, NotReady, Overloaded, RaftcoordError
+from raftcoord.server.gateway.shared_limit import SharedLimit
 
 PAUSE_PER_MESSAGE = 0.0005
 """Seconds of pause for each message of a round, which is much longer than sending it."""
@@ -114,10 +116,10 @@ class Subscriber:
 
 
 class _Publisher:
-    """The subscribers of one topic, and the task that serves them."""
+    """The subscribers of one topic, each with its identity, and the task that serves them."""
 
-    def __init__(self, topic: Topic, on_removed: Callable[[], None]) -> None:
-        self.subscribers: dict[Subscriber, None] = {}
+    def __init__(self, topic: Topic, on_removed: Callable[[str], None]) -> None:
+        self.subscribers: dict[Subscriber, str] = {}
         self._topic = topic
         self._on_removed = on_removed
         self._due = asyncio.Event()
@@ -130,8 +132,7 @@ class _Publisher:
     def remove(self, subscriber: Subscriber) -> None:
         """Unregister a subscriber, and stop after the last one."""
         if subscriber in self.subscribers:
-            del self.subscribers[subscriber]
-            self._on_removed()
+            self._on_removed(self.subscribers.pop(subscriber))
             if not self.subscribers:
                 self._task.cancel()
 
@@ -185,18 +186,17 @@ class Publishers:
     """All publishers of this node.
 
     Args:
-        limit: maximum number of subscribers.
+        limit: limit of the subscribers' `places`.
     """
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._count = 0
+        self.places = SharedLimit(limit)
         self._by_path: dict[str, dict[type[Topic], _Publisher]] = {}
 
     def __len__(self) -> int:
-        return self._count
+        return self.places.used
 
-    def subscribe(self, path: str, topic: Topic, key: str) -> Subscriber:
+    def subscribe(self, path: str, topic: Topic, key: str, identity: str) -> Subscriber:
         """Add a subscriber. Its first message reflects a state that is read after this call.
 
         Args:
@@ -205,18 +205,17 @@ class Publishers:
 
         Raises Overloaded.
         """
-        if self._count >= self._limit:
+        if not self.places.take(identity):
             raise too_many_watches()
         publishers, kind = self._by_path.setdefault(path, {}), type(topic)
         if kind not in publishers:
-            publishers[kind] = _Publisher(topic, lambda: self._removed(path, kind))
+            publishers[kind] = _Publisher(topic, partial(self._removed, path, kind))
         subscriber = Subscriber(publishers[kind], key)
-        publishers[kind].subscribers[subscriber] = None
-        self._count += 1
+        publishers[kind].subscribers[subscriber] = identity
         return subscriber
 
-    def _removed(self, path: str, kind: type[Topic]) -> None:
-        self._count -= 1
+    def _removed(self, path: str, kind: type[Topic], identity: str) -> None:
+        self.places.release(identity)
         publishers = self._by_path[path]
         if not publishers[kind].subscribers:
             del publishers[kind]

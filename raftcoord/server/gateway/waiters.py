@@ -1,4 +1,4 @@
-"""Requests that wait for an event of a later entry: a lock grant or a transaction's decision.
+"""Acquires, which may wait for an event of a later entry.
 
 The event that ends an acquire's wait carries the acquire's request id. The acquire is registered
 before it is proposed, so it cannot miss that event.
@@ -6,6 +6,10 @@ before it is proposed, so it cannot miss that event.
 After the reply `Queued`, the acquire stops holding back `low`; otherwise an hour's wait would keep
 an hour of replies in the state machine. It therefore cannot be retried with its id. If a snapshot
 skips the event, the outcome is reconstructed from the lock tables.
+
+Only an acquire that may wait needs a place under the limit on waiters; the limit on pending
+commands bounds the others. Without a place, it is still sent if the lock looks free. If it is
+queued after all, it is cancelled.
 """
 
 import asyncio
@@ -25,6 +29,7 @@ from raftcoord.commands import (
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import (
     Forbidden,
+    LockHeld,
     NoLeader,
     NotReady,
     OutcomeUnknown,
@@ -39,8 +44,15 @@ from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.gateway.early_rejection import is_contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
-from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, outcome_unknown
+from raftcoord.server.gateway.outcomes import (
+    CommandOutcome,
+    CommandResult,
+    OnDone,
+    outcome_unknown,
+    too_many_waiters,
+)
 from raftcoord.server.gateway.pending_commands import PendingCommands
+from raftcoord.server.gateway.shared_limit import SharedLimit
 
 CANCEL_TIMEOUT = 30.0
 """Timeout in seconds of each cancel attempt, and the period in which retries may start."""
@@ -63,6 +75,7 @@ class AcquireWait:
         on_done: called once with the outcome, unless the acquire is abandoned first.
         key: idempotency key, if any.
         replayed: an earlier request had the same key.
+        has_place: it counts towards the limit on waiters.
         queued: the acquire is in the lock's queue.
         since: event-loop time at which it was queued.
         abandoned: the client has disconnected.
@@ -76,6 +89,7 @@ class AcquireWait:
         "caller",
         "cancelling",
         "command",
+        "has_place",
         "key",
         "on_done",
         "outcome",
@@ -103,6 +117,7 @@ class AcquireWait:
         self.key = key
         self.caller = caller
         self.replayed = False
+        self.has_place = False
         self.queued = False
         self.abandoned = False
         self.cancelling = False
@@ -125,8 +140,7 @@ class AcquireWait:
             self.replayed = outcome.replayed
             overdue = outcome.reply.ends_in / 1000 + GRACE
             self.timer = self._owner.loop.call_later(overdue, self._overdue)
-            if self._owner.closing:
-                self._owner.cancel_for_shutdown(self)
+            self._owner.keep_waiting(self)
         else:
             self._owner.finish(self, outcome)
 
@@ -145,13 +159,14 @@ class AcquireWait:
 
 
 class LockWaiters:
-    """This node's unfinished acquires, at most `limit`.
+    """This node's unfinished acquires.
 
     Args:
         after_barrier: `ReadBatcher.after_barrier`.
         clock_lag: `Gateway.clock_lag`.
 
     Attributes:
+        places: those of the acquires that may wait, with `limit` as their limit.
         cancel_retries: number of cancels waiting to be retried, at most `limit`.
     """
 
@@ -167,6 +182,7 @@ class LockWaiters:
         self.submissions = submissions
         self._machine = machine
         self._limit = limit
+        self.places = SharedLimit(limit)
         self._after_barrier = after_barrier
         self._clock_lag = clock_lag
         self._waits: dict[int, AcquireWait] = {}
@@ -182,9 +198,6 @@ class LockWaiters:
         wait = self._waits.get(seq) or self._lingering.get(seq)
         return "" if wait is None else wait.submission.mark.partition(" ")[0]
 
-    def is_full(self) -> bool:
-        return len(self._waits) >= self._limit
-
     def begin(
         self,
         command: Acquire,
@@ -198,15 +211,31 @@ class LockWaiters:
 
         Arguments and errors are as in `PendingCommands.prepare`. `timeout` excludes the wait.
         """
-        if self.is_full():
-            raise _too_many_wait()
+        may_wait, identity = (
+            not isinstance(command, SimpleLock) and command.wait > 0,
+            caller.identity,
+        )
+        if may_wait and not self.places.admits(identity) and self._is_held(command, identity):
+            raise too_many_waiters()
         wait = AcquireWait(self, command, on_done, timeout, key, caller, mark)
+        wait.has_place = may_wait and self.places.take(identity)
         self._waits[wait.seq] = wait
         if is_contended(self._machine, command) and self._refusal(wait) is not None:
             self._after_barrier(lambda revision: self._confirm(wait, revision))
         else:
             self.submissions.send(wait.submission)
         return wait
+
+    def _is_held(self, command: Acquire, identity: str) -> bool:
+        return isinstance(refusal(self._machine, command, identity, self._clock_lag()), LockHeld)
+
+    def keep_waiting(self, wait: AcquireWait) -> None:
+        """Let an acquire stay in the queue that it has just entered, if this node can serve it."""
+        wait.has_place = wait.has_place or self.places.take(wait.caller.identity)
+        if self.closing:
+            self._end_wait(wait, _stopping())
+        elif not wait.has_place:
+            self._end_wait(wait, too_many_waiters())
 
     def _refusal(self, wait: AcquireWait) -> RaftcoordError | None:
         if (
@@ -237,6 +266,8 @@ class LockWaiters:
         if self._waits.pop(wait.seq, None) is None:
             return
         self.submissions.drop(wait.submission)
+        if wait.has_place:
+            self.places.release(wait.caller.identity)
         if wait.timer is not None:
             wait.timer.cancel()
         if wait.replayed and isinstance(outcome, CommandResult):
@@ -405,24 +436,29 @@ class LockWaiters:
             self._linger_over(wait)
         for wait in list(self._waits.values()):
             if wait.queued:
-                self.cancel_for_shutdown(wait)
+                self._end_wait(wait, _stopping())
 
-    def cancel_for_shutdown(self, wait: AcquireWait) -> None:
-        """Cancel a wait, then report the shutdown to the client.
+    def _end_wait(self, wait: AcquireWait, error: RaftcoordError) -> None:
+        """Cancel a wait, then report the error to the client.
 
         A grant that precedes the cancel is released by it, so it must not reach the client.
         """
         wait.cancelling = True
 
         def on_done(outcome: CommandOutcome) -> None:
-            error: RaftcoordError
             if isinstance(outcome, CommandResult) and isinstance(outcome.reply, AcquireCancelled):
-                error = NotReady("this node is stopping; the wait was cancelled", reason="stopping")
+                self.finish(wait, error)
             else:
-                error = outcome_unknown("this node is stopping", "stopping", wait.key)
-            self.finish(wait, error)
+                reason = "stopping" if self.closing else "timeout"
+                self.finish(
+                    wait, outcome_unknown("this node could not cancel the wait", reason, wait.key)
+                )
 
         self.cancel(wait, on_done)
+
+
+def _stopping() -> NotReady:
+    return NotReady("this node is stopping; the wait was cancelled", reason="stopping")
 
 
 def _names(command: AcquireLock | AcquireLocks) -> tuple[str, ...]:
@@ -442,55 +478,3 @@ def _may_hold(outcome: CommandOutcome) -> bool:
     if isinstance(outcome, CommandResult):
         return isinstance(outcome.reply, Granted | AllGranted | Queued)
     return isinstance(outcome, OutcomeUnknown)
-
-
-def _too_many_wait() -> Overloaded:
-    return Overloaded("too many requests are waiting at this node; try again", retry_after=1)
-
-
-class DecisionWaiters:
-    """Requests waiting for a transaction's decision, at most `limit`."""
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._waiting = 0
-        self._waits: dict[str, list[asyncio.Future[None]]] = {}
-
-    def __len__(self) -> int:
-        return self._waiting
-
-    async def wait(self, transaction: int, seconds: float) -> None:
-        """Wait until the transaction may have been decided, for at most `seconds`.
-
-        Raises:
-            Overloaded: too many requests are waiting.
-        """
-        if self._waiting >= self._limit:
-            raise _too_many_wait()
-        key = str(transaction)
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waits.setdefault(key, []).append(future)
-        self._waiting += 1
-        try:
-            async with asyncio.timeout(seconds):
-                await future
-        except TimeoutError:
-            return
-        finally:
-            self._waiting -= 1
-            waiting = self._waits.get(key)
-            if waiting is not None and future in waiting:
-                waiting.remove(future)
-                if not waiting:
-                    del self._waits[key]
-
-    def decided(self, key: str) -> None:
-        """Wake the waiters of a transaction."""
-        for future in self._waits.pop(key, ()):
-            if not future.done():
-                future.set_result(None)
-
-    def wake_all(self) -> None:
-        """Wake all waiters so that they read the state again."""
-        for key in list(self._waits):
-            self.decided(key)

@@ -61,7 +61,7 @@ class Watches(Watchers):
     def __len__(self) -> int:
         return super().__len__() + len(self.publishers) + len(self.of_keys)
 
-    def open(self, prefix: str, since: int) -> Watch:
+    def open(self, prefix: str, since: int, identity: str) -> Watch:
         """Open a watch for changes under `prefix` after the already applied revision `since`.
 
         Raises:
@@ -73,7 +73,7 @@ class Watches(Watchers):
         if not feed.knows(since):
             raise forgotten(since, feed.forgotten)
         watch = Watch(self, prefix, since)
-        self._add(watch)
+        self._add(watch, identity)
         return watch
 
     def applied(self, revision: int, applied: Applied) -> None:

@@ -32,20 +32,21 @@ _ALL: Final = ""
 async def watch_ring(context: AppContext, request: Request) -> Response:
     """Stream the settings and members of a ring, then the members that join, change or leave."""
     name = request.names[0]
-    return await _subscribe(context, name, _Members(context, name), _ALL)
+    return await _subscribe(context, request, _Members(context, name), _ALL)
 
 
 async def watch_member(context: AppContext, request: Request) -> Response:
     """Stream the ranges that a member may serve, then the ranges that it gains and loses."""
     name, member = request.names[0], fields.name("member", request.names[1])
-    return await _subscribe(context, name, _Ranges(context, name), member)
+    return await _subscribe(context, request, _Ranges(context, name), member)
 
 
-async def _subscribe(context: AppContext, name: str, topic: Topic, key: str) -> Response:
+async def _subscribe(context: AppContext, request: Request, topic: Topic, key: str) -> Response:
     # The barrier keeps a client that comes from another node from going back in time.
     _, revision = await context.gateway.read(lambda: None)
     context.gateway.watches.check_open()
-    subscriber = context.gateway.watches.publishers.subscribe(f"rings/{name}", topic, key)
+    path, identity = f"rings/{request.names[0]}", request.caller.identity
+    subscriber = context.gateway.watches.publishers.subscribe(path, topic, key, identity)
     return Response(None, revision, headers=NO_STORE, messages=_Messages(context, subscriber))
 
 

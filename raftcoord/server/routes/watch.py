@@ -84,7 +84,7 @@ async def watch(context: AppContext, request: Request, params: _Watch) -> Respon
             oldest=context.machine.feed.forgotten,
         )
     await context.gateway.reads.wait_for_revision(since, SUBMIT_TIMEOUT)
-    subscription = context.gateway.watches.open(prefix, since)
+    subscription = context.gateway.watches.open(prefix, since, request.caller.identity)
     messages = _Messages(context, subscription, cluster, request.caller, needs_resync=needs_resync)
     return Response(None, since, headers=NO_STORE, messages=messages)
 

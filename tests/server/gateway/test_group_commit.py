@@ -153,7 +153,7 @@ async def test_every_kind_of_waiting_client_is_reported_to_consensus() -> None:
     await gateway.submit(AcquireLock("a", "first", ttl=60_000))
     for wait in (
         gateway.submit(AcquireLock("a", "second", ttl=60_000, wait=60_000)),
-        gateway.decisions.wait(1, 60),
+        gateway.decisions.wait(1, 60, ""),
         gateway.reads.wait_for_revision(1_000, 60),
     ):
         await until(lambda: not gateway.has_waiters())
@@ -162,5 +162,5 @@ async def test_every_kind_of_waiting_client_is_reported_to_consensus() -> None:
         assert gateway.has_waiters()
         task.cancel()
     await until(lambda: not gateway.has_waiters())
-    gateway.watches.open("", 0)
+    gateway.watches.open("", 0, "")
     assert gateway.has_waiters()

@@ -321,6 +321,36 @@ async def test_waiters_are_bounded() -> None:
             task.cancel()
 
 
+@pytest.mark.parametrize("wait", [0, 60])
+@in_loop
+async def test_free_lock_is_granted_at_the_limit_on_waiters(wait: int) -> None:
+    async with served(max_waiting=1) as server:
+        await server.acquire("a", "w1")
+        await server.acquire("shared", "w1", mode="shared")
+        task = await waiting(server, "w2")
+        assert (await server.acquire("free", "w3", wait=wait)).status == 200
+        assert (await server.acquire("shared", "w3", wait=wait, mode="shared")).status == 200
+        assert (await server.acquire("a", "w3")).json()["type"] == "lock-held"
+        assert server.gateway.acquires.places.used == 1
+        task.cancel()
+
+
+@in_loop
+async def test_acquire_that_is_queued_beyond_the_limit_is_cancelled() -> None:
+    async with served(max_waiting=1) as server:
+        await server.acquire("a", "w1")
+        task = await waiting(server, "w2")
+        server.node.hold()
+        racing = asyncio.gather(*(server.acquire("b", owner, wait=60) for owner in ("w3", "w4")))
+        await until(lambda: len(server.gateway.submissions) == 2)
+        server.node.resume()
+        outcomes = {(reply.status, reply.json().get("type")) for reply in await racing}
+        assert outcomes == {(200, None), (503, "overloaded")}
+        assert (await server.get("/v1/locks/b")).json()["queue"] == 0
+        task.cancel()
+        await until(lambda: not server.gateway.acquires.places.used)
+
+
 @in_loop
 async def test_shutdown_cancels_waits() -> None:
     async with served() as server:

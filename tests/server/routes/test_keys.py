@@ -303,7 +303,7 @@ async def test_an_idle_watch_outlasts_the_history(monkeypatch):
 @in_loop
 async def test_a_change_at_the_moment_of_a_timeout_is_not_lost(turns):
     async with served() as server:
-        watch = server.gateway.watches.of_keys.open(c.Span.of_prefix(b""), 1)
+        watch = server.gateway.watches.of_keys.open(c.Span.of_prefix(b""), 1, "")
         waiting = asyncio.create_task(watch.next(0))
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -316,7 +316,7 @@ async def test_a_change_at_the_moment_of_a_timeout_is_not_lost(turns):
 async def test_changes_of_other_keys_do_not_delay_the_heartbeat():
     async with served() as server, asyncio.timeout(TIMEOUT):
         waiting = asyncio.create_task(
-            server.gateway.watches.of_keys.open(c.Span.of_key(b"a"), 1).next(0.2)
+            server.gateway.watches.of_keys.open(c.Span.of_key(b"a"), 1, "").next(0.2)
         )
         while not waiting.done():
             await put(server, "ab")

@@ -199,7 +199,7 @@ async def test_a_subscriber_that_falls_behind_gets_the_whole_state() -> None:
         prompt = await watching(server)
         await update(prompt)
         topic = ring_watches._Members(server.context, "r")
-        slow = server.gateway.watches.publishers.subscribe("rings/r", topic, "")
+        slow = server.gateway.watches.publishers.subscribe("rings/r", topic, "", "")
         await slow.next(TIMEOUT)
         for name in "ab":
             await server.put(f"{RING}/members/{name}", {})

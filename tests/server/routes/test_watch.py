@@ -317,7 +317,7 @@ def index_size(registry: watches.Watches) -> tuple[int, int]:
 async def test_idle_watches_share_an_index_and_leak_nothing() -> None:
     machine = Machine()
     registry = watches.Watches(machine)
-    subscriptions = [registry.open(f"locks/{number:03}", 0) for number in range(500)]
+    subscriptions = [registry.open(f"locks/{number:03}", 0, "") for number in range(500)]
     tasks = [asyncio.create_task(subscription.next(TIMEOUT)) for subscription in subscriptions]
     await until(lambda: index_size(registry) == (500, 1))
     for task in tasks:
@@ -347,7 +347,7 @@ async def test_lagging_watchers_do_not_block_the_event_loop() -> None:
 
     machine.feed.after = counted  # type: ignore[method-assign]
     registry = watches.Watches(machine)
-    subscriptions = [registry.open(f"locks/{number}", 0) for number in range(200)]
+    subscriptions = [registry.open(f"locks/{number}", 0, "") for number in range(200)]
     tasks = [asyncio.create_task(subscription.next(TIMEOUT)) for subscription in subscriptions]
     most = 0
     while len(registry._waiting) < 200:

@@ -114,7 +114,9 @@ async def _execute_and_wait(
             if not accepted or now() >= deadline or not context.gateway.is_open:
                 break
             request.end_with_input()
-            await context.gateway.decisions.wait(found.number, deadline - now())
+            await context.gateway.decisions.wait(
+                found.number, deadline - now(), request.caller.identity
+            )
     request.waited += now() - began
     if found is not None and found.record.decision == "abort" and goal == "succeed":
         return _result("FAILURE", message=_rollback_reason(found))

@@ -52,7 +52,9 @@ async def watch(context: AppContext, request: Request) -> Response:
     revision = await context.gateway.confirm()
     reauthorize(context, request, messages.read)
     since = start - 1 if start > 0 else context.machine.key_store.version
-    messages.begin(context.gateway.watches.of_keys.open(span, since), start)
+    messages.begin(
+        context.gateway.watches.of_keys.open(span, since, request.caller.identity), start
+    )
     return Response(
         None,
         revision,

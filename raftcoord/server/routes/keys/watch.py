@@ -60,7 +60,7 @@ async def watch_keys(context: AppContext, request: Request, params: _Watch) -> R
                 raise
             is_lost = True
     start = context.machine.key_store.version if since is None or is_lost else since
-    watch = context.gateway.watches.of_keys.open(span, start)
+    watch = context.gateway.watches.of_keys.open(span, start, request.caller.identity)
     messages = _Messages(context, watch, origin, "resync" if is_lost else "start")
     return Response(None, revision, headers=NO_STORE, messages=messages)
 

@@ -66,7 +66,7 @@ async def get_transaction(context: AppContext, request: Request, params: _Get) -
         if record is None or selection_of(record) not in pending:
             continue  # it changed before this task resumed, so its event has already passed
         request.end_with_input()
-        await context.gateway.decisions.wait(number, remaining)
+        await context.gateway.decisions.wait(number, remaining, request.caller.identity)
         request.waited += remaining - (deadline - loop.time())
 
 
