@@ -13,6 +13,8 @@ from typing import cast
 from msgspec import Struct
 from multidict import CIMultiDict
 
+from raftcoord.server.connections.origins import is_browser
+
 END = b"\r\n\r\n"
 MAX_BODY = 8_192
 """Maximum body size of a simple request, in bytes."""
@@ -94,6 +96,7 @@ class HeadReader:
         fields = dict(cast("list[tuple[str, str]]", found))
         length = _length(fields) if len(fields) == len(lines) else -1
         is_known = "host" in fields and self._is_known_host(fields["host"])
+        is_simple = is_simple and not is_browser(fields.get("user-agent", ""))  # see `Origins`
         if not (is_simple and is_known and 0 <= length <= MAX_BODY):
             return Head(length)
         head = Head(length, CIMultiDict(fields))

@@ -8,9 +8,14 @@ Host, because Envoy's health checks send the name of its pool.
 
 Over plain HTTP to another machine, browsers send no Sec-Fetch-Site, and no Origin with a GET. That
 leaves Referer, which a page can suppress. It is checked for the simple protocol, as its GET writes.
+
+Browsers treat 0.0.0.0, [::] and [::ffff:127.0.0.1] as other machines (W3C Secure Contexts §3.1),
+although they reach this one. Only User-Agent, which such a page cannot change, then tells its
+request from curl's, so browsers may not use the simple protocol at these addresses.
 """
 
 from collections.abc import Iterable
+from ipaddress import ip_address
 
 from raftcoord.consensus.transport.peers import is_ip
 from raftcoord.errors import Forbidden
@@ -20,6 +25,21 @@ from raftcoord.server.handling.router import Router
 
 _CACHE_SIZE = 1_000
 _TRUSTED_SITES = ("same-origin", "none")
+
+
+def is_browser(user_agent: str) -> bool:
+    """Return whether a User-Agent is a browser's. PowerShell's also starts with "Mozilla"."""
+    return "Gecko" in user_agent  # Chrome and Safari say "like Gecko"
+
+
+def _is_loopback_alias(authority: str) -> bool:
+    """Return whether a Host header is an unspecified or an IPv4-mapped loopback address."""
+    try:
+        address = ip_address(host_of(authority))  # a mapped address becomes IPv4
+    except ValueError:
+        return False
+    is_mapped = address.version == 4 and authority.startswith("[")
+    return address.is_unspecified or (is_mapped and address.is_loopback)
 
 
 class Origins:
@@ -56,10 +76,17 @@ class Origins:
             text += "; a proxy between them has to forward the Host header"
             raise Forbidden(text, reason="cross-site")
         page = headers.get("Referer")
-        if page is not None and not page.startswith((f"http://{host}/", f"https://{host}/")):
-            route = self._router.route_at(request.target)
-            if route is not None and route.protocol.writes_with_get:
-                raise Forbidden("cross-site requests are not allowed", reason="cross-site")
+        own_pages = (f"http://{host}/", f"https://{host}/")
+        if page is not None and not page.startswith(own_pages) and self._get_writes(request):
+            raise Forbidden("cross-site requests are not allowed", reason="cross-site")
+        if (
+            site is None
+            and is_browser(headers.get("User-Agent", ""))
+            and _is_loopback_alias(host or "")
+            and self._get_writes(request)
+        ):
+            text = f"a browser's request to {(host or '')[:200]!r} may be cross-site; use localhost"
+            raise Forbidden(text, reason="cross-site")
 
     def is_known_host(self, authority: str) -> bool:
         """Return whether a Host header is an IP address or a name of this node."""
@@ -70,6 +97,10 @@ class Origins:
         if is_known and len(self._known) < _CACHE_SIZE:
             self._known.add(authority)
         return is_known
+
+    def _get_writes(self, request: Request) -> bool:
+        route = self._router.route_at(request.target)
+        return route is not None and route.protocol.writes_with_get
 
     def _accepts_any_host(self, request: Request) -> bool:
         route = self._router.route_at(request.target)

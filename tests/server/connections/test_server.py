@@ -247,6 +247,31 @@ async def test_a_cross_site_image_cannot_acquire_a_lock(path: str) -> None:
         assert (await server.get(target, {"Referer": "http://127.0.0.1/x"})).status == 200
 
 
+CHROME = "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0"
+FIREFOX = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+POWERSHELL = "Mozilla/5.0 (Linux; Ubuntu 24.04; en-US) PowerShell/7.4.6"
+
+
+@pytest.mark.parametrize(
+    "host", ["0.0.0.0", "[::]", "[::ffff:7f00:1]", "[::ffff:127.0.0.2]", "[::ffff:0:0]"]
+)
+@in_loop
+async def test_a_browser_cannot_acquire_a_lock_at_an_alias_of_loopback(host: str) -> None:
+    """At these addresses, a page can make a browser send neither Sec-Fetch-Site nor Referer."""
+    async with served() as server:
+
+        async def status(target: str, agent: str, at: str = host) -> int:
+            return (await server.get(target, {"Host": f"{at}:9000", "User-Agent": agent})).status
+
+        target = "/lock?expire=9&value=v&key="
+        assert [await status(f"{target}a", agent) for agent in (CHROME, FIREFOX)] == [403, 403]
+        assert server.node.applied == 0
+        assert await status("/v1/locks", CHROME) == 200
+        assert await status(f"{target}b", "curl/8.5.0") == 200
+        assert await status(f"{target}c", POWERSHELL) == 200
+        assert await status(f"{target}d", CHROME, "127.0.0.1") == 200  # some libraries imitate it
+
+
 @in_loop
 async def test_names_and_pages_of_this_node_are_not_refused() -> None:
     async with served() as server:
