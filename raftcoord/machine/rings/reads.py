@@ -243,11 +243,12 @@ class RingReads:
         server = self._server(name, self.handoff.at(name, position))
         return None if server is None else server.member
 
-    def page(self, after: str | None = None, limit: int = 100) -> list[tuple[str, int]]:
+    def page(
+        self, prefix: str = "", after: str | None = None, limit: int = 100
+    ) -> list[tuple[str, int]]:
         """Return a page of (name, version), sorted by name."""
         found: list[tuple[str, int]] = []
-        assert self.table.order is not None
-        for name in self.table.order.after(after):
+        for name in self.table.with_prefix(prefix, after):
             if len(found) >= limit:
                 break
             found.append((name, self.table.rows[name].version))

@@ -95,7 +95,7 @@ class Route(Struct, frozen=True, eq=False):
     protocol: Protocol = NATIVE
 
     public: bool = False
-    needs: Need | Callable[[Request], Need] | None = FULL_ADMIN
+    needs: Need | Callable[[Request], Need | None] | None = FULL_ADMIN
     priority: bool | Callable[[Request], bool] = False
     is_probe: bool = False
     any_host: bool = False

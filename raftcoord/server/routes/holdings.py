@@ -17,7 +17,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import as_text
-from raftcoord.server.routes.sessions import of_sessions, session_id
+from raftcoord.server.routes.sessions import of_one_session, readable_session, session_id
 from raftcoord.server.schemas import locks as schemas
 
 _LISTS = ("locks", "elections", "waits", "members", "former_members", "transactions", "keys")
@@ -40,16 +40,18 @@ class _Holding(NamedTuple):
 async def get_holdings(context: AppContext, request: Request, params: ReadQuery) -> Response:
     """List what a session holds and waits for, as far as the caller may read it."""
     number = session_id(request)
-    result = await read_paced(
-        context, request, params, lambda: list(_holdings(context.machine, number))
-    )
+
+    def query() -> list[_Holding]:
+        return list(_holdings(context.machine, readable_session(context, request, number).id))
+
+    result = await read_paced(context, request, params, query)
     body = await context.pacer.run(_readable(context, request.caller.identity, result.value))
     return Response(body, result.revision, headers=result.headers)
 
 
 def _holdings(machine: Machine, number: int) -> Iterator[_Holding]:
-    """Yield the holdings of a session in a stable order. Raises UnknownSession."""
-    held = machine.sessions.held_by(machine.sessions.get(number).id)
+    """Yield the holdings of a session in a stable order."""
+    held = machine.sessions.held_by(number)
     grants, waiters = machine.locks.grants, machine.locks.queues.waiters
     for (token,) in sorted(held.get("grant", ())):
         if grant := grants.live(token, grants.with_packed_meta(token)):
@@ -90,7 +92,7 @@ def _readable(
     return {**lists, "hidden": len(held) - sum(map(len, lists.values()))}
 
 
-ROUTES = of_sessions(
+ROUTES = of_one_session(
     declare.route(
         "GET",
         "/v1/sessions/{id}/holdings",

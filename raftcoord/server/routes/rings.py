@@ -30,7 +30,7 @@ from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.context import (
     AppContext,
-    PageQuery,
+    ListQuery,
     ReadQuery,
     authorize,
     idempotency_key,
@@ -257,11 +257,11 @@ def _read_ring(context: AppContext, name: str, version: int | None, only: str | 
 
 
 @declare.lists("rings")
-async def list_rings(context: AppContext, request: Request, params: PageQuery) -> Response:
+async def list_rings(context: AppContext, request: Request, params: ListQuery) -> Response:
     """List rings."""
 
     def query() -> dict[str, Any]:
-        found = context.machine.rings.page(params.after, params.limit + 1)
+        found = context.machine.rings.page(params.prefix, params.after, params.limit + 1)
         rows, cursor = page(found, params.limit, lambda row: row[0])
         rings = [{"name": name, "version": version} for name, version in rows]
         return {"rings": rings, "next": cursor}

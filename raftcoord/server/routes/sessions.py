@@ -1,6 +1,7 @@
 """/v1/sessions: one lease for everything that a client holds."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any
 
@@ -9,13 +10,14 @@ from raftcoord.commands import (
     Command,
     KeepAlive,
     KeptAlive,
+    Need,
     OpenSession,
     SessionBounds,
     SessionClosed,
     SessionOpened,
 )
 from raftcoord.commands.locks import ELECTION_PREFIX
-from raftcoord.errors import UnknownSession
+from raftcoord.errors import Malformed, UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
 from raftcoord.server.context import (
     AppContext,
@@ -32,8 +34,13 @@ from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.route import Route
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
+
+SCANNED = 10_000
+"""Sessions that one page of the caller's own sessions examines."""
+_READ_ALL = Need("read", "sessions")
 
 
 class _Open(Fields):
@@ -66,13 +73,42 @@ def close_session(context: AppContext, request: Request) -> CloseSession:
 
 
 def get_session(context: AppContext, request: Request) -> Callable[[], schemas.Session]:
-    """Get a session."""
-    session = session_id(request)
-    return lambda: _view(context, context.machine.sessions.get(session))
+    """Get a session. The caller's own needs no permission."""
+    number = session_id(request)
+    return lambda: _view(context, readable_session(context, request, number))
+
+
+def readable_session(context: AppContext, request: Request, number: int) -> Session:
+    """Return a session that the caller has opened, or may read by a rule.
+
+    Raises:
+        UnknownSession, Unauthenticated, Forbidden.
+    """
+    session, access = context.machine.sessions.get(number), context.machine.access
+    if access.begun:
+        context.auth.identify(access, request)  # access control may have begun during the read
+        if session.identity != request.caller.identity:
+            access.require(request.caller.identity, _READ_ALL)
+    return session
 
 
 class _List(PageQuery):
+    """The parameters of a list of sessions.
+
+    Attributes:
+        own: `true` lists only the sessions that the caller's identity has opened, and needs no
+            permission. A page may then be short or empty although it has a `next`. Default: false.
+    """
+
     after: Annotated[int | None, queries.ID_CURSOR] = None
+    own: Annotated[bool, queries.SWITCH] = False
+
+
+def _need_to_list(request: Request) -> Need | None:
+    with suppress(Malformed):
+        if queries.parser_of(_List).parse(request).own:
+            return None
+    return _READ_ALL
 
 
 @declare.lists("sessions")
@@ -80,8 +116,13 @@ async def list_sessions(context: AppContext, request: Request, params: _List) ->
     """List sessions."""
 
     def query() -> dict[str, Any]:
-        rows = context.machine.sessions.page(params.after, params.limit + 1)
+        found = context.machine.sessions.page(
+            params.after, SCANNED if params.own else params.limit + 1
+        )
+        rows = [row for row in found if not params.own or row.identity == request.caller.identity]
         entries, cursor = page(rows, params.limit, lambda row: row.id, partial(_view, context))
+        if cursor is None and len(found) == SCANNED:
+            cursor = found[-1].id
         return {"sessions": entries, "next": cursor}
 
     result = await read_paced(context, request, params, query)
@@ -143,6 +184,8 @@ def _view(context: AppContext, session: Session) -> schemas.Session:
         "ttl": seconds(session.ttl),
         "expires_in": seconds_left(context, context.machine.sessions.expires_in(session)),
     }
+    if session.identity:
+        view["identity"] = session.identity
     if session.meta is not None:
         view["meta"] = session.meta
     return view
@@ -152,21 +195,29 @@ _SESSION = "/v1/sessions/{id}"
 
 of_sessions = declare.collection("sessions", id="The id that opening the session returned.")
 
-ROUTES = of_sessions(
-    declare.write("POST", "/v1/sessions", open_session, schemas.SessionOpened, _opened),
-    declare.route(
-        "GET",
-        "/v1/sessions",
-        list_sessions,
-        schemas.Sessions,
+
+def of_one_session(*routes: Route) -> tuple[Route, ...]:
+    """Declare routes with a session in their path. A read must call `readable_session`."""
+    return declare.group(*of_sessions(*routes), needs=None)
+
+
+ROUTES = (
+    *of_sessions(
+        declare.write("POST", "/v1/sessions", open_session, schemas.SessionOpened, _opened)
     ),
-    declare.query("GET", _SESSION, get_session, schemas.Session),
-    declare.write("DELETE", _SESSION, close_session, schemas.SessionClosed, _closed),
-    declare.write(
-        "POST",
-        f"{_SESSION}/keepalive",
-        keep_alive,
-        schemas.KeptAlive,
-        respond=_respond_to_keepalive,
+    *declare.group(
+        *of_sessions(declare.route("GET", "/v1/sessions", list_sessions, schemas.Sessions)),
+        needs=_need_to_list,
+    ),
+    *of_one_session(
+        declare.query("GET", _SESSION, get_session, schemas.Session),
+        declare.write("DELETE", _SESSION, close_session, schemas.SessionClosed, _closed),
+        declare.write(
+            "POST",
+            f"{_SESSION}/keepalive",
+            keep_alive,
+            schemas.KeptAlive,
+            respond=_respond_to_keepalive,
+        ),
     ),
 )

@@ -22,11 +22,16 @@ class SessionOpened(TypedDict):
 
 
 class Session(TypedDict):
-    """The current state of a session."""
+    """The current state of a session.
+
+    Attributes:
+        identity: the identity that opened it; absent if it was opened without access control.
+    """
 
     id: int
     ttl: _Ttl
     expires_in: ExpiresIn
+    identity: NotRequired[str]
     meta: NotRequired[Metadata]
 
 
