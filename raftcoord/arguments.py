@@ -7,7 +7,7 @@ functions, so an argument accepts the same types everywhere, and an error names 
 import math
 from typing import Any, Final
 
-from raftcoord.errors import Malformed
+from raftcoord.errors import Malformed, redacted
 
 SHOWN: Final = 60
 """Characters of a wrong value that an error message repeats."""
@@ -110,9 +110,9 @@ def name(option: str, value: Any) -> str:
 
 
 def shown(value: Any) -> str:
-    """Return the beginning of a value's `repr` in ASCII."""
+    """Return the beginning of a value's `repr` in ASCII, without any credential's secret."""
     try:
-        found = ascii(value)
+        found = redacted(ascii(value))
     except ValueError:  # an integer of more than sys.get_int_max_str_digits() digits
         found = f"<{type(value).__name__}>"
     return found if len(found) <= SHOWN else found[:SHOWN] + "..."

@@ -100,6 +100,19 @@ CONTROLS = re.compile(
 """Characters that can control a terminal, break a line or reorder text (Unicode Annex 9 §2), and
 lone surrogates, which cannot be encoded. `server/console/dom.js` has the same list.
 """
+_CREDENTIAL = re.compile(
+    r"([0-9a-f]{16}(?:\.|%2[Ee]))(?![0-9a-f-]{32})[\w-]{32,43}"
+    r"|(operator(?:\.|%2[Ee]))[0-9a-f]{48,64}",
+    re.ASCII,
+)
+"""A credential of `server.handling.auth`, even if it lacks so little that one could guess the rest.
+The lookahead spares names that end with a hex digest or a UUID.
+"""
+
+
+def redacted(text: str) -> str:
+    """Replace the secret part of each credential in a text by `***`."""
+    return _CREDENTIAL.sub(r"\1\2***", text)
 
 
 def printable(text: str) -> str:

@@ -269,6 +269,7 @@ async def authorize(context: AppContext, request: Request, command: AnyCommand) 
     def check() -> None:
         context.machine.access.check(command, *request.caller)
 
+    request.command = command
     if context.machine.access.begun:
         try:
             check()

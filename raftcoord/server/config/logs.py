@@ -1,7 +1,8 @@
 """Logging setup: one line on stderr per event, and no access log.
 
 A record may carry structured fields in its `about` attribute. They are appended as `key=value` in
-text format, and become object fields in JSON format.
+text format, and become object fields in JSON format. Both formats omit the secret of any credential
+that a client has put into a name or a URL.
 """
 
 import json
@@ -10,7 +11,7 @@ import sys
 import time
 from typing import Any, Final
 
-from raftcoord.errors import printable
+from raftcoord.errors import printable, redacted
 
 FORMATS: Final = ("text", "json")
 LEVELS: Final = ("debug", "info", "warning", "error")
@@ -28,7 +29,7 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record and its traceback, with control characters escaped."""
-        return "\n".join(map(printable, super().format(record).split("\n")))
+        return "\n".join(map(printable, redacted(super().format(record)).split("\n")))
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Return the line with its structured fields appended."""
@@ -56,7 +57,7 @@ class _JsonFormatter(_TextFormatter):
         }
         if record.exc_info:
             line["trace"] = self.formatException(record.exc_info)
-        return json.dumps(line, separators=(",", ":"), default=str)
+        return redacted(json.dumps(line, separators=(",", ":"), default=str))
 
 
 def _about(record: logging.LogRecord) -> dict[str, Any]:

@@ -7,6 +7,7 @@ The end of the input does not show whether the client has gone or has only close
 
 import asyncio
 import logging
+import re
 
 from aiohttp import StreamReader
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
@@ -28,6 +29,8 @@ LINGER = 2.0
 HEAD_TIMEOUT = 10.0
 """Seconds from the first byte of a request to the end of its head. This keeps a client that sends
 one byte at a time from occupying a connection for long."""
+_QUOTATION = re.compile(r"""[\s:(]*(?:\n|(?:bytearray\(|\b)b['"]|(?<!\w)['"]).*""", re.DOTALL)
+"""The end of a parser's message that quotes the input, which may be an Authorization line."""
 
 
 class Connection(RequestHandler):
@@ -152,6 +155,7 @@ class Connection(RequestHandler):
             raise ConnectionError("a response is already partly written")
         if status >= 500:
             _log.error("a connection failed", exc_info=exc)
-        detail = f"cannot parse the HTTP request: {(message or '')[:300]}"
+        reason = _QUOTATION.sub("", (message or "")[:300])
+        detail = f"cannot parse the HTTP request: {reason}"
         error = Malformed(detail, field="request", allowed="HTTP/1.1")
         return SerializedResponse(self.closing_response(error, status, request.method), False)

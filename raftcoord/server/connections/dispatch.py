@@ -154,7 +154,7 @@ class HttpApp:
             return problem(error, headers=NO_STORE if is_uncacheable else b"")
         incident = self._incident()
         _log.error(
-            "incident %s: %s %.200s", incident, request.method, request.target, exc_info=error
+            "incident %s: %s %.200s", incident, request.method, request.logged_path, exc_info=error
         )
         detail = f"internal error; search this node's log for incident {incident}"
         return problem(InternalError(detail, incident=incident))

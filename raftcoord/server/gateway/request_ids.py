@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from raftcoord.consensus.messages import MAX_MARK
+from raftcoord.errors import redacted
 
 HEADER: Final = "X-Request-Id"
 TRACE: Final = "traceparent"
@@ -52,7 +53,7 @@ def given_id(headers: Mapping[str, str]) -> str:
     """Return the client's request id or trace id; "" if there is none that is safe to log."""
     name = headers.get(HEADER)
     if name is not None and _NAME.fullmatch(name):
-        return name
+        return redacted(name)
     trace = headers.get(TRACE)
     found = None if trace is None else _TRACE.fullmatch(trace)
     return "" if found is None else found[1]

@@ -10,6 +10,7 @@ from raftcoord.errors import (
     RaftcoordError,
     RateLimited,
     Unauthenticated,
+    redacted,
 )
 from raftcoord.server.handling.response import Response
 
@@ -51,6 +52,9 @@ def problem(
         **error.fields,
         **fields,
     }
+    # A conflict names stored resources, which programs compare. Other errors may quote the request.
+    if error.status != 409:
+        value = {key: redacted(one) if type(one) is str else one for key, one in value.items()}
     if error.status == 503 or isinstance(error, LimitReached | RateLimited):
         wait = error.fields.get("retry_after", 1)
         headers += b"Retry-After: %d\r\n" % max(1, ceil(wait))

@@ -8,8 +8,9 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp.web import BaseRequest, RequestPayloadError
 
+from raftcoord.commands import Command
 from raftcoord.commands.access import NOBODY, Caller
-from raftcoord.errors import BodyTooLarge, Malformed, UnsupportedMedia
+from raftcoord.errors import BodyTooLarge, Malformed, UnsupportedMedia, redacted
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.gateway.gateway import Sent
 from raftcoord.server.handling.bodies import MAX_QUOTED, Body
@@ -45,6 +46,7 @@ class Request(msgspec.Struct, eq=False):
         pacer: schedules its long work; None for an internal request, which must not wait.
         caller: the authenticated caller, if access control is enabled.
         anonymous: the client sent no credential and has the simple protocol's default identity.
+        command: the command whose permissions the handler has checked, if any.
         sent: the command that the handler has sent, if any.
         submitted: the state machine has seen the command, so a permission error has been audited.
         waited: seconds spent in waits that the client asked for, besides a lock's queue.
@@ -69,6 +71,7 @@ class Request(msgspec.Struct, eq=False):
     pacer: Pacer | None = None
     caller: Caller = NOBODY
     anonymous: bool = False
+    command: Command | None = None
     sent: Sent | None = None
     submitted: bool = False
     waited: float = 0.0
@@ -79,6 +82,11 @@ class Request(msgspec.Struct, eq=False):
     def address(self) -> str:
         """The client's IP address; empty if unknown."""
         return peer_address(self.transport)
+
+    @property
+    def logged_path(self) -> str:
+        """The path without secrets: no credential, and no query, which may have a lock's value."""
+        return redacted(self.target.partition("?")[0])
 
     def end_with_input(self) -> None:
         """Treat the end of the input, now or later, as a disconnect, which cancels the handler.

@@ -4,13 +4,13 @@ A command is recorded when the node that accepted it applies the entry, so a cli
 audit by disconnecting. The HTTP layer records denied requests and the few operations that are not
 commands.
 
-Lines contain no secrets: no bodies, no queries, and only the public part of a credential, before
-the dot.
+Lines contain no secrets: of a body or query only the names of resources, and of a credential only
+the public part, before the dot.
 """
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -20,6 +20,7 @@ from raftcoord.commands import (
     AdvanceClock,
     Command,
     KeepAlive,
+    Need,
     NoteCallbacks,
     Queued,
     RaiseLevel,
@@ -36,7 +37,7 @@ from raftcoord.commands.access import (
     PutIdentity,
     PutRole,
 )
-from raftcoord.errors import RaftcoordError, printable_json
+from raftcoord.errors import Forbidden, RaftcoordError, printable_json, redacted
 from raftcoord.machine.events import Event, RequestId
 from raftcoord.machine.machine import Applied
 from raftcoord.server.addresses import normalize
@@ -49,6 +50,8 @@ _NOT_AUDITED: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
 _REFUSED: Final = (401, 403)
 _PUBLIC: Final = re.compile(r"(?i:bearer) +([0-9a-f]{16})\.[\w-]{43}")
 _V1: Final = "/v1/"
+_UNNAMED: Final = ("*", "cluster", "backups")
+"""Kinds of permissions that apply to no resource path."""
 _MAX_TEXT: Final = 256
 """Maximum length of untrusted text in a line, in characters."""
 
@@ -161,7 +164,7 @@ class Audit:
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now))
         line = {"time": f"{moment}.{int(now % 1 * 1000):03}Z"}
         line.update({key: value for key, value in fields.items() if value is not None})
-        self.file.add(printable_json(_encode(line).decode()).encode())
+        self.file.add(printable_json(redacted(_encode(line).decode())).encode())
 
 
 _WAIT_ENDING_EVENTS: Final = ("lock.granted", "lock.all-granted", "lock.wait-ended")
@@ -177,7 +180,10 @@ def _outcome(reply: Reply | RaftcoordError | None) -> str:
 
 def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -> list[str]:
     """Return the paths of the resources that a command affects, in the form used by watches."""
-    named = [f"{kind}/{name}" for verb, kind, name in command.needs() if name and verb != "read"]
+    is_denied = isinstance(reply, Forbidden)  # perhaps because of something that it only reads
+    named = _paths(
+        need for need in command.needs() if need.name and (is_denied or need.verb != "read")
+    )
     if named:
         return named
     if isinstance(command, SetBudget):
@@ -196,12 +202,18 @@ def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -
 
 
 def _request_resources(route: Route, request: Request, response: Response) -> list[str] | None:
-    """Return the resource path of a request that produced no command, if it names one."""
+    """Return the resource paths of a request without a log entry; for a list, its prefix."""
     if response.problem and "resource" in response.value:  # set by the simple protocol
         return [_sanitized(unquote(response.value["resource"]).removeprefix(_V1))]
-    if route.audit_name is None or not request.names:
-        return None
-    return [_sanitized(route.audit_name(request.names[0]))]
+    if route.audit_name is not None and request.names:
+        return [_sanitized(route.audit_name(request.names[0]))]
+    needs = [route.need(request)] if request.command is None else request.command.needs()
+    paths = _paths(need for need in needs if need is not None and need.kind not in _UNNAMED)
+    return [_sanitized(path) for path in paths] or None
+
+
+def _paths(needs: Iterable[Need]) -> list[str]:
+    return list(dict.fromkeys(f"{need.kind}/{need.name}" for need in needs))
 
 
 def _public_credential(request: Request) -> str | None:
@@ -211,4 +223,4 @@ def _public_credential(request: Request) -> str | None:
 
 
 def _sanitized(text: str) -> str:
-    return text[:_MAX_TEXT].encode("utf-8", "replace").decode()
+    return redacted(text)[:_MAX_TEXT].encode("utf-8", "replace").decode()

@@ -99,7 +99,7 @@ class RequestLog:
         return {
             **ids,
             "method": request.method,
-            "path": request.path[:300],  # the query may contain a lock's secret value
+            "path": request.logged_path[:300],
             "status": response.status,
             "seconds": round(took, 3),
             **{what: round(seconds, 3) for what, seconds in spent.items() if seconds},

@@ -48,7 +48,7 @@ class Traces:
             kind=self._api.SpanKind.SERVER,
             attributes={
                 "http.request.method": request.method,
-                "url.path": request.target.partition("?")[0],
+                "url.path": request.logged_path,
             },
         )
         if not span.is_recording():

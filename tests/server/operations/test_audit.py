@@ -355,6 +355,33 @@ async def test_writes_of_keys_are_logged_without_their_values(tmp_path: Path) ->
         (["keys/app/password"], "done"),
         (["keys/app/a"], "done"),
         (["keys/other"], "forbidden"),
-        (None, "forbidden"),
+        (["keys/other"], "forbidden"),
     ]
     assert not any(secret in log.path.read_text() for secret in ("hunter2", "aHVudGVyMg"))
+
+
+@in_loop
+async def test_reads_lists_and_denied_commits_name_their_keys(tmp_path: Path) -> None:
+    commit = {
+        "conditions": [{"key": "other", "exists": True}],
+        "operations": [{"op": "put", "key": "app/a", "value": 1}],
+    }
+    async with audited(tmp_path / "audit.log", reads=True) as (_, admin, log):
+        user = await identity(admin, "app", "write * app/")
+        await user("POST", "/v3/kv/range", {"key": "YXBwL2E="})
+        await user("POST", "/v3/kv/range", {"key": "YXBwLw==", "range_end": "YXBwMA=="})
+        await user("POST", "/v3/watch", {"create_request": {"key": "b3RoZXI="}})
+        await user("GET", "/v1/keys?prefix=app/")
+        await user("GET", "/v1/keys:watch?prefix=other")
+        await user("GET", "/v1/locks")
+        await user("POST", "/v1/keys:commit", commit)
+        lines = [line for line in log.lines() if line["identity"] == "app"]
+    assert [(sorted(line["resource"]), line["outcome"]) for line in lines] == [
+        (["keys/app/a"], "done"),
+        (["keys/app/"], "done"),
+        (["keys/other"], "forbidden"),
+        (["keys/app/"], "done"),
+        (["keys/other"], "forbidden"),
+        (["locks/"], "forbidden"),
+        (["keys/app/a", "keys/other"], "forbidden"),
+    ]
