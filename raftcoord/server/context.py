@@ -192,11 +192,10 @@ async def submit(
     gateway = context.gateway
     if isinstance(command, Acquire):
         request.end_with_input()
-    if gateway.machine.access.begun:
-        await authorize(context, request, command)
-    # After the check: a node that catches up meanwhile has not authenticated the request.
     if gateway.is_open and gateway.first_level.is_expected and not command.priority:
         await gateway.first_level.wait(timeout)
+    if gateway.machine.access.begun:
+        await authorize(context, request, command)
     try:
         command = command if for_level is None else for_level()
         result = await _send(gateway, request, command, key, timeout)
@@ -207,7 +206,6 @@ async def submit(
         result = await _send(gateway, request, command, key, timeout)
     if type(result.reply) is Unauthenticated and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.
-        context.auth.identify(context.machine.access, request)
         await authorize(context, request, command)
         result = await _send(gateway, request, command, key, timeout)
     if request.sent is None:
@@ -252,7 +250,7 @@ def _authorize_rejection(
         Unauthenticated, Forbidden: the rejection must not be sent.
     """
     try:
-        context.machine.access.check(command, *request.caller)
+        reauthorize(context, request, command)
     except (Unauthenticated, Forbidden) as error:
         if context.audit is not None and rejection != error:
             context.audit.withheld(request, command, error)
@@ -265,25 +263,21 @@ async def authorize(context: AppContext, request: Request, command: AnyCommand) 
     Raises:
         Unauthenticated, Forbidden; the errors of `Gateway.read`.
     """
-
-    def check() -> None:
-        context.machine.access.check(command, *request.caller)
-
     request.command = command
-    if context.machine.access.begun:
-        try:
-            check()
-        except (Unauthenticated, Forbidden):
-            await context.gateway.read(check)
+    try:
+        reauthorize(context, request, command)
+    except (Unauthenticated, Forbidden):
+        await context.gateway.read(lambda: reauthorize(context, request, command))
 
 
 def reauthorize(context: AppContext, request: Request, command: AnyCommand) -> None:
-    """Check that the caller may see the result of a command that has no log entry of its own.
+    """Check the caller's permission for a command in the present local state.
 
-    The local state may have applied a revocation since `authorize`.
+    Since the request arrived, the node may have applied a revocation. A node that is catching up
+    may also have learned that access control is on, and authenticates the request only now.
 
     Raises:
-        Unauthenticated, Forbidden: the result must not be sent.
+        Unauthenticated, Forbidden: neither the command nor its result must be sent.
     """
     access = context.machine.access
     if access.begun:

@@ -238,6 +238,8 @@ class LockWaiters:
             self._end_wait(wait, too_many_waiters())
 
     def _refusal(self, wait: AcquireWait) -> RaftcoordError | None:
+        if self._machine.access.begun and not wait.caller.identity:
+            return None  # not yet authenticated: the lock may be held by this very caller
         if (
             wait.key is not None
             and self._machine.idempotency_keys.find(wait.caller.identity, wait.key) is not None

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from raftcoord.commands import AnyCommand, Envelope, encode
+from raftcoord.commands import AcquireLock, AnyCommand, Envelope, encode
 from raftcoord.commands.access import OPERATOR, BeginAccess, DeleteCredential, PutIdentity
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.handling.auth import Auth, operator_credential
@@ -154,9 +154,10 @@ async def test_a_lagging_node_authenticates_after_catching_up(credential: str | 
         assert bool(server.machine.locks.get("a").holders) is (credential is not None)
 
 
+@pytest.mark.parametrize("is_held", [False, True])
 @in_loop
 async def test_a_request_that_waits_for_the_first_level_is_authenticated_afterwards(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, is_held: bool
 ) -> None:
     """A node that starts empty learns of the level and of access control together."""
     monkeypatch.setattr("raftcoord.server.gateway.first_level.MAX_WAIT", TIMEOUT)
@@ -167,5 +168,23 @@ async def test_a_request_that_waits_for_the_first_level_is_authenticated_afterwa
         pending = asyncio.create_task(ApiClient(server, operator_credential(SECRET)).acquire("a"))
         await until(lambda: wait.called)
         raise_level(server)
+        if is_held:
+            apply_remotely(server, AcquireLock("a", "other", ttl=60_000))
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
-        assert (await pending).status == 200
+        assert (await pending).status == (409 if is_held else 200)
+
+
+@in_loop
+async def test_a_lagging_node_does_not_reject_a_retry_because_of_its_own_grant() -> None:
+    """The node finds the lock held, and learns of access control at the barrier that follows."""
+    headers = {"Idempotency-Key": "first"}
+    request = "POST", "/v1/locks/a/acquire", {"owner": "me", "ttl": 30}
+    async with served() as server:
+        object.__setattr__(server.context, "auth", Auth(SECRET))
+        operator = ApiClient(server, operator_credential(SECRET))
+        apply_remotely(server, BeginAccess("root", "public", b"digest"))
+        granted = await operator(*request, **headers)
+        server.machine.access.credentials.rows.clear()  # as before access control began
+        apply_at_next_barrier(server, BeginAccess("second-root", "public", b"digest"))
+        retried = await operator(*request, **headers)
+        assert (retried.status, retried.json().get("token")) == (200, granted.json()["token"])
