@@ -1,7 +1,9 @@
 """This node's watches on the change feed; `cursors` describes how they wait and read."""
 
+from collections.abc import Callable
+
 from raftcoord.errors import RevisionForgotten
-from raftcoord.machine import Applied, Machine, shown
+from raftcoord.machine import Applied, Event, Machine, shown
 from raftcoord.machine.store.feed import Happened, path
 from raftcoord.server.gateway.cursors import Cursor, Watchers, stopping
 from raftcoord.server.gateway.key_watches import KeyWatches
@@ -18,10 +20,18 @@ Changes = tuple[int, list[Change]]
 
 
 class Watch(Cursor[Changes]):
-    """One watcher's position in the feed."""
+    """One watcher's position in the feed.
 
-    __slots__ = ()
+    Attributes:
+        may_read: returns whether the watcher may see an event under its prefix.
+    """
+
+    __slots__ = ("may_read",)
     _owner: "Watches"
+
+    def __init__(self, owner: "Watches", prefix: str, seen: int) -> None:
+        super().__init__(owner, prefix, seen)
+        self.may_read: Callable[[Event], bool] = lambda event: True
 
     def _read(self) -> list[Changes] | None:
         feed = self._owner.machine.feed
@@ -32,13 +42,15 @@ class Watch(Cursor[Changes]):
             return None
         self._owner.read += len(groups)
         self.seen = groups[-1][0]
-        return _visible_changes(groups)
+        return _visible_changes(groups, self.may_read)
 
 
-def _visible_changes(groups: list[Happened]) -> list[Changes]:
+def _visible_changes(groups: list[Happened], may_read: Callable[[Event], bool]) -> list[Changes]:
     found: list[Changes] = []
     for revision, events in groups:
-        changes = [change for event in events if (change := shown(event)) is not None]
+        changes = [
+            change for event in filter(may_read, events) if (change := shown(event)) is not None
+        ]
         if changes:
             found.append((revision, changes))
     return found

@@ -3,15 +3,18 @@
 The WebSocket protocol of /v1/stream is implemented in `server.connections.stream`.
 """
 
+from functools import partial
 from typing import Annotated, Any
 
 from aiohttp.web import WebSocketResponse
 from multidict import CIMultiDict
 
-from raftcoord.commands import Need
+from raftcoord.commands import Need, transaction_need
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import Malformed, NotReady, RevisionForgotten
-from raftcoord.machine import COLLECTIONS
+from raftcoord.machine import COLLECTIONS, Event
+from raftcoord.machine.events import TransactionEvent
+from raftcoord.machine.transactions.events import TRANSACTIONS
 from raftcoord.server.context import (
     MAX_PAGE_SIZE,
     AppContext,
@@ -26,6 +29,7 @@ from raftcoord.server.handling.route import FULL_ADMIN, Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.declare import LISTS
+from raftcoord.server.routes.transactions.views import may_read_transaction
 
 HEARTBEAT = 15.0
 MAX_AHEAD = 1 << 20
@@ -85,8 +89,15 @@ async def watch(context: AppContext, request: Request, params: _Watch) -> Respon
         )
     await context.gateway.reads.wait_for_revision(since, SUBMIT_TIMEOUT)
     subscription = context.gateway.watches.open(prefix, since, request.caller.identity)
-    messages = _Messages(context, subscription, cluster, request.caller, needs_resync=needs_resync)
+    subscription.may_read = partial(_may_read, context, request)
+    messages = _Messages(context, subscription, cluster, request, needs_resync=needs_resync)
     return Response(None, since, headers=NO_STORE, messages=messages)
+
+
+def _may_read(context: AppContext, request: Request, event: Event) -> bool:
+    """Return whether the caller may see an event. The path of a transaction lacks its name."""
+    data = event.data
+    return type(data) is not TransactionEvent or may_read_transaction(context, request, data.name)
 
 
 def _resume_revision(last: str, cluster: str) -> int | None:
@@ -114,14 +125,14 @@ class _Messages:
         context: AppContext,
         subscription: Watch,
         cluster: str,
-        caller: Caller,
+        request: Request,
         *,
         needs_resync: bool,
     ) -> None:
         self._context = context
         self._subscription = subscription
         self._cluster = cluster
-        self._caller = caller
+        self._request = request
         self._needs_resync = needs_resync
         self._started = False
 
@@ -146,7 +157,10 @@ class _Messages:
         ]
 
     async def _resync(self) -> list[Message]:
-        state = await current_state(self._context, self._subscription.prefix, self._caller)
+        context, request = self._context, self._request
+        # The lists depend on the caller, which is unknown if access control began after the watch.
+        context.auth.check(context.gateway, request, request.route)
+        state = await current_state(context, self._subscription.prefix, request.caller)
         self._started, self._needs_resync, self._subscription.seen = True, False, state["revision"]
         return [self._message("resync", self._subscription.seen, state)]
 
@@ -196,7 +210,7 @@ async def stream(context: AppContext, request: Request) -> Response:
 
 
 def _need(request: Request) -> Need:
-    """Return the permission to read everything that a watch's prefix selects."""
+    """Return the permission that a watch with this prefix needs."""
     try:
         kind, slash, name = queries.parser_of(_Watch).parse(request).prefix.partition("/")
     except Malformed:
@@ -204,6 +218,8 @@ def _need(request: Request) -> Need:
     collection = COLLECTIONS.get(kind)
     if not slash or collection is None:
         return Need("read", "*")
+    if collection is TRANSACTIONS:
+        return transaction_need("read", None)  # `_may_read` checks each event
     return Need("read", collection.name, name if collection.has_names else "")
 
 

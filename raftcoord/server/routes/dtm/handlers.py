@@ -12,8 +12,15 @@ from typing import Any
 
 from msgspec import Raw
 
-from raftcoord.commands import AnyCommand, RegisterDtmBranch, TransactionAnswer
+from raftcoord.commands import (
+    AnyCommand,
+    Need,
+    RegisterDtmBranch,
+    TransactionAnswer,
+    transaction_need,
+)
 from raftcoord.errors import (
+    Malformed,
     NoLeader,
     OutcomeUnknown,
     RaftcoordError,
@@ -139,10 +146,7 @@ def _result(result: str, revision: int = 0, **fields: str) -> Response:
 
 async def query(context: AppContext, request: Request) -> Response:
     """Get a transaction and its branches."""
-    # dtm skips other parameters, and the PHP client sends any that its caller passes.
-    given = _GID_PARAMETER.search(request.query_string)
-    request.query_string = "" if given is None else given[1]
-    gid = bodies.check_gid(request.query("gid").get("gid", ""))
+    gid = _queried_gid(request)
     now = asyncio.get_running_loop().time
     deadline = now() + LEADER_TIMEOUT
     while True:
@@ -157,6 +161,21 @@ async def query(context: AppContext, request: Request) -> Response:
         # The C# client takes this word for an error anywhere, even in a `rollback_reason`.
         view = Raw(to_json(view).replace(b"FAILURE", rb"\u0046AILURE"))
     return Response(view, revision, headers=NO_STORE)
+
+
+def _queried_gid(request: Request) -> str:
+    """Return the gid in the query string. Raises Malformed."""
+    # dtm skips other parameters, and the PHP client sends any that its caller passes.
+    given = _GID_PARAMETER.search(request.query_string)
+    request.query_string = "" if given is None else given[1]
+    return bodies.check_gid(request.query("gid").get("gid", ""))
+
+
+def _need_to_query(request: Request) -> Need:
+    try:
+        return transaction_need("read", _queried_gid(request))
+    except Malformed:
+        return transaction_need("read", None)  # the handler rejects the request
 
 
 def _view(found: DtmTransaction | None) -> dict[str, Any]:
@@ -209,9 +228,14 @@ def _rollback_reason(found: DtmTransaction) -> str:
     return found.plan.reason or _REASONS.get(reason, reason)
 
 
+_of_transactions = declare.collection("transactions")
+
 ROUTES = declare.group(
-    *declare.collection("transactions")(
-        Route("GET", f"{DTM_PREFIX}newGid", new_gid),
+    *declare.group(
+        *_of_transactions(Route("GET", f"{DTM_PREFIX}newGid", new_gid)),
+        needs=transaction_need("read", None),
+    ),
+    *_of_transactions(
         Route("POST", f"{DTM_PREFIX}prepare", prepare),
         Route("POST", f"{DTM_PREFIX}submit", submit_transaction),
         Route("POST", f"{DTM_PREFIX}abort", abort),
@@ -219,7 +243,9 @@ ROUTES = declare.group(
         Route("POST", f"{DTM_PREFIX}registerTccBranch", register_branch),
         Route("POST", f"{DTM_PREFIX}registerXaBranch", register_branch),
         Route("POST", f"{DTM_PREFIX}registerBranch", register_branch),
-        Route("GET", f"{DTM_PREFIX}query", query),
+    ),
+    *declare.group(
+        *_of_transactions(Route("GET", f"{DTM_PREFIX}query", query)), needs=_need_to_query
     ),
     protocol=Protocol(default_identity="always"),
 )

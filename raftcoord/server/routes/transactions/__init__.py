@@ -36,8 +36,15 @@ ROUTES = declare.group(
         declare.write(
             "POST", _ALL, begin.begin, schemas.Decided, views.decided, execute=begin.execute
         ),
-        declare.route("GET", _ALL, reads.list_transactions, schemas.Transactions),
-        declare.route("GET", _ONE, reads.get_transaction, schemas.Transaction),
+    ),
+    *declare.group(
+        *_of_transactions(
+            declare.route("GET", _ALL, reads.list_transactions, schemas.Transactions),
+            declare.route("GET", _ONE, reads.get_transaction, schemas.Transaction),
+        ),
+        needs=reads.need,
+    ),
+    *_of_transactions(
         *(
             declare.write("POST", f"{_ONE}/{word}", to_command, schemas.Decided, respond=respond)
             for word, to_command, respond in _ACTIONS

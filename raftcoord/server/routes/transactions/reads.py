@@ -6,6 +6,9 @@ from typing import Annotated, get_args
 
 from raftcoord.commands import (
     LockBounds,
+    Need,
+    name_of_key,
+    transaction_need,
 )
 from raftcoord.commands.access import Caller
 from raftcoord.errors import (
@@ -28,7 +31,7 @@ from raftcoord.server.handling import queries
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
-from raftcoord.server.routes.transactions.views import view_of
+from raftcoord.server.routes.transactions.views import may_read_transaction, view_of
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048
@@ -74,6 +77,8 @@ async def _read(
     context: AppContext, request: Request, params: ReadQuery, number: int, *, priority: bool
 ) -> ReadResult:
     def query() -> schemas.Transaction:
+        # The checks before and after the handler may find no record, and then accept any prefix.
+        context.auth.check(context.gateway, request, request.route)
         if context.machine.founding.skipped_transaction(number):
             raise errors.unknown(number)
         return view_of(context, request.caller, context.machine.transactions.get(number))
@@ -110,8 +115,15 @@ async def list_transactions(context: AppContext, request: Request, params: _List
     def query() -> schemas.Transactions:
         if params.key is not None:
             return {"transactions": _of_key(context, request.caller, params.key), "next": None}
+        # The permission for `prefix` is not enough: "d" also selects all of dtm's transactions.
+        is_visible = partial(may_read_transaction, context, request)
         rows, cursor = listing.page(
-            context.machine.transactions, params.state, params.after, params.limit, params.prefix
+            context.machine.transactions,
+            params.state,
+            params.after,
+            params.limit,
+            params.prefix,
+            is_visible,
         )
         view = partial(view_of, context, request.caller)
         per_guard = GUARD_BYTES if context.machine.access.begun else 0
@@ -129,6 +141,17 @@ def _of_key(context: AppContext, caller: Caller, key: str) -> list[schemas.Trans
     if number is None:
         return []
     return [view_of(context, caller, context.machine.transactions.get(number))]
+
+
+def need(request: Request) -> Need:
+    """Return the permission for the transaction in the path, or for those that a list selects."""
+    try:
+        if request.names:
+            return transaction_need("read", transaction_id(request))
+        given = request.query(*request.route.query.parameters)
+    except Malformed:
+        return transaction_need("read", None)  # the handler rejects the request
+    return transaction_need("read", name_of_key(given.get("key", given.get("prefix"))))
 
 
 def transaction_id(request: Request) -> int:

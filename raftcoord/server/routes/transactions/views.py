@@ -10,8 +10,9 @@ from raftcoord.commands import (
     CallbackOptions,
     Need,
     TransactionAnswer,
+    transaction_need,
 )
-from raftcoord.commands.access import Caller
+from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.machine.transactions.views import AttemptView, ParticipantView, TransactionView
 from raftcoord.server.context import (
     AppContext,
@@ -19,7 +20,18 @@ from raftcoord.server.context import (
     seconds_ago,
     seconds_left,
 )
+from raftcoord.server.handling.request import Request
 from raftcoord.server.schemas import transactions as schemas
+
+
+def may_read_transaction(context: AppContext, request: Request, target: int | str) -> bool:
+    """Return whether the caller may read a transaction, by id or name. Raises Unauthenticated."""
+    access = context.machine.access
+    if not access.begun:
+        return True
+    if request.caller == NOBODY:  # this node has only now learned that access control is enabled
+        context.auth.identify(access, request)
+    return access.allows(request.caller.identity, transaction_need("read", target))
 
 
 def may_read(context: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
