@@ -53,7 +53,7 @@ class Misused(CallerError):
 
 
 class InvalidMessage(Unauthenticated):
-    """Raised by `receive` for a request that it cannot attribute to the cluster. Respond with 401.
+    """Raised by `receive` for a forged request, or one of another identity. Respond with 401.
 
-    Fields: reason (unsigned | signature | time | body).
+    Fields: reason (unsigned | signature | time | body | identity).
     """

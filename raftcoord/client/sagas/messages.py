@@ -33,6 +33,8 @@ class Message(msgspec.Struct, frozen=True):
         uid: identifies the transaction even if its cluster is wiped and recreated.
         results: the results so far, by participant.
         dropped_results: the participants whose results were too large to store.
+        identity: the identity that began the transaction. None if it began without access control
+            or below feature level 4, if the leader is older than 0.3.0, and in a `Saga`.
     """
 
     cluster: str
@@ -47,6 +49,7 @@ class Message(msgspec.Struct, frozen=True):
     uid: str | None = None
     results: dict[str, Any] = {}
     dropped_results: list[str] = []
+    identity: str | None = None
 
 
 class SupportsItems(Protocol):
@@ -61,6 +64,7 @@ def receive(
     secret: str | bytes | Iterable[str | bytes],
     *,
     tolerance: Duration = 300.0,
+    identities: str | Iterable[str | None] | None = None,
 ) -> Message:
     """Verify the signature of a request from the leader, and return its message.
 
@@ -73,12 +77,16 @@ def receive(
         secret: content of `callbacks.secret_file`; surrounding whitespace is ignored, as on the
             nodes. Pass a list to accept several secrets during a rotation.
         tolerance: seconds by which the timestamp may differ from this machine's clock.
+        identities: accept only the transactions that one of these identities began. A message
+            without a `Message.identity` is rejected, unless the list contains None. By default,
+            every identity that may begin a transaction can send requests to this participant.
 
     Raises:
-        InvalidMessage: the request is unsigned, wrongly signed, too old, or not a message.
+        InvalidMessage: the request is unsigned, wrongly signed, too old, not a message, or from an
+            identity that is not accepted.
         Malformed: an argument is invalid.
     """
-    keys = signing_keys(secret)
+    keys, accepted = signing_keys(secret), accepted_identities(identities)
     tolerance = arguments.seconds("tolerance", tolerance, high=math.inf)
     if not isinstance(cast(object, body), bytes | bytearray | memoryview | str):
         text = f"body must be the raw bytes of the request, not {type(body).__name__}"
@@ -95,9 +103,25 @@ def receive(
         text = f"the timestamp is {skew:.0f} s from this clock, and {tolerance:g} s are allowed"
         raise InvalidMessage(f"{text}; the request is a replay, or a clock is wrong", reason="time")
     try:
-        return msgspec.json.decode(body, type=Message)
+        message = msgspec.json.decode(body, type=Message)
     except msgspec.DecodeError as error:
         raise InvalidMessage(f"the body is not a message: {error}", reason="body") from None
+    if accepted is None or message.identity in accepted:
+        return message
+    if message.identity is None:
+        text = "the message names no identity: upgrade all nodes and enable access control"
+        raise InvalidMessage(f"{text}, or add None to identities", reason="identity")
+    text = f"this participant does not accept the transactions of {message.identity}"
+    raise InvalidMessage(text, reason="identity")
+
+
+def accepted_identities(identities: Any) -> frozenset[str | None] | None:
+    """Return one or more identities as a set, or None to accept all. Raises Malformed."""
+    if identities is None:
+        return None
+    several = isinstance(identities, Iterable) and not isinstance(identities, str | bytes)
+    given = identities if several else [identities]
+    return frozenset(None if one is None else arguments.name("identities", one) for one in given)
 
 
 def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:

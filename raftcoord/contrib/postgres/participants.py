@@ -14,7 +14,7 @@ from raftcoord.client import InvalidMessage, Message, Misused, StepRefused, rece
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.adapters import resolve
-from raftcoord.client.sagas.messages import signing_keys
+from raftcoord.client.sagas.messages import accepted_identities, signing_keys
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.steps import Step, async_step, step
 from raftcoord.contrib.postgres.wrappers import is_django
@@ -24,7 +24,11 @@ View = Callable[..., Any]
 
 
 def participant(
-    connect: Any, *, secret: str | bytes | Iterable[str | bytes], tolerance: Duration = 300.0
+    connect: Any,
+    *,
+    secret: str | bytes | Iterable[str | bytes],
+    tolerance: Duration = 300.0,
+    identities: str | Iterable[str | None] | None = None,
 ) -> Callable[[Work], "Participant"]:
     """Return a decorator that turns a function into the endpoint of a participant.
 
@@ -32,8 +36,9 @@ def participant(
     nothing. A coroutine function needs an asynchronous connection.
 
     The endpoint responds with 200 and `step.result`; with 409 after a refusal, or to a step that
-    arrives after its undo; and with 401 to a wrong signature. A duplicate gets the same response as
-    the original. If the function raises or returns a value, the framework responds with 500.
+    arrives after its undo; and with 401 to a wrong signature or identity. A duplicate gets the same
+    response as the original. If the function raises or returns a value, the framework responds with
+    500.
 
     Example:
         @postgres.participant(pool.connection, secret=SECRET)
@@ -48,16 +53,17 @@ def participant(
             or Django's `connection` itself.
         secret: as for `raftcoord.client.receive`.
         tolerance: as for `raftcoord.client.receive`.
+        identities: as for `raftcoord.client.receive`.
 
     Raises Malformed if an argument is invalid.
     """
-    keys = signing_keys(secret)
+    keys, accepted = signing_keys(secret), accepted_identities(identities)
     seconds = arguments.seconds("tolerance", tolerance, high=math.inf)
     if not callable(connect) and not is_django(connect):
         allowed = "a function that opens a connection, or Django's connection"
         text = f"connect must be {allowed}: requests cannot share one {type(connect).__name__}"
         raise arguments.WrongType(text, field="connect", allowed=allowed)
-    return lambda work: Participant(work, connect, keys, seconds)
+    return lambda work: Participant(work, connect, keys, seconds, accepted)
 
 
 class Participant:
@@ -66,12 +72,20 @@ class Participant:
     An exception of the function or the database reaches the web framework, which responds with 500.
     """
 
-    def __init__(self, work: Work, connect: Any, keys: list[bytes], tolerance: float) -> None:
+    def __init__(
+        self,
+        work: Work,
+        connect: Any,
+        keys: list[bytes],
+        tolerance: float,
+        identities: frozenset[str | None] | None = None,
+    ) -> None:
         check_callback("participant", work, awaited=True)
         self._work = work
         self._connect = connect if callable(connect) else lambda: nullcontext(connect)
         self._keys = keys
         self._tolerance = tolerance
+        self._identities = identities
         self._is_async = inspect.iscoroutinefunction(work)
 
     def flask(self) -> View:
@@ -165,7 +179,9 @@ class Participant:
     def _verify(self, headers: Any, body: bytes) -> Message | StepResponse:
         """Return the request's message, or the response that rejects it."""
         try:
-            return receive(headers, body, self._keys, tolerance=self._tolerance)
+            return receive(
+                headers, body, self._keys, tolerance=self._tolerance, identities=self._identities
+            )
         except InvalidMessage as error:
             return StepResponse(401, json.dumps(error.detail).encode())
 

@@ -104,6 +104,7 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     uid: str | None = None
     results: dict[str, msgspec.Raw] | None = None
     dropped_results: tuple[str, ...] = ()
+    identity: str | None = None
 
 
 class NativeDialect:
@@ -157,7 +158,15 @@ class NativeDialect:
         vote = next(item.vote for item in record.participants if item.name == name)
         cluster = transactions.begun_in(number) or self._cluster
         message = Message(
-            cluster, number, name, record.decision, vote, record.reason, record.meta, record.key
+            cluster,
+            number,
+            name,
+            record.decision,
+            vote,
+            record.reason,
+            record.meta,
+            record.key,
+            identity=transactions.stored.owners.of(number) or None,
         )
         progress = transactions.progress.table.get(number)
         if progress is None:
@@ -199,8 +208,8 @@ def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
     """Return the headers that authenticate a callback.
 
     The signature is the HMAC-SHA256 of the timestamp, a dot and the raw body. It prevents changes
-    to the cluster, transaction, participant or decision, and the replay of an old message much
-    later. docs/callbacks.md shows how to verify it.
+    to the cluster, transaction, identity, participant or decision, and the replay of an old message
+    much later. docs/callbacks.md shows how to verify it.
 
     Args:
         timestamp: Unix time in seconds.

@@ -53,3 +53,26 @@ def test_rejected_requests_name_the_cause() -> None:
 def test_a_missing_secret_verifies_nothing(secret: Any) -> None:
     with pytest.raises(Malformed, match="secret must be the content"):
         receive(signed(secret=b""), BODY, secret)
+
+
+def of_identity(identity: str | None) -> tuple[dict[str, str], bytes]:
+    body = BODY if identity is None else BODY[:-1] + b',"identity":"%b"}' % identity.encode()
+    return signed(body), body
+
+
+@pytest.mark.parametrize(
+    ("identity", "accepted"),
+    [("shop", None), ("shop", "shop"), ("shop", ["crm", "shop"]), (None, ["shop", None])],
+)
+def test_listed_identities_are_accepted(identity: str | None, accepted: Any) -> None:
+    assert receive(*of_identity(identity), SECRET, identities=accepted).identity == identity
+
+
+@pytest.mark.parametrize(
+    ("identity", "accepted"),
+    [("crm", ["shop", None]), ("s", "shop"), ("shop", []), (None, ["shop"])],
+)
+def test_other_identities_are_rejected(identity: str | None, accepted: Any) -> None:
+    with pytest.raises(InvalidMessage, match=identity or "names no identity") as caught:
+        receive(*of_identity(identity), SECRET, identities=accepted)
+    assert caught.value.fields["reason"] == "identity"
