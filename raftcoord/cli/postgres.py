@@ -40,9 +40,14 @@ TIMEOUTS = {
     is_flag=True,
     help="Run as a service: deliver messages at once, and recover every 5 seconds or --every.",
 )
+@click.option(
+    "--prefix", default="", help="Prefix of this identity's rule for transactions, if it has one."
+)
 @AS_JSON
 @with_client
-def recover(client: Client, dsn: str, every: float | None, follow: bool, as_json: bool) -> None:
+def recover(
+    client: Client, dsn: str, every: float | None, follow: bool, prefix: str, as_json: bool
+) -> None:
     """Finish prepared parts and deliver the outbox of a PostgreSQL database.
 
     Exit status 1 if a part or a message needs an operator.
@@ -56,7 +61,7 @@ def recover(client: Client, dsn: str, every: float | None, follow: bool, as_json
     pause = RECONNECT if follow else every
     while True:
         try:
-            for found in _runs(client, dsn, (every or FOLLOW_EVERY) if follow else None):
+            for found in _runs(client, dsn, prefix, (every or FOLLOW_EVERY) if follow else None):
                 if found or pause is None:
                     records = [part._asdict() for part in found]
                     show(records, as_json, {name: getter(name) for name in postgres.Part._fields})
@@ -72,7 +77,9 @@ def recover(client: Client, dsn: str, every: float | None, follow: bool, as_json
         time.sleep(pause)
 
 
-def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list[Part]]:
+def _runs(
+    client: Client, dsn: str, prefix: str, follow_every: float | None
+) -> Iterator[list[Part]]:
     """Connect, and yield the new results of each recovery. Without `follow_every`, run once."""
     import psycopg
 
@@ -87,7 +94,7 @@ def _runs(client: Client, dsn: str, follow_every: float | None) -> Iterator[list
     with psycopg.connect(dsn) as connection:
         reported: set[Part] = set()
         while True:
-            found = postgres.recover(client, connection, **options)
+            found = postgres.recover(client, connection, prefix=prefix, **options)
             news = [part for part in found if part not in reported]
             reported, reasons = set(found), relay.rejections(connection)
             for part in news:

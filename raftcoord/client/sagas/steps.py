@@ -47,6 +47,8 @@ class Saga:
         max_retry_interval: seconds at which the interval stops growing.
         vote_attempts: failures of one step, in all workers, after which the run is aborted.
         undo: with `"in_order"`, a step is undone only after all later ones are undone.
+        prefix: start of the names of the runs' transactions and locks, for an identity whose rules
+            have one. Workers find only the runs with their own prefix.
 
     A run keeps the options that it began with. Their defaults are in `StepOptions`.
     """
@@ -62,11 +64,13 @@ class Saga:
         max_retry_interval: Duration | None = None,
         vote_attempts: int | None = None,
         undo: Literal["overtake", "in_order"] | None = None,
+        prefix: str = "",
     ) -> None:
         self._name = arguments.name("name", name)
         if not name or "/" in name:  # the workers of "a" would also take the runs of "a/b"
             allowed = 'a name without "/"'
             raise Malformed(f"name is {name!r}; allowed: {allowed}", field="name", allowed=allowed)
+        self._prefix = f"{arguments.name('prefix', prefix)}steps/{name}/"
         self._timeout = arguments.seconds("timeout", timeout, positive=True)
         self._ttl = parse_ttl(ttl)
         self._options = TrackedOptions(
@@ -195,7 +199,7 @@ class Saga:
                 check_callback(option, function, awaited=isinstance(client, AsyncClient))
                 _check_signature(option, function)
         adapter = BlockingAdapter(client) if isinstance(client, Client) else AsyncAdapter(client)
-        return SagaWorker(adapter, self._name, self._steps, self._ttl)
+        return SagaWorker(adapter, self._prefix, self._steps, self._ttl)
 
 
 def _check_signature(option: str, function: StepFunction) -> None:

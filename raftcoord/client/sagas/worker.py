@@ -97,17 +97,21 @@ class _Retry:
 
 
 class SagaWorker:
-    """State of one call of `Saga.run` or `Saga.work`."""
+    """State of one call of `Saga.run` or `Saga.work`.
+
+    Args:
+        prefix: start of the keys of the saga's runs, and of the names of their locks.
+    """
 
     def __init__(
         self,
         adapter: BlockingAdapter | AsyncAdapter,
-        name: str,
+        prefix: str,
         steps: Mapping[str, SagaStep],
         ttl: float,
     ) -> None:
         self.adapter = adapter
-        self._prefix = f"steps/{name}/"
+        self._prefix = prefix
         self._steps = steps
         self._ttl = ttl
         self._jobs: dict[int, Any] = {}

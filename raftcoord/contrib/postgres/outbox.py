@@ -32,7 +32,8 @@ from raftcoord.server.handling.bodies import body_of
 from raftcoord.server.saga_callbacks.option_fields import OptionFields
 from raftcoord.server.saga_callbacks.urls import InvalidUrl, parse
 
-KEY_PREFIX: Final = "raftcoord/outbox/"
+KEY_MARK: Final = "raftcoord/outbox/"
+"""Part of the key of every row, between the sender's prefix and a UUID."""
 MIN_RETENTION: Final = 600_000
 """Milliseconds for which a saga's key must prevent a second run by a recovery that was delayed."""
 
@@ -65,6 +66,7 @@ def send(
     *,
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
+    prefix: str = "",
     **options: Unpack[DeliveryOptions],
 ) -> str:
     """Add a message to the connection's transaction, and return its key.
@@ -79,13 +81,15 @@ def send(
             other, in the order of their commits. The call waits for other open transactions that
             have used the name. Until the commit, each name takes a place in PostgreSQL's lock
             table, which holds some thousands by default (`max_locks_per_transaction`).
+        prefix: start of the key, such as "shop/". The rules of the identity that runs `recover`
+            must cover it.
         **options: see `DeliveryOptions`. The row holds `headers` in plain text until it is deleted.
 
     Raises:
         Malformed: an argument is invalid. The transaction is unaffected.
         Misused: the connection is in autocommit mode without a transaction, or lacks rights.
     """
-    return _add(connection, _message(urls, meta, order, options))
+    return _add(connection, _message(_new_key(prefix), urls, meta, order, options))
 
 
 async def async_send(
@@ -94,15 +98,16 @@ async def async_send(
     *,
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
+    prefix: str = "",
     **options: Unpack[DeliveryOptions],
 ) -> str:
     """Add a message like `send`, on an asynchronous connection.
 
     Args:
         connection: an asynchronous psycopg, asyncpg or SQLAlchemy connection, or an `AsyncSession`.
-        urls, meta, order, **options: as for `send`.
+        urls, meta, order, prefix, **options: as for `send`.
     """
-    return await _async_add(connection, _message(urls, meta, order, options))
+    return await _async_add(connection, _message(_new_key(prefix), urls, meta, order, options))
 
 
 def saga(
@@ -111,6 +116,7 @@ def saga(
     *,
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
+    prefix: str = "",
     timeout: Duration = SAGA_TIMEOUT,
     retention: Duration = TransactionBounds.RETENTION / 1000,
     **options: Unpack[StepOptions],
@@ -131,13 +137,13 @@ def saga(
         postgres.saga(db, {"stock": stock_url, "payment": payment_url}, meta={"order": 42})
 
     Args:
-        connection, order: as for `send`, which also has the same errors.
+        connection, order, prefix: as for `send`, which also has the same errors.
         urls, meta: as for `Client.saga`.
         timeout: as for `Client.saga`. It counts from the time at which the saga begins.
         retention: as for `Client.saga`, but at least 600 seconds.
         **options: see `StepOptions`.
     """
-    return _add(connection, _saga(urls, meta, order, timeout, retention, options))
+    return _add(connection, _saga(_new_key(prefix), urls, meta, order, timeout, retention, options))
 
 
 async def async_saga(
@@ -146,12 +152,15 @@ async def async_saga(
     *,
     meta: Mapping[str, Any] | None = None,
     order: str | None = None,
+    prefix: str = "",
     timeout: Duration = SAGA_TIMEOUT,
     retention: Duration = TransactionBounds.RETENTION / 1000,
     **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga like `saga`, on a connection as for `async_send`."""
-    return await _async_add(connection, _saga(urls, meta, order, timeout, retention, options))
+    return await _async_add(
+        connection, _saga(_new_key(prefix), urls, meta, order, timeout, retention, options)
+    )
 
 
 def _add(connection: Any, row: _Row) -> str:
@@ -188,17 +197,18 @@ def _has_not_begun(connection: Any) -> bool:
     return hasattr(connection, "in_transaction") and not connection.in_transaction()
 
 
-def _message(urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> _Row:
+def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> _Row:
     check_known(options, DeliveryOptions)
     request = _validate(urls, meta, needs_urls=True)
     chosen = _validate_options(options, None, urls)
     if order is not None or chosen:  # `raftcoord.outbox` has a column for neither
-        return _queued("message", request | chosen, order)
-    values = _new_key(), json.dumps(request["urls"]), json.dumps(request["meta"])
+        return _queued(key, "message", request | chosen, order)
+    values = key, json.dumps(request["urls"]), json.dumps(request["meta"])
     return _Row("outbox", schema.OUTBOX, _INSERT, values)
 
 
 def _saga(
+    key: str,
     urls: Any,
     meta: Any,
     order: Any,
@@ -214,20 +224,21 @@ def _saga(
     ):
         seconds = arguments.seconds(field, value)
         request[field] = fields.milliseconds(field, seconds, low, high) / 1000
-    return _queued("saga", request, order)
+    return _queued(key, "saga", request, order)
 
 
-def _queued(kind: str, request: dict[str, Any], order: Any) -> _Row:
+def _queued(key: str, kind: str, request: dict[str, Any], order: Any) -> _Row:
     name = None
     if order is not None:  # ASCII fits the encoding of every database
         name = fields.name("order", arguments.name("order", order))
         name = name.encode("ascii", "backslashreplace").decode()
-    values = _new_key(), name, kind, json.dumps(request), name
+    values = key, name, kind, json.dumps(request), name
     return _Row("queue", schema.QUEUE, _ENQUEUE, values)
 
 
-def _new_key() -> str:
-    return f"{KEY_PREFIX}{uuid.uuid4()}"
+def _new_key(prefix: str) -> str:
+    key = f"{arguments.name('prefix', prefix)}{KEY_MARK}{uuid.uuid4()}"
+    return fields.name("prefix", key)
 
 
 def _validate(urls: Any, meta: Any, *, needs_urls: bool) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, rep
 from raftcoord.contrib.postgres.relay import CLAIM, REJECTIONS, Sent
 from raftcoord.contrib.postgres.schema import DURABLE
 from raftcoord.errors import (
+    Forbidden,
     Forgotten,
     Malformed,
     OutcomeLost,
@@ -125,13 +126,13 @@ def _advance(
     new = [row for row in rows if row.transaction is None]
     for row in rows:
         if row.transaction is not None:
-            row.is_done = _is_finished(client, row.transaction, 0)
+            _check(client, row, row.transaction, 0)
     sent = [one for row in new if (one := _submit(client, connection, row)) is not None]
     # One receiver that is down must leave time for the later rows of the other orders.
     until = time.monotonic() + min((deadline - time.monotonic()) / 2, MAX_WAIT)
     for row in new:
         if row.transaction is not None and row.has_next:
-            row.is_done = _is_finished(client, row.transaction, max(until - time.monotonic(), 0))
+            _check(client, row, row.transaction, max(until - time.monotonic(), 0))
     return sent
 
 
@@ -182,12 +183,15 @@ def _begin_once(
         raise
 
 
-def _is_finished(client: Client, transaction: int, wait: float) -> bool:
-    """Return whether the cluster will send no further request for a transaction."""
+def _check(client: Client, row: _First, transaction: int, wait: float) -> None:
+    """Mark a row as done if the cluster will send no further request for its transaction."""
+    row.error = None
     try:
-        return client.attach(transaction).wait(wait, until="finished") is not None
+        row.is_done = client.attach(transaction).wait(wait, until="finished") is not None
     except (Forgotten, UnknownTransaction, OutcomeLost):
-        return True
+        row.is_done = True
+    except Forbidden as error:  # it may be unfinished, so the later rows of its order must wait
+        row.error = relay.reason(error)
 
 
 def _settle(connection: Connection, rows: list[_First]) -> None:

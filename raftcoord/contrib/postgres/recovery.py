@@ -6,14 +6,16 @@ rolled back. It remembers a committed one until each part is known to have commi
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from psycopg import errors
 
 from raftcoord import arguments
 from raftcoord.client import Client, Misused
 from raftcoord.client.options import Duration
+from raftcoord.client.transactions import has_reached
 from raftcoord.contrib.postgres import begin_hooks, queue, relay, schema
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
@@ -28,7 +30,7 @@ from raftcoord.contrib.postgres.databases import driver_of, has_table, make_read
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
 from raftcoord.contrib.postgres.identity import PREFIX, is_of_cluster, prefix_of
 from raftcoord.contrib.postgres.transactions import acknowledge, acknowledge_abort
-from raftcoord.errors import Forgotten, OutcomeLost, UnknownTransaction
+from raftcoord.errors import Forbidden, Forgotten, OutcomeLost, UnknownTransaction
 
 MARKER_RETENTION: Final = "3 days"
 """Minimum age of a marker before it is deleted. `transaction` may take a day; `branch`, which may
@@ -36,14 +38,21 @@ take 30, dates its marker at the timeout."""
 STEP_RETENTION: Final = "35 days"
 """Minimum time from a step's last request to the deletion of its row; exceeds every timeout."""
 STEPS_PER_RUN: Final = 10_000
+CHECKS_PER_RUN: Final = 1_000
+"""Old rows of each table that a recovery with a prefix examines. Each costs a request."""
 ORPHAN_AGE: Final = "5 minutes"
 """Age at which a part of another cluster with this cluster's name is reported. If that cluster
 were still running, it would have finished the part."""
 
+# Not starts_with(): with the C collation, it can lead to a scan of all this cluster's markers.
+_OLD_MARKERS: Final = (
+    "from raftcoord.branches where at < now() - %s::interval and strpos(gid, %s) = 1"
+)
 _OLD_STEPS: Final = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
+# The second value says whether the ids are those of pending transactions, or of ended ones.
 _EXPIRE_STEPS: Final = f"""
 with batch as (
-    select ctid as place, transaction = any(%s) as is_pending {_OLD_STEPS}
+    select ctid as place, (transaction = any(%s)) = %s as is_pending {_OLD_STEPS}
     order by at limit %s for update skip locked
 ), renewed as (
     update raftcoord.steps set at = now()
@@ -65,7 +74,7 @@ class Part(NamedTuple):
 
     These outcomes need an operator:
 
-    - `forbidden`: another role prepared the part.
+    - `forbidden`: another role prepared the part, or the client may not read its transaction.
     - `unknown`: the cluster does not know the transaction, or an earlier cluster of the same name
       began it.
     - `lost`: the cluster was restored from a backup without the decision.
@@ -91,7 +100,9 @@ class Part(NamedTuple):
         return self.outcome in ("forbidden", "unknown", "lost", "damaged", "rejected")
 
 
-def recover(client: Client, connection: Any, *, wait: Duration = 10.0) -> list[Part]:
+def recover(
+    client: Client, connection: Any, *, wait: Duration = 10.0, prefix: str = ""
+) -> list[Part]:
     """Finish a database's decided parts, deliver its outbox, and return the parts and messages.
 
     Only parts prepared by this cluster's clients are finished. It creates no tables. Run it
@@ -109,19 +120,21 @@ def recover(client: Client, connection: Any, *, wait: Duration = 10.0) -> list[P
         client: client of the cluster that decides.
         connection: as for `transaction`. Its role must have prepared the parts or be a superuser.
         wait: seconds to wait, in all, for messages and sagas that others of their order follow.
+        prefix: prefix of the client's rule for transactions, if it has one. Recovery then lists
+            only the transactions with such keys, and keeps the rows of those that it may not read.
 
     Raises psycopg.Error, Misused, and as `Client.transaction_state`.
     """
     begin_hooks.connect(connection)
     connection, seconds = driver_of(connection), arguments.seconds("wait", wait)
-    found = _recover_parts(client, connection)
+    found = _recover_parts(client, connection, arguments.name("prefix", prefix))
     run_alone(connection, schema.REPAIR)
     found += [
         Part(*message, "sent") for message in relay.deliver(client, connection, rejected=True)
     ]
     found += deliver(client, connection, seconds)
     if has_table(connection, "steps"):
-        _delete_old_steps(client, connection)
+        _delete_old_steps(client, connection, prefix)
     return found + [Part(key, 0, "", "rejected") for key in relay.rejections(connection)]
 
 
@@ -131,20 +144,44 @@ def deliver(client: Client, connection: Connection, wait: float) -> list[Part]:
     return [Part(*message, "sent") for message in sent]
 
 
-def _delete_old_steps(client: Client, connection: Connection) -> None:
+def _delete_old_steps(client: Client, connection: Connection, key_prefix: str) -> None:
     """Delete old barrier rows of this cluster, unless it may still send a request for them."""
     cluster = client._core.request("GET", "/v1/status").value["cluster"]
     # The extra hour collects rows, so that most runs need not list the transactions.
     query = f"select 1 {_OLD_STEPS} - interval '1 hour' limit 1"
     if not run_alone(connection, query, cluster, STEP_RETENTION):
         return
+    if key_prefix:
+        query = f"select transaction {_OLD_STEPS} order by at limit %s"
+        rows = run_alone(connection, query, cluster, STEP_RETENTION, CHECKS_PER_RUN)
+        ended = _ended(client, {number for (number,) in rows})
+        run_alone(connection, _EXPIRE_STEPS, ended, False, cluster, STEP_RETENTION, len(rows))
+        return
     # Open ones first: a transaction that is decided meanwhile is in a later list.
     states = "open", "committed", "undoing", "lost"
     pending = [record["id"] for state in states for record in _listed(client, state)]
-    run_alone(connection, _EXPIRE_STEPS, pending, cluster, STEP_RETENTION, STEPS_PER_RUN)
+    run_alone(connection, _EXPIRE_STEPS, pending, True, cluster, STEP_RETENTION, STEPS_PER_RUN)
 
 
-def _recover_parts(client: Client, connection: Connection) -> list[Part]:
+def _ended(client: Client, numbers: Iterable[int]) -> list[int]:
+    """Return the transactions that are known to need no participant's rows any more.
+
+    A list with a prefix cannot tell: it lacks the transactions of other teams, which may have
+    steps or parts in the same database.
+    """
+    ended = []
+    for number in numbers:
+        try:
+            if has_reached(client.transaction_state(number), "finished"):
+                ended.append(number)
+        except (Forgotten, UnknownTransaction):
+            ended.append(number)
+        except (Forbidden, OutcomeLost):
+            continue
+    return ended
+
+
+def _recover_parts(client: Client, connection: Connection, key_prefix: str) -> list[Part]:
     try:
         database_id = make_ready(connection, create=False)
     except Misused as error:
@@ -160,7 +197,7 @@ def _recover_parts(client: Client, connection: Connection) -> list[Part]:
         outcome = _finish(client, connection, gid, int(number), participant)
         found.append(Part(gid, int(number), participant, outcome))
     last_inherited = max((one["last_transaction"] for one in ancestors), default=0)
-    return found + _reconcile(client, connection, database_id, prefix, last_inherited)
+    return found + _reconcile(client, connection, database_id, prefix, last_inherited, key_prefix)
 
 
 def _former_parts(connection: Connection, prefix: str, status: dict[str, Any]) -> list[Part]:
@@ -187,6 +224,8 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
         return "unknown"
     except OutcomeLost:
         return "lost"
+    except Forbidden:
+        return "forbidden"
     except Forgotten:
         state = {"decision": "abort"}
     participants = state.get("participants")
@@ -211,17 +250,23 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
 
 
 def _reconcile(
-    client: Client, connection: Connection, database_id: str, prefix: str, last_inherited: int
+    client: Client,
+    connection: Connection,
+    database_id: str,
+    prefix: str,
+    last_inherited: int,
+    key_prefix: str,
 ) -> list[Part]:
     """Send missing acknowledgements, delete old markers, and return committed parts that are gone.
 
     Args:
         last_inherited: highest transaction id of the ancestor clusters. The marker of a part that
             was acknowledged to one of them may have been deleted.
+        key_prefix: the `prefix` of `recover`.
     """
     # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
     waiting: dict[str, tuple[int, str, bool]] = {}
-    for record in _listed(client, "committed"):
+    for record in _listed(client, "committed", key_prefix):
         database_ids = (record.get("meta") or {}).get("databases") or []
         for at, (participant, entry) in enumerate(record["participants"].items()):
             gid = f"{prefix}{record['id']}:{participant}"
@@ -239,13 +284,22 @@ def _reconcile(
         elif is_local and gid not in present and not _is_acked(client, number, participant):
             outcome = "lost" if number <= last_inherited else "damaged"
             found.append(Part(gid, number, participant, outcome))
-    # Not starts_with(): with the C collation, it can lead to a scan of all this cluster's markers.
-    query = (
-        "delete from raftcoord.branches"
-        " where at < now() - %s::interval and strpos(gid, %s) = 1 and gid <> all(%s)"
-    )
-    run_alone(connection, query, MARKER_RETENTION, prefix, list(waiting))
+    if key_prefix:
+        _delete_ended_markers(client, connection, prefix)
+    else:
+        query = f"delete {_OLD_MARKERS} and gid <> all(%s)"
+        run_alone(connection, query, MARKER_RETENTION, prefix, list(waiting))
     return found
+
+
+def _delete_ended_markers(client: Client, connection: Connection, prefix: str) -> None:
+    """Delete the old markers whose transactions are known to have ended."""
+    query = f"select gid {_OLD_MARKERS} order by at limit %s"
+    rows = run_alone(connection, query, MARKER_RETENTION, prefix, CHECKS_PER_RUN)
+    numbers = {gid: int(gid.removeprefix(prefix).partition(":")[0]) for (gid,) in rows}
+    ended = set(_ended(client, set(numbers.values())))
+    if gids := [gid for gid, number in numbers.items() if number in ended]:
+        run_alone(connection, "delete from raftcoord.branches where gid = any(%s)", gids)
 
 
 def _is_acked(client: Client, number: int, participant: str) -> bool:
@@ -257,11 +311,12 @@ def _is_acked(client: Client, number: int, participant: str) -> bool:
     return participants.get(participant, {"acked": True})["acked"] is True
 
 
-def _listed(client: Client, state: str) -> Iterator[dict[str, Any]]:
-    """Yield the transactions in this state."""
+def _listed(client: Client, state: str, key_prefix: str = "") -> Iterator[dict[str, Any]]:
+    """Yield the transactions in this state whose keys have the prefix."""
+    narrowed = f"&prefix={quote(key_prefix, safe='')}" if key_prefix else ""
     after = ""
     while True:
-        target = f"/v1/transactions?state={state}&limit=1000{after}"
+        target = f"/v1/transactions?state={state}&limit=1000{narrowed}{after}"
         page = client._core.request("GET", target).value
         yield from page["transactions"]
         if page["next"] is None:

@@ -18,7 +18,7 @@ from raftcoord.client.sagas import refusals
 from raftcoord.contrib.postgres import begin_hooks, drivers, schema
 from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
-from raftcoord.contrib.postgres.outbox import KEY_PREFIX, to_json_value
+from raftcoord.contrib.postgres.outbox import KEY_MARK, to_json_value
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.wrappers import is_django
 
@@ -154,7 +154,7 @@ def _identify(message: object) -> tuple[object, ...]:
         raise arguments.WrongType(text, field="message", allowed="Message")
     identity = message.uid or f"{message.cluster}/{message.transaction}"
     # An outbox row can become several transactions. Other keys may be reused for new work.
-    if message.ask is None and message.key is not None and message.key.startswith(KEY_PREFIX):
+    if message.ask is None and message.key is not None and KEY_MARK in message.key:
         identity = message.key
     return identity, message.participant, message.cluster, message.transaction
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -11,7 +12,7 @@ import psycopg
 from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.guards import Guard
-from raftcoord.client.options import TTL, Duration
+from raftcoord.client.options import TTL, Duration, TransactionFields
 from raftcoord.contrib.postgres import orms
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready
@@ -50,6 +51,7 @@ def transaction(
     timeout: Duration = TIMEOUT,
     guards: Iterable[Guard] = (),
     ttl: Duration = TTL,
+    prefix: str = "",
 ) -> Iterator[Begun]:
     """Commit the block's changes in all databases, or in none.
 
@@ -72,6 +74,8 @@ def transaction(
         timeout: seconds after which an undecided transaction is aborted.
         guards: conditions that must hold at commit; see `Client.transaction`.
         ttl: seconds after which the transaction is aborted if this process dies.
+        prefix: gives the transaction a random key that starts with this text, such as "shop/", for
+            an identity whose rules have a prefix.
 
     Raises:
         Misused: a database or connection cannot participate; the message says what to change.
@@ -81,9 +85,12 @@ def transaction(
         psycopg.Error: a database failed. Everything was rolled back.
         Damaged: a part that should have been committed is gone.
     """
+    fields = TransactionFields(decide="auto")
+    if arguments.name("prefix", prefix):
+        fields["key"] = f"{prefix}{uuid.uuid4()}"
     with (
         orms.two_phase(databases.values()) as block,
-        _transaction(client, databases, timeout, guards, ttl) as done,
+        _transaction(client, databases, timeout, guards, ttl, fields) as done,
         block,
     ):
         yield done
@@ -96,21 +103,18 @@ def _transaction(
     timeout: Duration,
     guards: Iterable[Guard],
     ttl: Duration,
+    fields: TransactionFields,
 ) -> Iterator[Begun]:
     connections = {name: driver_of(each) for name, each in databases.items()}
     database_ids = [make_ready(each) for each in connections.values()]
+    fields["meta"] = {"databases": database_ids}
     done = Begun()
     branches: dict[str, Branch] = {}
     begun: Transaction | None = None
     has_voted = False
     try:
         with client.transaction(
-            connections,
-            timeout=timeout,
-            guards=guards,
-            ttl=ttl,
-            decide="auto",
-            meta={"databases": database_ids},
+            connections, timeout=timeout, guards=guards, ttl=ttl, **fields
         ) as begun:
             done.id, prefix = begun.id, prefix_of(client)  # of the cluster that began it
             for name, connection in connections.items():
