@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcoord.consensus.storage import segments
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import Load, ask, judged, number_of
 
@@ -52,8 +53,12 @@ def test_a_follower_that_was_left_behind_is_caught_up_by_a_snapshot(cluster: Loc
     cluster.up()
     follower = number_of(cluster, "follower")
     cluster.run("stop", str(follower))
+    assert (cluster.folder / f"n{follower}/journal" / segments.name(1)).exists()
     load = Load(cluster)
     load.more(2000)
+    # A leader keeps its log for some seconds if the follower was catching up when it stopped.
+    firsts = [cluster.folder / f"n{it}/journal" / segments.name(1) for it in {1, 2, 3} - {follower}]
+    wait_for(lambda: not any(map(Path.exists, firsts)), "the others to compact their logs")
     cluster.run("start", str(follower))
     load.more()
     port = cluster.port + follower - 1
