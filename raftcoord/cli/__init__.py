@@ -150,7 +150,7 @@ def main() -> None:
 
     These options may come before or after a command that has them: --nodes, --ca, --cert, --key,
     --client-name, --json. If one is repeated, the last applies. With access control, put your
-    credential in RAFTCOORD_CREDENTIAL.
+    credential in RAFTCOORD_CREDENTIAL, or the path of its file in RAFTCOORD_CREDENTIAL_FILE.
 
     A DURATION is in seconds, or has units: 90, 500ms, 10m, 1h30m, 7d.
 

@@ -85,7 +85,7 @@ def ask_members(
 
     def ask(url: str) -> View | RaftcoordError:
         try:
-            view: View = read_node(url, path, ca=core.ca, tls=tls, credential=core.credential)
+            view: View = read_node(url, path, ca=core.ca, tls=tls, credential=core.credential.value)
         except RaftcoordError as error:
             return error
         return view

@@ -33,11 +33,10 @@ from raftcoord.cli.reports import most_informative
 from raftcoord.client import Client
 from raftcoord.client.errors import Unavailable
 from raftcoord.client.transport.addresses import (
-    CREDENTIAL,
-    check_credential,
     create_tls_context,
     parse_addresses,
 )
+from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.http_connection import (
     NotFromNode,
     not_from_node,
@@ -232,8 +231,7 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=CONNECT_TIMEOUT, sock_read=READ_TIMEOUT
     )
-    credential = check_credential(os.environ.get(CREDENTIAL))
-    headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
+    headers = Credential.of(None).headers()
     async with (
         aiohttp.ClientSession(timeout=timeout, headers=headers) as http,
         http.get(f"{url}/v1/snapshot", ssl=tls or True) as answer,

@@ -1,6 +1,5 @@
 """`raftcoord status`: one line for each node."""
 
-import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -21,11 +20,10 @@ from raftcoord.cli.common import (
 from raftcoord.cli.reports import distinct_problems, most_informative
 from raftcoord.client import Unavailable
 from raftcoord.client.transport.addresses import (
-    CREDENTIAL,
-    check_credential,
     create_tls_context,
     parse_addresses,
 )
+from raftcoord.client.transport.credentials import Credential
 from raftcoord.errors import CallerError, RaftcoordError, Unauthenticated
 
 
@@ -45,7 +43,7 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
     try:
         urls = parse_addresses(nodes)
         tls = create_tls_context(ca, urls)
-        credential = check_credential(os.environ.get(CREDENTIAL))
+        credential = Credential.of(None).value
     except RaftcoordError as error:
         fail(error)
     read = partial(read_node, ca=ca, tls=tls, credential=credential)

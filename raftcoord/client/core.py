@@ -25,14 +25,13 @@ from raftcoord.client.rings.membership import Memberships
 from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.background import Background
 from raftcoord.client.transport.addresses import (
-    CREDENTIAL,
     DEFAULT,
     NODES,
     ReloadingTls,
-    check_credential,
     parse_addresses,
 )
 from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.credentials import Credential, CredentialSource
 from raftcoord.client.transport.stream import Response
 from raftcoord.errors import RaftcoordError
 
@@ -55,7 +54,7 @@ class Core:
         addresses: str | Iterable[str] | None,
         retry_timeout: float,
         ca: str | os.PathLike[str] | None = None,
-        credential: str | None = None,
+        credential: CredentialSource | Credential | None = None,
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
         name: str | None = None,
@@ -66,7 +65,7 @@ class Core:
         self.retry_timeout = retry_timeout
         self.ca, self.cert, self.key = ca, cert, key
         self._tls = ReloadingTls(ca, self.urls, cert, key)
-        self.credential = check_credential(credential or os.environ.get(CREDENTIAL))
+        self.credential = Credential.of(credential)
         self.name = parse_client_name(name)
         self.owners = OwnerNames.for_client(self.name)
         self.registry = LockRegistry()

@@ -23,7 +23,7 @@ from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from tooz import ToozError, coordination, utils
 
-from raftcoord import arguments, inputs
+from raftcoord import arguments
 from raftcoord.client import Client
 from raftcoord.client.core import Core
 from raftcoord.client.options import MAX_TTL, MIN_TTL
@@ -32,7 +32,6 @@ from raftcoord.contrib.tooz_locks import PREFIX, RaftcoordLock, translate_errors
 from raftcoord.errors import (
     AlreadyHeld,
     LockHeld,
-    Malformed,
     NotHolder,
     RaftcoordError,
     RingInUse,
@@ -62,7 +61,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     - `retry_timeout`: see `Client`. `patience` is an alias.
     - `ca`, `cert`, `key`: see `Client`. Each implies TLS.
     - `credential`: see `Client`.
-    - `credential_file`: file that contains the credential, to keep the secret out of the URL.
+    - `credential_file`: file that contains the credential, to keep the secret out of the URL. It
+      may be replaced while the coordinator runs.
 
     Without addresses (`raftcoord://`) and options, the driver reads the same environment variables
     as `Client`.
@@ -86,7 +86,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._client_options = {
             option: given[option] for option in CLIENT_OPTIONS if option in given
         }
-        self._credential_file = given.get("credential_file")
+        if given.get("credential_file") is not None:
+            self._client_options["credential"] = Path(given["credential_file"])
         self._nodes = parsed_url.netloc or None
         has_tls = parsed_url.scheme.endswith("+https") or any(each in given for each in TLS_OPTIONS)
         if self._nodes is not None and has_tls:
@@ -103,7 +104,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def _start(self) -> None:
         self._in_order, self._joined, self._to_rejoin = asyncio.Lock(), {}, set()
         with translate_errors():
-            self._client = Client(self._nodes, **{**self._client_options, **self._credential()})
+            self._client = Client(self._nodes, **self._client_options)
             try:
                 self._client._core.request("GET", "/v1/status", retry_timeout=START_STOP_TIMEOUT)
                 self._client._core.background.run(self._open())
@@ -111,16 +112,6 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
                 self._client.close()
                 raise
         exits.add(self)
-
-    def _credential(self) -> dict[str, str]:
-        """Read the credential file. This happens at each start, because credentials are rotated."""
-        if self._credential_file is None:
-            return {}
-        try:
-            return {"credential": inputs.decode(Path(self._credential_file).read_bytes()).strip()}
-        except (OSError, ValueError) as error:
-            text = f"credential_file {self._credential_file} cannot be read: {error}"
-            raise Malformed(text, field="credential_file", allowed="a text file") from error
 
     def _stop(self) -> None:
         with suppress(RaftcoordError):  # in a forked child there is nothing to end

@@ -204,7 +204,7 @@ def test_ordinary_mistakes_are_explained(driver: Driver) -> None:
     [
         ({"addresses": [("localhost", 8080)]}, "addresses must be a str, not tuple"),
         ({"addresses": b"localhost"}, "addresses must be host:port"),
-        ({"credential": b"secret"}, "credential must be a str, not bytes"),
+        ({"credential": b"secret"}, "credential must be a str.*; not bytes"),
         ({"ca": False}, "ca must be the path"),
         ({"cert": ("a.pem", "a.key")}, "cert must be the path"),
     ],

@@ -66,7 +66,9 @@ class AsyncClient(Handle):
         ca: PEM file with the certificate authorities to trust for https:// addresses. Defaults to
             RAFTCOORD_CA, then to the system's trust store.
         credential: bearer credential, if the cluster requires authentication. Takes precedence over
-            a client certificate. Defaults to RAFTCOORD_CREDENTIAL.
+            a client certificate. Defaults to RAFTCOORD_CREDENTIAL, or else to the file in
+            RAFTCOORD_CREDENTIAL_FILE. For rotation, pass the `Path` of a file, or a function that
+            returns it. The constructor loads it, and a thread does again when a node rejects it.
         cert: PEM file with a client certificate for https://. Defaults to RAFTCOORD_CERT.
         key: PEM file with the certificate's private key, unless `cert` contains it. If `cert` is
             not given, RAFTCOORD_KEY is used.
@@ -84,7 +86,7 @@ class AsyncClient(Handle):
         retry_timeout: Duration = RETRY_TIMEOUT,
         patience: Duration = RETRY_TIMEOUT,
         ca: str | os.PathLike[str] | None = None,
-        credential: str | None = None,
+        credential: str | os.PathLike[str] | Callable[[], str] | None = None,
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
         name: str | None = None,

@@ -27,7 +27,7 @@ from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.transport.retries import Backoff
+from raftcoord.client.transport.retries import Backoff, CredentialReplaced
 from raftcoord.client.transport.stream import SentRequest
 from raftcoord.errors import (
     AlreadyHeld,
@@ -287,6 +287,10 @@ class _Acquire:
                 value = await self._request(lease)
             except SessionGone:
                 lease.end("the cluster ended its session")
+            except CredentialReplaced:
+                if not self.unsure:
+                    self.retire_key()
+                await self._backoff.sleep(self._until)
             except RateLimited as error:
                 await self._wait_out_rate_limit(error)
             except (OutcomeUnknown, AlreadyHeld) as error:

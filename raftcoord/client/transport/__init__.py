@@ -5,5 +5,6 @@
 - `retries`: backoff, and which failures are worth a retry.
 - `dialer`: connection setup for one node.
 - `stream`, `http_connection`: requests over a WebSocket, and the plain HTTP fallback.
-- `addresses`: node addresses, TLS files and the credential.
+- `addresses`: node addresses and TLS files.
+- `credentials`: the credential, and its replacement while the client runs.
 """

@@ -26,8 +26,10 @@ from raftcoord.client.runtime import imports, jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider, peer_url
+from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.retries import (
     Backoff,
+    CredentialReplaced,
     KeyLanes,
     is_node_specific,
     is_permanent,
@@ -109,7 +111,7 @@ class ClusterConnection:
         retry_timeout: float,
         connector: Callable[[], aiohttp.BaseConnector] | None = None,
         tls: TlsProvider = lambda: None,
-        credential: str | None = None,
+        credential: Credential | None = None,
     ) -> None:
         self.retry_timeout = retry_timeout
         self.lanes = KeyLanes()
@@ -119,7 +121,8 @@ class ClusterConnection:
         self._failed_url: str | None = None
         self._avoided_until = 0.0
         self._left_until: dict[str, float] = {}
-        self._dialer = _load_dialer()(connector, tls, credential)
+        self._credential = credential or Credential()
+        self._dialer = _load_dialer()(connector, tls, self._credential)
         self._watch_nodes = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
         self._connections: list[NodeConnection] = []
         self._connecting = asyncio.Lock()
@@ -174,6 +177,7 @@ class ClusterConnection:
             Unavailable: no node could serve the request in time; nothing was executed.
             OutcomeUnknown: no response arrived, and retries were unsafe or failed.
             RaftcoordError: the node responded with this error.
+            CredentialReplaced: only for a write that has a `wait`.
         """
         if key is True or (key is None and not once and method in ("PUT", "DELETE")):
             with self.lanes.key() as new:
@@ -191,7 +195,7 @@ class ClusterConnection:
         repeatable = repeatable or method == "GET"
         headers = _headers(key or None, version, if_absent=if_absent)
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
-        until, backoff, unsure = 0.0, Backoff(), False
+        until, backoff, unsure, is_replaced = 0.0, Backoff(), False, False
         failure: Exception | None = None
         while True:
             first, sent = sent, None
@@ -202,6 +206,8 @@ class ClusterConnection:
                 if self._closed:
                     raise
                 self._give_up(error, failure, unsure=unsure)
+            # The fast path's request may have carried an earlier credential.
+            presented = None if first else self._credential.value
             try:
                 response = (
                     first.response()
@@ -216,18 +222,28 @@ class ClusterConnection:
                     return response
                 failure = error_of(response)
                 unsure = unsure or (isinstance(failure, OutcomeUnknown) and not repeatable)
-                if not is_transient(failure):
+                if isinstance(failure, Unauthenticated) and await self._replace_credential(
+                    presented, now() + retry_timeout
+                ):
+                    if wait and not repeatable and not unsure:
+                        raise CredentialReplaced
+                    if not is_replaced:  # repeat at once, even if no time for retries is left
+                        is_replaced = True
+                        continue
+                elif not is_transient(failure):
                     failure.repeated = unsure
                     revoked = isinstance(failure, _REVOCABLE)
                     self._give_up(failure, unsure=unsure and revoked)
-                if isinstance(failure, NotLeader):
-                    await self._switch_to_leader(connection, failure)
-                elif is_node_specific(failure) and len(self._urls) > 1:
-                    self.fail_over(connection)  # another node may reach the leader
+                await self._leave_node(connection, failure)
             until = until or now() + retry_timeout
             if (unsure and once and not key) or now() >= until:
                 self._give_up(failure, unsure=unsure)
             await backoff.sleep(until, requested_delay(failure))
+
+    async def _replace_credential(self, rejected: str | None, until: float) -> bool:
+        """Return whether a rejected credential has a replacement; see `Credential.replace`."""
+        until = min(until, now() + self.retry_timeout)  # an unlimited wait must notice an eviction
+        return await self._credential.replace(rejected, until, expects_new=self.cluster is not None)
 
     def _give_up(
         self, failure: Exception, earlier: Exception | None = None, *, unsure: bool
@@ -272,9 +288,15 @@ class ClusterConnection:
         Raises NoResponse, Unavailable.
         """
         main = self._available() or await self._connect(now() + self.retry_timeout)
+        presented = self._credential.value
         connection, response = await self._watch_nodes.listen(main, target, on_partial, headers)
-        if isinstance(error_of(response), NotReady | NoLeader):
+        error = error_of(response)
+        if isinstance(error, NotReady | NoLeader):
             self.fail_over(connection)
+        if isinstance(error, Unauthenticated) and await self._replace_credential(
+            presented, math.inf
+        ):
+            raise NoResponse(error.detail, sent=True)  # the caller resumes after its last message
         return response
 
     # Connections.
@@ -334,7 +356,13 @@ class ClusterConnection:
             ]
             # If all connections are full, prefer another one to the same node.
             urls = [connection.url for connection in self._connections[:1]] + self._in_order()
-            failures = await self._connect_any(list(dict.fromkeys(urls)), until)
+            presented = self._credential.value
+            try:
+                failures = await self._connect_any(list(dict.fromkeys(urls)), until)
+            except Unauthenticated as error:
+                if not await self._replace_credential(presented, until):
+                    raise
+                failures = {urls[0]: error}
             if not failures:
                 self._connect_error = None
                 continue
@@ -439,14 +467,15 @@ class ClusterConnection:
         except (*self._dialer.UNREACHABLE, RaftcoordError):
             return None
 
-    async def _switch_to_leader(self, connection: NodeConnection, rejection: NotLeader) -> None:
-        """Switch to the leader after a leader-only request, or to another node if that fails."""
-        address = rejection.fields.get("leader_http")
+    async def _leave_node(self, connection: NodeConnection, failure: RaftcoordError) -> None:
+        """Switch to the leader or to another node, if that may avoid the failure."""
+        is_follower = isinstance(failure, NotLeader)
+        address = failure.fields.get("leader_http") if is_follower else None
         leader = await self._try_open(peer_url(connection.url, address)) if address else None
         if leader is not None:
             self._replace(connection, leader)
-        elif len(self._urls) > 1:
-            self.fail_over(connection)
+        elif (is_follower or is_node_specific(failure)) and len(self._urls) > 1:
+            self.fail_over(connection)  # another node may reach the leader
 
     def _replace(self, connection: NodeConnection, connected: Connected) -> None:
         """Switch to a new connection, or close it if the old one has already been replaced."""

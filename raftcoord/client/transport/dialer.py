@@ -13,6 +13,7 @@ import aiohttp
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import TlsProvider
+from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.http_connection import (
     HttpConnection,
     NotFromNode,
@@ -76,12 +77,12 @@ class Dialer:
         self,
         connector: Callable[[], aiohttp.BaseConnector] | None,
         tls: TlsProvider,
-        credential: str | None,
+        credential: Credential,
     ) -> None:
         self.cluster: str | None = None
         self._connector = connector or partial(aiohttp.TCPConnector, limit=0)
         self._tls = tls
-        self._headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
+        self._credential = credential
         self._http: aiohttp.ClientSession | None = None
 
     async def open(self, url: str) -> Connected:
@@ -95,7 +96,6 @@ class Dialer:
         if self._http is None:
             self._http = aiohttp.ClientSession(
                 connector=self._connector(),
-                headers=self._headers,
                 raise_for_status=check_upgrade,
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT),
             )
@@ -103,7 +103,7 @@ class Dialer:
         failure: Exception | None = None
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-                stream = await Stream.open(self._http, url, tls)
+                stream = await Stream.open(self._http, url, tls, self._credential)
             return await self._identify(stream)
         except UpgradeRefused as rejection:
             if rejection.response and not isinstance(error_of(rejection.response), _NO_STREAM):
@@ -119,7 +119,9 @@ class Dialer:
         except self.UNREACHABLE as error:
             failure = error
         # A proxy may decline WebSockets with an error page, or break the connection.
-        plain = HttpConnection(url, self._http, tls, is_fallback=failure is not None)
+        plain = HttpConnection(
+            url, self._http, tls, self._credential, is_fallback=failure is not None
+        )
         try:
             return await self._identify(plain)
         except OtherCluster:
@@ -167,8 +169,9 @@ class Dialer:
         error = error_of(response)
         text = f"{url}: {error.detail}"
         if isinstance(error, Unauthenticated):
+            self._credential.reload_soon()  # other nodes may be down, so this error is not final
             text = f"{url} requires authentication: {error.detail}"
-            if self._headers:
+            if self._credential.value:
                 text = f"{url} does not know this credential: {error.detail}"
             text += (
                 "; pass credential= (RAFTCOORD_CREDENTIAL), or over https a certificate, cert="

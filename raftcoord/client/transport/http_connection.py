@@ -17,6 +17,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.stream import HEADERS, PARTIAL, NoResponse, OnPartial, Response
 from raftcoord.errors import LONGEST_REST
 from raftcoord.network import retry_after
@@ -121,7 +122,8 @@ class HttpConnection:
         self,
         url: str,
         http: aiohttp.ClientSession,
-        tls: ssl.SSLContext | bool = True,
+        tls: ssl.SSLContext | bool,
+        credential: Credential,
         *,
         is_fallback: bool = False,
     ) -> None:
@@ -131,6 +133,7 @@ class HttpConnection:
         self.load = 0
         self._http = http
         self._tls = tls
+        self._credential = credential
 
     async def request(
         self,
@@ -145,6 +148,7 @@ class HttpConnection:
         """See `NodeConnection`. Cancelling closes the socket, which withdraws the request."""
         all_headers = {
             **HEADERS,
+            **self._credential.headers(),
             "Accept": _MSGPACK if on_partial is None else _EVENTS,
             **(headers or {}),
         }

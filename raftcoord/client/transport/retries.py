@@ -30,6 +30,13 @@ MIN_DELAY, MAX_DELAY = 0.02, 1.0
 """Bounds of the delay between attempts, in seconds."""
 
 
+class CredentialReplaced(Exception):
+    """Raised when a wait has ended with its credential, and the client has a new one.
+
+    The caller repeats the request, because only it can shorten the wait to the time that is left.
+    """
+
+
 class Backoff:
     """Exponential backoff with jitter, up to a delay of `longest` seconds."""
 

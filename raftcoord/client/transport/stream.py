@@ -22,6 +22,8 @@ from raftcoord.errors import BodyTooLarge, RaftcoordError
 if TYPE_CHECKING:
     import aiohttp
 
+    from raftcoord.client.transport.credentials import Credential
+
 CONNECT_TIMEOUT = 3.0
 """Seconds allowed for connecting to one node."""
 HEARTBEAT = 4.0
@@ -160,14 +162,26 @@ class _PendingRequest:
 
 
 class Stream:
-    """A `NodeConnection` over a WebSocket."""
+    """A `NodeConnection` over a WebSocket.
 
-    def __init__(self, url: str, socket: aiohttp.ClientWebSocketResponse) -> None:
+    Args:
+        credential: the client's credential, which may change while the stream is open.
+        presented: its value in the handshake, which applies to requests without their own.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        socket: aiohttp.ClientWebSocketResponse,
+        credential: Credential | None = None,
+        presented: str | None = None,
+    ) -> None:
         import aiohttp  # already loaded; see `cluster._load_dialer`
 
         self.url = url
         self.is_fallback = False
         self._socket = socket
+        self._credential, self._presented = credential, presented
         self._socket_errors = (OSError, aiohttp.ClientError)
         self._frame_types = aiohttp.WSMsgType
         self._loop = asyncio.get_running_loop()
@@ -181,13 +195,19 @@ class Stream:
 
     @classmethod
     async def open(
-        cls, http: aiohttp.ClientSession, url: str, tls: ssl.SSLContext | bool = True
+        cls,
+        http: aiohttp.ClientSession,
+        url: str,
+        tls: ssl.SSLContext | bool = True,
+        credential: Credential | None = None,
     ) -> Stream:
         """Connect. Raises aiohttp.ClientError, OSError, TimeoutError."""
+        presented = None if credential is None else credential.value
+        headers = HEADERS if credential is None else HEADERS | credential.headers()
         socket = await http.ws_connect(
-            url + _STREAM, headers=HEADERS, heartbeat=HEARTBEAT, max_msg_size=0, ssl=tls
+            url + _STREAM, headers=headers, heartbeat=HEARTBEAT, max_msg_size=0, ssl=tls
         )
-        return cls(url, socket)
+        return cls(url, socket, credential, presented)
 
     @property
     def is_open(self) -> bool:
@@ -245,7 +265,9 @@ class Stream:
         """
         if self._close_reason is not None:
             raise NoResponse(self._close_reason, sent=False)
-        number = self._last + 1
+        number, credential = self._last + 1, self._credential
+        if credential is not None and credential.value != self._presented:
+            headers = credential.headers() | (headers or {})
         if headers:  # nodes do not accept nil as a body
             data = _encode((number, method, target, {} if body is None else body, headers))
         elif body is not None:
