@@ -65,7 +65,8 @@ TRANSFER_TIMEOUT = 1.0
 DEFERRAL = 0.02
 """Seconds by which a follower without clients may lag under load (`consensus.raft.deferral`)."""
 RESERVED_FILES = 256
-"""File descriptors reserved for the journal, snapshots, peers and spare connections."""
+"""File descriptors reserved for the journal, snapshots, peers, spare connections, handshakes, and
+the reserves of connections and callbacks for other identities."""
 MAX_FILES = 65_536
 CANNOT_START = 74
 """Exit code for operating-system errors (sysexits: EX_IOERR)."""
@@ -365,6 +366,7 @@ class Process:
         available = _connection_limit()
         concurrency = callback_concurrency(callbacks, available)
         self.notifier.open(concurrency, callbacks.concurrency_per_url)
+        self.gateway.other_limits["callbacks.concurrency"] = self.notifier.places
         available -= concurrency if callbacks.allow else 0
         self.http_server = HttpServer(
             self.app,

@@ -71,6 +71,7 @@ class InMemoryServer:
             secret=secret,
         )
         self.notifier.open()
+        self.gateway.other_limits["callbacks.concurrency"] = self.notifier.places
 
     def set_leading(self, *, leads: bool) -> None:
         """Gain or lose leadership."""

@@ -4,6 +4,9 @@ A node that closed every further connection would look dead to its probes, and c
 anyone why. So it accepts a few *spare* connections beyond the limit, for one request each:
 monitoring gets its response, and any other request an error that names the limit. A new spare
 connection replaces the oldest, so that silent clients cannot occupy them all.
+
+A connection counts for the identity of its first authenticated request. A spare connection becomes
+regular if that identity gets a place in the reserve of the `SharedLimit`.
 """
 
 import asyncio
@@ -13,6 +16,7 @@ from typing import Final
 
 from raftcoord.errors import Overloaded
 from raftcoord.server.connections.connection import Connection
+from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
 
 _log = logging.getLogger("raftcoord.door")
 
@@ -32,11 +36,11 @@ class Admission:
         node: the node's id, for messages.
 
     Attributes:
-        regular: number of open connections, without the spare ones.
+        places: those of the regular connections.
     """
 
     def __init__(self, limit: int, node: str) -> None:
-        self.regular = 0
+        self.places = SharedLimit(limit, RESERVE_OF_FILES)
         self._limit = limit
         self._spare: dict[Connection, asyncio.Transport] = {}  # the oldest comes first
         self._rejected_at = self._warned_at = -inf
@@ -47,14 +51,18 @@ class Admission:
         )
 
     @property
+    def regular(self) -> int:
+        """Number of open connections, without the spare ones."""
+        return self.places.used
+
+    @property
     def free(self) -> int:
-        """Number of further regular connections that the server would accept."""
-        return self._limit - self.regular
+        """Number of further regular connections that the server would accept from any client."""
+        return max(self._limit - self.regular, 0)
 
     def add(self, connection: Connection, transport: asyncio.Transport) -> None:
         """Count a new connection, as a spare one if the limit is reached."""
-        if self.free > 0:
-            self.regular += 1
+        if self.places.take(""):
             return
         self._warn()
         connection.is_spare = True
@@ -68,13 +76,13 @@ class Admission:
         if connection.is_spare:
             self._spare.pop(connection, None)
         else:
-            self.regular -= 1
+            self.places.release(connection.identity)
 
     def promote(self, connection: Connection) -> bool:
         """Make a spare connection regular if the limit allows it by now; return whether it does."""
-        if self.free > 0 and self._spare.pop(connection, None) is not None:
+        if connection in self._spare and self.places.take(connection.identity):
+            del self._spare[connection]
             connection.is_spare = False
-            self.regular += 1
         return not connection.is_spare
 
     def count_rejection(self) -> None:
@@ -89,7 +97,7 @@ class Admission:
     def problems(self) -> list[str]:
         """Return the problem of a node that is at its limit, or has just been."""
         is_recent = self._now() - self._rejected_at < REPORT_FOR
-        return [self._problem] if self.free <= 0 or is_recent else []
+        return [self._problem] if not self.free or is_recent else []
 
     def _warn(self) -> None:
         if self._now() - self._warned_at >= WARNING_INTERVAL:

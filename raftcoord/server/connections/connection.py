@@ -16,6 +16,7 @@ from multidict import CIMultiDict
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import CLOSE, SerializedResponse, serialize
@@ -36,8 +37,12 @@ _QUOTATION = re.compile(r"""[\s:(]*(?:\n|(?:bytearray\(|\b)b['"]|(?<!\w)['"]).*"
 class Connection(RequestHandler):
     """aiohttp's connection, with a timeout for request heads and with errors as problems.
 
+    Args:
+        places: those of the server's regular connections.
+
     Attributes:
         address: the client's IP address; empty if unknown.
+        identity: that of its first authenticated request; empty until then.
         is_spare: whether it exceeds the connection limit; see `admission`.
     """
 
@@ -47,12 +52,14 @@ class Connection(RequestHandler):
         "_head_timer",
         "_input_ended",
         "_last_body",
+        "_places",
         "_request",
         "address",
+        "identity",
         "is_spare",
     )
 
-    def __init__(self, server: Server, app: HttpApp) -> None:
+    def __init__(self, server: Server, app: HttpApp, places: SharedLimit) -> None:
         super().__init__(
             server,
             loop=asyncio.get_running_loop(),
@@ -62,12 +69,13 @@ class Connection(RequestHandler):
             auto_decompress=False,
         )
         self._app = app
+        self._places = places
         self._head_timer: asyncio.TimerHandle | None = None
         self._request: Request | None = None  # the one in progress
         self._finished_count = 0  # of the requests that aiohttp has parsed
         self._last_body: StreamReader | None = None
         self._input_ended = False
-        self.address = ""
+        self.address = self.identity = ""
         self.is_spare = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -104,6 +112,15 @@ class Connection(RequestHandler):
         """Record the request that is now in progress."""
         self._request = request
         request.input_ended = self._input_ended
+        if not self.identity and self._app.context.gateway.machine.access.begun:
+            self._identify(request)
+
+    def _identify(self, request: Request) -> None:
+        # After `connection_lost`, the place has been released already.
+        if self.transport is not None and (identity := self._app.identity_of(request)):
+            self.identity = identity
+            if not self.is_spare:
+                self._places.assign(identity)
 
     async def finish_response(
         self, request: BaseRequest, resp: StreamResponse, start_time: float | None

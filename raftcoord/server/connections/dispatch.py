@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 
 from raftcoord.errors import InternalError, RaftcoordError
@@ -74,6 +75,16 @@ class HttpApp:
         route, request.names = self._router.resolve(request.method, request.path)
         request.route = route
         return route
+
+    def identity_of(self, request: Request) -> str:
+        """Return the identity of a request that is not handled yet; "" if the node knows none."""
+        probe = copy(request)  # `handle` authenticates the request itself, unless it is public
+        try:
+            self.resolve(probe)
+            self.context.auth.identify(self.context.machine.access, probe)
+        except RaftcoordError:
+            return ""
+        return probe.caller.identity
 
     async def handle(self, request: Request) -> Response:
         """Run the request's handler, checking the caller's permissions before and after.

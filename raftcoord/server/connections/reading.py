@@ -15,6 +15,7 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
+from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import encode_ahead, is_large, write_in_pieces
@@ -56,8 +57,10 @@ class ReadingConnection(Connection):
         "_worker",
     )
 
-    def __init__(self, server: Server, app: HttpApp, heads: HeadReader) -> None:
-        super().__init__(server, app)
+    def __init__(
+        self, server: Server, app: HttpApp, places: SharedLimit, heads: HeadReader
+    ) -> None:
+        super().__init__(server, app, places)
         self._heads = heads
         self._boundaries = BoundaryTracker(heads)
         self._worker: asyncio.Task[None] | None = None

@@ -59,13 +59,14 @@ class HttpServer(Server):
         )
         self.app = app
         self.admission = Admission(limit, node)
+        app.context.gateway.other_limits["limits.connections"] = lambda: self.admission.places
         self._per_address = per_address
         self._by_network: Counter[str] = Counter()
 
     def __call__(self) -> RequestHandler:
         if self.heads is None:
-            return Connection(self, self.app)
-        return ReadingConnection(self, self.app, self.heads)
+            return Connection(self, self.app, self.admission.places)
+        return ReadingConnection(self, self.app, self.admission.places, self.heads)
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
         """Enforce the connection limits."""

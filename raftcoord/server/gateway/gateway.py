@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Protocol, TypeVar
 
@@ -20,6 +20,7 @@ from raftcoord.server.gateway.keepalives import Keepalives
 from raftcoord.server.gateway.outcomes import CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
+from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, LockWaiters
 from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
 
@@ -64,6 +65,7 @@ class Gateway:
 
     Attributes:
         is_open: whether the gateway accepts requests.
+        other_limits: the shared limits of the node's other parts, by configuration key.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class Gateway:
     ) -> None:
         self.machine = machine
         self.decisions = DecisionWaiters(max_waiting)
+        self.other_limits: dict[str, Callable[[], SharedLimit]] = {}
         self._max_in_flight = max_in_flight
         self._max_waiting = max_waiting
         self._max_watches = max_watches
@@ -252,6 +255,16 @@ class Gateway:
             return False
         waiters = self.submissions or self.acquires or self.decisions or self.watches
         return bool(waiters) or self.reads.awaits_revision()
+
+    def shared_limits(self) -> Iterator[tuple[str, SharedLimit]]:
+        """Yield the node's shared limits, each with its configuration key."""
+        if self._opened:
+            for waiters in (self.acquires, self.decisions):
+                yield "limits.max_lock_waiters", waiters.places
+            for watches in (self.watches, self.watches.of_keys, self.watches.publishers):
+                yield "limits.watches", watches.places
+        for setting, places in self.other_limits.items():
+            yield setting, places()
 
     # Notifications from the node.
 

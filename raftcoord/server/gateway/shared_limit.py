@@ -25,6 +25,9 @@ from typing import Final
 
 RESERVE: Final = 1 / 4
 """Size of the reserve in proportion to the limit."""
+RESERVE_OF_FILES: Final = 32
+"""Largest reserve of a limit whose places are open files. The limits on connections and callbacks
+already divide all files but `process.RESERVED_FILES`, so their reserves must fit into those."""
 
 
 class SharedLimit:
@@ -32,7 +35,7 @@ class SharedLimit:
 
     Args:
         limit: places that are open to every caller. It may be changed later.
-        max_reserve: upper bound on the reserve, for places that take a scarcer resource.
+        max_reserve: upper bound on the reserve.
 
     Attributes:
         used: places in use, including those of the reserve.
@@ -72,9 +75,17 @@ class SharedLimit:
         """Give an identity a place if it may take one, and return whether it got it."""
         if not self.admits(identity):
             return False
+        self._add(identity)
+        return True
+
+    def assign(self, identity: str) -> None:
+        """Count a place that was taken without an identity as this identity's."""
+        self.release("")
+        self._add(identity)
+
+    def _add(self, identity: str) -> None:
         self.used += 1
         self._held[identity] = self.held_by(identity) + 1
-        return True
 
     def release(self, identity: str) -> None:
         """Free one of an identity's places."""

@@ -211,10 +211,8 @@ class LockWaiters:
 
         Arguments and errors are as in `PendingCommands.prepare`. `timeout` excludes the wait.
         """
-        may_wait, identity = (
-            not isinstance(command, SimpleLock) and command.wait > 0,
-            caller.identity,
-        )
+        identity = caller.identity
+        may_wait = not isinstance(command, SimpleLock) and command.wait > 0
         if may_wait and not self.places.admits(identity) and self._is_held(command, identity):
             raise too_many_waiters()
         wait = AcquireWait(self, command, on_done, timeout, key, caller, mark)
@@ -452,9 +450,8 @@ class LockWaiters:
                 self.finish(wait, error)
             else:
                 reason = "stopping" if self.closing else "timeout"
-                self.finish(
-                    wait, outcome_unknown("this node could not cancel the wait", reason, wait.key)
-                )
+                text = "this node could not cancel the wait"
+                self.finish(wait, outcome_unknown(text, reason, wait.key))
 
         self.cancel(wait, on_done)
 

@@ -1,6 +1,5 @@
 """Identities that hold their whole share of a limit, as problems for /v1/cluster."""
 
-from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftcoord.commands import Need
@@ -29,9 +28,17 @@ class FullShare(NamedTuple):
         )
 
 
-def full_shares(gateway: Gateway) -> Iterator[FullShare]:
-    """Yield the identities that have reached their share of one of this node's limits."""
-    yield from ()
+def full_shares(gateway: Gateway) -> list[FullShare]:
+    """Return the largest holder of each of this node's limits, if it gets no more."""
+    found: dict[FullShare, None] = {}  # one key sets several limits
+    for setting, places in gateway.shared_limits():
+        if (
+            places.is_reached
+            and (identity := places.largest_holder())
+            and not places.admits(identity)
+        ):
+            found[FullShare(identity, setting)] = None
+    return list(found)
 
 
 def may_name(access: Access, caller: str | None, identity: str) -> bool:

@@ -10,7 +10,9 @@ A request takes one slot of each of these groups, in this order, and waits while
 | node        |                                              | `callbacks.concurrency`           |
 
 A hanging participant thus leaves slots to the others, even if they share its host or URL, or if it
-has ids in its paths.
+has ids in its paths. Several of them can still fill a group, so each group is a `SharedLimit`,
+with a reserve for the transactions of other identities. A free slot goes to the waiting identity
+that has the fewest.
 
 The first two limits adapt like TCP's congestion window: they double per round trip while requests
 wait (RFC 5681 §3.1), and decay while they are not used (RFC 7661). An idle group is deleted.
@@ -21,8 +23,10 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from functools import lru_cache
+from math import inf
 from typing import Generic, NamedTuple, TypeVar
 
+from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
 from raftcoord.server.saga_callbacks.urls import CACHED_URLS, endpoint, receiver
 
 MIN_PER_ENDPOINT = 16
@@ -54,6 +58,7 @@ class _GroupSpec(NamedTuple):
     name: Hashable
     lowest: int
     highest: int
+    max_reserve: float = inf
 
 
 @dataclass(slots=True, eq=False)
@@ -61,10 +66,12 @@ class Ticket(Generic[T]):
     """A request's claim to its slots.
 
     Attributes:
+        identity: the identity that began its transaction; "" if there is none.
         held: the groups in which it has a slot, each with its number of used slots at that time.
     """
 
     request: T
+    identity: str
     specs: tuple[_GroupSpec, ...]
     held: tuple[tuple["_Group[T]", int], ...] = ()
 
@@ -73,10 +80,11 @@ class Ticket(Generic[T]):
         return len(self.held) < len(self.specs)
 
 
-class _Group(Generic[T]):
-    """Slots with one limit, and the requests that wait for them, first in, first out.
+class _Group(SharedLimit, Generic[T]):
+    """Slots with one limit, and the requests that wait for them.
 
     Attributes:
+        waiting: each identity's requests, first in, first out.
         base_latency: seconds that a response takes without a high concurrency.
         responded_at, overloaded_at: event-loop times of the latest response and sign of overload.
     """
@@ -85,14 +93,23 @@ class _Group(Generic[T]):
     responded_at = overloaded_at = float("-inf")
 
     def __init__(self, spec: _GroupSpec) -> None:
+        super().__init__(spec.lowest, spec.max_reserve)
         self.spec = spec
-        self.limit: float = spec.lowest
-        self.used = 0
-        self.waiting: deque[Ticket[T]] = deque()
+        self.waiting: dict[str, deque[Ticket[T]]] = {}
+
+    def next_admitted(self) -> Ticket[T] | None:
+        """Remove and return the request that gets the next slot; None if none can get one."""
+        identity = min(self.waiting, key=self.held_by, default=None)
+        if identity is None or not self.admits(identity):
+            return None
+        queue = self.waiting.pop(identity)
+        if len(queue) > 1:
+            self.waiting[identity] = queue  # at the end, so that equal identities take turns
+        return queue.popleft()
 
     def adapt(self, health: Health, concurrency: int, now: float) -> None:
         """Adjust the limit after a request that began as one of `concurrency`."""
-        _, lowest, highest = self.spec
+        lowest, highest = self.spec.lowest, self.spec.highest
         if health.overloaded:
             self.overloaded_at = now
             self.limit = max(self.limit - PENALTY, lowest)
@@ -123,7 +140,7 @@ class RequestSlots(Generic[T]):
         start: called with a ticket once it has its slots. Call `release` when its request ends.
         total: slots of the node.
         per_url: fixed slots of a URL without its query, which replace those of its endpoints; 0
-            for adaptive ones.
+            for adaptive ones. They protect the participant, and so have no reserve.
     """
 
     def __init__(
@@ -133,18 +150,20 @@ class RequestSlots(Generic[T]):
         self._start = start
         self._per_url = per_url
         half = max(total // 2, per_url, 1)
-        self._endpoint = (per_url, per_url) if per_url else (min(MIN_PER_ENDPOINT, half), half)
+        self._endpoint = (per_url, per_url, 0) if per_url else (min(MIN_PER_ENDPOINT, half), half)
         self._participant = (min(max(MIN_PER_PARTICIPANT, 4 * per_url), half), half)
         self._receiver = max(total * 3 // 4, half)
-        self._node = _GroupSpec(None, total, total)
+        self._node = _GroupSpec(None, total, total, RESERVE_OF_FILES)
         self._cached_specs = lru_cache(CACHED_URLS)(self._specs)
         self._groups: dict[Hashable, _Group[T]] = {}
         self._ready: deque[Ticket[T]] = deque()
         self._started = 0
 
-    def acquire(self, request: T, url: str, participant: str, *, voting: bool) -> Ticket[T]:
+    def acquire(
+        self, request: T, url: str, participant: str, *, voting: bool, identity: str = ""
+    ) -> Ticket[T]:
         """Start a request now, or queue it."""
-        ticket = Ticket(request, self._cached_specs(url, participant, voting=voting))
+        ticket = Ticket(request, identity, self._cached_specs(url, participant, voting=voting))
         self._advance(ticket)
         return ticket
 
@@ -155,9 +174,9 @@ class RequestSlots(Generic[T]):
             for group, concurrency in ticket.held[:2]:
                 group.adapt(health, concurrency, now)
         for group, _ in reversed(ticket.held):
-            group.used -= 1
-            while group.waiting and group.used + 1 <= group.limit:
-                self._advance(group.waiting.popleft())
+            group.release(ticket.identity)
+            while (admitted := group.next_admitted()) is not None:
+                self._advance(admitted)
             if not group.used:
                 del self._groups[group.spec.name]
 
@@ -165,6 +184,10 @@ class RequestSlots(Generic[T]):
         """Return whether a request's participant has responded lately, and without overload."""
         group, since = self._groups.get(ticket.specs[1].name), self._loop.time() - seconds
         return group is not None and group.overloaded_at < since <= group.responded_at
+
+    def of_node(self) -> SharedLimit:
+        """Return the node's slots as they are now."""
+        return self._groups.get(self._node.name) or _Group(self._node)
 
     def close(self) -> None:
         """Drop the requests that are about to start. Release no slot afterwards."""
@@ -184,10 +207,9 @@ class RequestSlots(Generic[T]):
             group = self._groups.get(spec.name)
             if group is None:
                 group = self._groups[spec.name] = _Group(spec)
-            if group.used + 1 > group.limit:
-                group.waiting.append(ticket)
+            if not group.take(ticket.identity):
+                group.waiting.setdefault(ticket.identity, deque()).append(ticket)
                 return
-            group.used += 1
             ticket.held += ((group, group.used),)
         self._ready.append(ticket)
         self._start_ready()

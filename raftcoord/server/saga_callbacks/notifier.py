@@ -38,6 +38,7 @@ from raftcoord.commands.dtm import BRANCH_TIMEOUT
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
+from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.saga_callbacks.dtm import DtmDialect
 from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT, Health, RequestSlots, Ticket
 from raftcoord.server.saga_callbacks.messages import Attempt, NativeDialect, Verdict
@@ -151,6 +152,10 @@ class DecisionNotifier:
         self._notes = NoteWriter(self._log, self._keeps_reports)
         self._in_flight: dict[asyncio.Task[Health | None], _Ticket] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
+
+    def places(self) -> SharedLimit:
+        """Return the node's slots for requests. Call `open` first."""
+        return self._slots.of_node()
 
     def _keeps_reports(self) -> bool:
         return self._machine.level >= STEP_DETAILS
@@ -277,8 +282,9 @@ class DecisionNotifier:
 
     def _enqueue(self, key: Key, plan: _Plan) -> None:
         plan.number = 0
-        url = self._machine.transactions.callbacks.table[key].url
-        ticket = self._slots.acquire((key, plan), url, key[1], voting=plan.voting)
+        transactions = self._machine.transactions
+        url, owner = transactions.callbacks.table[key].url, transactions.stored.owners.of(key[0])
+        ticket = self._slots.acquire((key, plan), url, key[1], voting=plan.voting, identity=owner)
         if ticket.is_waiting and (undo := self._blocking_undo(key, plan)) is not None:
             self._loop.call_later(undo.timeout, self._check_overdue, ticket)
 

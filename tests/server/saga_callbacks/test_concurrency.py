@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from itertools import product
 from typing import Any
 
 import pytest
@@ -145,6 +146,49 @@ async def test_every_queued_request_starts_within_the_limits() -> None:
         slots.release(ticket, HEALTHY._replace(overloaded=count % 30 == 0))
         await asyncio.sleep(0)
     assert (running, kept_entries(slots)) == ({}, 0)
+
+
+@pytest.mark.parametrize(
+    ("hanging", "healthy"),
+    [
+        pytest.param(["http://x/{}", "http://y/{}"], "http://z/", id="node"),
+        pytest.param(["http://x/{}"], "http://x/other", id="receiver"),
+        pytest.param(["http://x/?{}"], "http://x/", id="endpoint"),
+    ],
+)
+@pytest.mark.parametrize("participants", [["p"], ["p", "q", "r"]])
+def test_hanging_requests_of_one_identity_do_not_delay_another(
+    hanging: list[str], healthy: str, participants: list[str]
+) -> None:
+    @in_skipped_time
+    async def run() -> None:
+        started: list[Ticket[None]] = []
+        slots = RequestSlots(started.append, total=40)
+        for url, name, order in product(hanging, participants, range(50)):
+            slots.acquire(None, url.format(order), name, voting=True, identity="a")
+        for _ in range(100):
+            slots.acquire(None, healthy, "p", voting=True, identity="b")
+        await asyncio.sleep(1)
+        assert [ticket.identity for ticket in started].count("a") <= 40
+        for _ in range(100):
+            ticket = started.pop()
+            assert ticket.identity == "b"
+            slots.release(ticket, None)
+            await asyncio.sleep(0)
+
+    run()
+
+
+@in_skipped_time
+async def test_fixed_limit_per_url_has_no_reserve_but_identities_take_turns() -> None:
+    started: list[Ticket[None]] = []
+    slots = RequestSlots(started.append, per_url=1)
+    for identity in "aaaabb":
+        slots.acquire(None, "http://r/", "p", voting=True, identity=identity)
+    for count, ticket in enumerate(started, 1):
+        assert len(started) == count
+        slots.release(ticket, HEALTHY)
+    assert "".join(ticket.identity for ticket in started) == "aababa"
 
 
 @pytest.mark.parametrize(
