@@ -5,20 +5,27 @@ from __future__ import annotations
 import shlex
 import sys
 import threading
-from collections.abc import Iterator
-from contextlib import closing, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack, closing, nullcontext, suppress
+from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from cluster.harness.waiting import PATIENCE
+from raftcoord.client import Client
 from raftcoord.commands import KEY_STORE, LEVELS, TRACKED
+from raftcoord.errors import Forbidden
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.local.http import NoResponse, Reply
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.etcd_client import EtcdClient
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import IDLE_PAUSE, answered
+from tests.cluster.teams import Team
 from tests.cluster.test_backups import backup
 from tests.released import Release, each_release, released_build
 
@@ -53,6 +60,10 @@ def levels(cluster: LocalCluster, number: int) -> tuple[int, int]:
     return status["level"], status["knows_level"]
 
 
+def wait_for_level(cluster: LocalCluster, level: int) -> None:
+    wait_for(lambda: {levels(cluster, n) for n in NUMBERS} == {(level, level)}, f"level {level}")
+
+
 def exchange(cluster: LocalCluster, number: int, *, new: bool) -> None:
     cluster.run("stop", str(number))
     mark = cluster.folder / f"n{number}.new"
@@ -69,6 +80,10 @@ def revision(cluster: LocalCluster) -> int:
     return max(found)
 
 
+def has_reached(cluster: LocalCluster, number: int, revision: int) -> bool:
+    return bool(ask(cluster, number, "GET", "/v1/status").body["revision"] >= revision)
+
+
 def stopped(cluster: LocalCluster) -> list[str]:
     """Return the nodes that exited because of a digest mismatch."""
     files = [cluster.folder / f"n{number}.log" for number in NUMBERS]
@@ -78,48 +93,52 @@ def stopped(cluster: LocalCluster) -> list[str]:
 
 
 class Load:
-    """Load that acquires and releases a lock through each node, and provokes rejections."""
+    """A thread that calls `step` with rising numbers. An error in it fails the test."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        self.tokens: list[int] = []
+    def __init__(self, cluster: LocalCluster, step: Callable[[int], None]) -> None:
         self._cluster = cluster
         self._over = threading.Event()
         self._pause = IDLE_PAUSE
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
+        self._result: Future[None] = Future()
+        threading.Thread(target=self._run, args=(step,), daemon=True).start()
 
-    def _run(self) -> None:
-        turn = 0
-        while not self._over.wait(self._pause):
-            turn += 1
-            number = NUMBERS[turn % 3]
-            try:
-                taken = ask(
-                    self._cluster,
-                    number,
-                    "POST",
-                    "/v1/locks/job/acquire",
-                    {"owner": f"w{turn}", "ttl": 1, "wait": 2},
-                )
-                if taken.status == 200:
-                    self.tokens.append(taken.body["token"])
-                    release = {"owner": f"w{turn}", "token": taken.body["token"]}
-                    for _ in range(2):  # the second is rejected, and the state stores that
-                        ask(self._cluster, number, "POST", "/v1/locks/job/release", release)
-            except NoResponse:
-                continue
+    def _run(self, step: Callable[[int], None]) -> None:
+        try:
+            for turn in count(1):
+                if self._over.wait(self._pause):
+                    break
+                step(turn)
+        except Exception as error:  # noqa: BLE001  # raised again in the test's thread
+            self._result.set_exception(error)
+        else:
+            self._result.set_result(None)
 
     def goes_on(self) -> None:
         """Run at the full rate until the members could compare their states twice."""
-        before = revision(self._cluster)
+        target = revision(self._cluster) + 2 * CHECKPOINT
         self._pause = 0.0
-        wait_for(lambda: revision(self._cluster) > before + 2 * CHECKPOINT, "the load to go on")
+        wait_for(
+            lambda: self._result.done() or revision(self._cluster) > target, "the load to go on"
+        )
         self._pause = IDLE_PAUSE
+        assert not self._result.done(), self._result.result()
 
-    def end(self) -> None:
+    def close(self) -> None:
         self._over.set()
-        self._thread.join(30)
-        assert self.tokens == sorted(set(self.tokens))
+        self._result.result(2 * PATIENCE)
+
+
+def take_turn(cluster: LocalCluster, tokens: list[int], turn: int) -> None:
+    """Acquire and release a lock through one of the nodes, and provoke a rejection."""
+    number, owner = NUMBERS[turn % 3], {"owner": f"w{turn}"}
+    with suppress(NoResponse):
+        acquire = {**owner, "ttl": 1, "wait": 2}
+        taken = ask(cluster, number, "POST", "/v1/locks/job/acquire", acquire)
+        if taken.status == 200:
+            tokens.append(taken.body["token"])
+            release = {**owner, "token": taken.body["token"]}
+            for _ in range(2):  # the second is rejected, and the state stores that
+                ask(cluster, number, "POST", "/v1/locks/job/release", release)
 
 
 def store_resources(cluster: LocalCluster, release: Release) -> dict[str, Any]:
@@ -156,10 +175,11 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     """The new build rewords all error sentences, which must not cause a digest mismatch."""
     cluster.up()
     old = release.level
-    wait_for(lambda: {levels(cluster, n) for n in NUMBERS} == {(old, old)}, "the release's level")
+    wait_for_level(cluster, old)
     stored = store_resources(cluster, release)
     etcd = EtcdClient(cluster.port) if old >= KEY_STORE else None
-    load = Load(cluster)
+    tokens: list[int] = []
+    load = Load(cluster, partial(take_turn, cluster, tokens))
     load.goes_on()
     for number in NUMBERS:
         with etcd.continues_despite_restart(number) if etcd else nullcontext():
@@ -174,9 +194,7 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
             assert rejected.body["type"] == "upgrade-unfinished"
             for path, body in NEED_KEYS.items():
                 assert ask(cluster, number, "PUT", path, body).body["type"] == "upgrade-unfinished"
-    wait_for(
-        lambda: {levels(cluster, n) for n in NUMBERS} == {(NEWEST, NEWEST)}, "the level to rise"
-    )
+    wait_for_level(cluster, NEWEST)
     assert ask(cluster, 1, "POST", "/v1/transactions", SAGA).status == 200
     assert ask(cluster, 1, "DELETE", CONDITIONAL_LEAVE).body["changed"] is False
     assert ask(cluster, 1, "PUT", "/v1/keys/a", NEED_KEYS["/v1/keys/a"]).status == 200
@@ -202,7 +220,55 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     (cluster.folder / "n3.odd").touch()
     exchange(cluster, 3, new=True)
     wait_for(lambda: stopped(cluster) == ["n3"], "the members to compare their states")
-    load.end()
+    load.close()
+    assert tokens == sorted(set(tokens))
+
+
+@each_release
+def test_a_cluster_with_teams_is_upgraded_under_load(
+    cluster: LocalCluster, release: Release
+) -> None:
+    """No request of a team may fail, and its prefix then covers the transactions that it began."""
+    cluster.up()
+    wait_for_level(cluster, release.level)
+    nodes = ",".join(f"127.0.0.1:{cluster.port + number - 1}" for number in NUMBERS)
+    credential = ask(cluster, 1, "POST", "/v1/access:begin", {"identity": "a"}).body["credential"]
+    with ExitStack() as stack:
+        admin = stack.enter_context(Client(nodes, credential=credential, retry_timeout=PATIENCE))
+        teams = shop, bank, mall = [
+            Team(stack, nodes, admin, name, all_transactions=name != "mall")
+            for name in ("shop", "bank", "mall")
+        ]
+        load = Load(cluster, lambda turn: teams[turn % 3].work(turn))
+        stack.callback(load.close)
+        load.goes_on()
+        for number in NUMBERS:
+            shop.expect_excluded_from(bank)
+            with pytest.raises(Forbidden):
+                mall.begin("early")
+            exchange(cluster, number, new=True)
+            load.goes_on()
+        wait_for_level(cluster, NEWEST)
+
+        mall.transaction = mall.begin("kept")
+        for team in teams:
+            team.set_rules(all_transactions=False)
+        exchange(cluster, 1, new=True)  # it rebuilds the state that the others have kept in memory
+        load.goes_on()
+        for team, other in zip(teams, [*teams[1:], shop], strict=True):
+            team.expect_excluded_from(other)
+            with pytest.raises(Forbidden):
+                team.send("POST", f"{other.transaction}/rollback", {})
+        for team in teams:
+            assert team.transaction is not None
+            team.finish(team.transaction)
+            team.end_session()
+        load.goes_on()
+    assert all(team.tokens and team.tokens == sorted(set(team.tokens)) for team in teams)
+    reached = revision(cluster)
+    for number in NUMBERS:  # a node whose digest differs exits
+        wait_for(partial(has_reached, cluster, number, reached), "each node to catch up")
+    assert stopped(cluster) == []
 
 
 @each_release
