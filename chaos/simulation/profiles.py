@@ -72,6 +72,19 @@ PROFILES = {
         workloads=("locks", "sessions", "sharing", "elections", "rings", "simple", "keyed", SAGAS),
         extra_faults={"low_budget": 40},
     ),
+    "shares": Profile(
+        "shares",
+        workloads=(
+            "locks",
+            "sessions",
+            "elections",
+            "rings",
+            "keyed",
+            "chaos.workloads.rights:Rights",
+        ),
+        extra_faults={"low_budget": 40},
+        auth=True,
+    ),
     "keys": Profile(
         "keys", load=60.0, http_every=3, workloads=("keys",), extra_faults={"low_budget": 8}
     ),

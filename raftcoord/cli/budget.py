@@ -93,7 +93,11 @@ def _print(found: dict[str, Any]) -> None:
     }
     show(found["features"], False, columns)
     echo(f"In all: {_size(found['used'])}. Budget: {_size(found['memory']) or 'none'}.")
-    if history := found.get("history"):  # older nodes do not report it
+    if identities := found.get("identities"):  # older nodes report neither this nor the history
+        echo("Largest identities, in all features:")
+        for identity in identities:
+            echo(f"  {_owner(identity)}")
+    if history := found.get("history"):
         used, limit = _size(history["used"]), _size(history["limit"]) or "none"
         echo(f"History of keys, outside the budget: {used}. Limit: {limit}.")
     if found["enforced"]:

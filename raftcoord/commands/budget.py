@@ -62,6 +62,8 @@ def _out_of_memory(fields: refusals.Fields) -> str:
     limit = f"the memory budget of {size}" if name == "memory" else f"their limit of {size}"
     if fields["reason"] == "memory":
         cause = f"there is no space for more {what} within {limit}"
+    elif owner and name == "memory":
+        cause = f"there is no space for more {what}: {owner} has used up its share of {limit}"
     else:
         whose = f" of {owner}" if owner else ""
         cause = f"the {what}{whose} have used up their share of {limit}"

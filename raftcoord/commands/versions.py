@@ -123,6 +123,8 @@ RANDOM_VERSIONS: Final = 5
 """At this level, a store of keys that was never written moves to a random version."""
 TRANSACTION_PREFIXES: Final = 5
 """From this level on, a rule's prefix applies to transactions, and their events have their name."""
+IDENTITY_SHARES: Final = 5
+"""From this level on, with access control, the memory budget counts each identity's use."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404

@@ -5,9 +5,10 @@ back if it raises. Nothing is ever evicted. A command that frees space or finish
 not checked (`Command.essential`), so a full cluster can always be emptied.
 
 - The last tenth of the budget is reserved for sessions and locks, including elections.
-- An owner (an identity, or the name of slots) may hold at most `SHARE` times the space that is
-  still free. One that grows without bound thus stops at 8/9 of the space, a second one at 8/9 of
-  the rest, and small owners continue to work.
+- An owner may hold at most `SHARE` times the space that is still free. One that grows without bound
+  thus stops at 8/9 of the space, a second one at 8/9 of the rest, and small owners keep working.
+- With access control, from level 5 on, the owners are the identities. Against the budget, each is
+  counted across all features. Otherwise each feature has its own owners, such as slot names.
 
 A new cluster starts with the default budget. An upgraded or restored one may hold more than that,
 so neither it nor the features' defaults apply until an operator sets a budget. The settings are
@@ -20,13 +21,14 @@ Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory P
 (IEEE/ACM Transactions on Networking 1998).
 """
 
-from collections.abc import Callable, Mapping
-from typing import Final, Self
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, NamedTuple, Self
 
 from msgspec import Struct
 
 from raftcoord.commands import (
     HISTORY_LIMIT,
+    IDENTITY_SHARES,
     BudgetBounds,
     BudgetSet,
     Envelope,
@@ -69,7 +71,8 @@ class Usage(Struct, frozen=True, gc=False):
     Args:
         limit: its own limit; None if only the budget limits it.
         free: space left for it under both its limit and the budget; None if it has neither.
-        owners: owner → bytes. This is the live index, so do not iterate across a pause.
+        owners: owner → bytes; see `Budget.counts_identities`. This is the live index, so do not
+            iterate across a pause.
     """
 
     name: str
@@ -78,6 +81,20 @@ class Usage(Struct, frozen=True, gc=False):
     limit: int | None
     free: int | None
     owners: Mapping[str, int]
+
+
+class Share(NamedTuple):
+    """Use of one limit by one identity, in bytes.
+
+    Args:
+        limit_name: "memory" or the name of a feature.
+        free: space left under the limit.
+    """
+
+    identity: str
+    limit_name: str
+    held: int
+    free: int
 
 
 def set_default_budget(store: Store) -> None:
@@ -92,12 +109,14 @@ class Budget(Resource):
         on_rejection: may free space after a command was rejected at a limit. Space that the command
             itself had freed is rolled back.
         on_change: called after an operator has changed the limits.
+        has_access_control: returns whether access control is on.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.on_rejection: Callable[[], None] = lambda: None
         self.on_change: Callable[[], None] = lambda: None
+        self.has_access_control: Callable[[], bool] = lambda: False
 
     # Reads.
 
@@ -105,6 +124,16 @@ class Budget(Resource):
     def used(self) -> int:
         """Bytes in all tables."""
         return self._store.bytes
+
+    @property
+    def counts_identities(self) -> bool:
+        """Whether shares go by identity, instead of by the owners that each feature defines."""
+        return self.has_access_control() and self._store.level >= IDENTITY_SHARES
+
+    @property
+    def identities(self) -> Mapping[str, int]:
+        """Identity → its bytes in all features; empty unless `counts_identities`."""
+        return self._store.by_identity if self.counts_identities else {}
 
     @property
     def is_chosen(self) -> bool:
@@ -143,8 +172,10 @@ class Budget(Resource):
         tightest = self._tightest(self._store.account(name), name in RESERVED_FOR)
         return None if tightest is None else max(tightest[0], 0)
 
-    def has_used_share(self, name: str, owner: str) -> bool:
-        """Return whether an owner may add no more to a feature."""
+    def has_used_share(self, name: str, owner: str, identity: str) -> bool:
+        """Return whether a caller, as this owner or identity, may add no more to a feature."""
+        if self.counts_identities:
+            return any(it.held >= SHARE * it.free for it in self._shares(identity, name, False))
         free = self.free(name)
         return free is not None and self._store.account(name).by_owner.get(owner, 0) >= SHARE * free
 
@@ -164,15 +195,36 @@ class Budget(Resource):
         for name, account in self._store.accounts.items():
             rows = sum(len(it) for it in self._store.tables.values() if it.account is account)
             limit, free = self.limit(name), self.free(name)
-            found.append(Usage(name, account.bytes, rows, limit, free, account.by_owner))
+            owners = account.by_identity if self.counts_identities else account.by_owner
+            found.append(Usage(name, account.bytes, rows, limit, free, owners))
         return found
+
+    def largest_shares(self) -> Iterator[Share]:
+        """Yield the share of the largest identity under each limit, if `counts_identities`."""
+        if not self.counts_identities:
+            return
+        store = self._store
+        limits = [(MEMORY, store.by_identity, self._free_in_budget(False))]
+        limits += [(it.name, it.by_identity, self._free_in(it)) for it in store.accounts.values()]
+        for name, held, free in limits:
+            if held and free is not None:
+                identity = max(held, key=held.__getitem__)
+                yield Share(identity, name, held[identity], max(free, 0))
 
     # Admission.
 
-    def check(self) -> None:
+    def check(self, caller: str) -> None:
         """Raise LimitReached if the current command has added more than a limit allows."""
         grown = self._store.grown
         reserved = not RESERVED_FOR.isdisjoint(grown)
+        if self.counts_identities:
+            # The caller does not pay for every row: it may use another identity's session.
+            for identity in (caller, *(it for it in self._store.payers if it != caller)):
+                for name in grown:
+                    for share in self._shares(identity, name, reserved):
+                        if share.held > SHARE * share.free:
+                            raise self._rejection(name, share.limit_name, identity, share.free)
+            return
         for name, owner in grown.items():
             account = self._store.accounts[name]
             tightest = self._tightest(account, reserved)
@@ -181,26 +233,66 @@ class Budget(Resource):
             free, limited = tightest
             held = account.bytes if owner is None else account.by_owner.get(owner, 0)
             if held > SHARE * free:
-                is_share = free > 0
-                raise refuse(
-                    LimitReached,
-                    field=name,
-                    limit=self.limit(limited),
-                    name=limited,
-                    owner=owner if is_share else None,
-                    reason="share" if is_share else "memory",
-                    retry_after=RETRY_AFTER,
-                )
+                raise self._rejection(name, limited, owner, free)
+
+    def _rejection(self, feature: str, limited: str, owner: str | None, free: int) -> LimitReached:
+        is_share = free > 0
+        return refuse(
+            LimitReached,
+            field=feature,
+            limit=self.limit(limited),
+            name=limited,
+            owner=owner if is_share else None,
+            reason="share" if is_share else "memory",
+            retry_after=RETRY_AFTER,
+        )
+
+    def _shares(self, identity: str, name: str, reserved: bool) -> Iterator[Share]:
+        """Yield an identity's share of each limit that applies to a feature.
+
+        Args:
+            reserved: the command has also added a lock or a session.
+        """
+        store = self._store
+        account = store.accounts[name]
+        held = account.by_identity.get(identity, 0)
+        if (free := self._free_in(account)) is not None:
+            yield Share(identity, name, held, free)
+        # A lock takes its idempotency key into the reserve, but a flood of keys must not fill that.
+        reserved = name in RESERVED_FOR or (reserved and held * SHARE <= self._reserve())
+        if (free := self._free_in_budget(reserved)) is not None:
+            yield Share(identity, MEMORY, store.by_identity.get(identity, 0), free)
 
     def _tightest(self, account: Account, reserved: bool) -> tuple[int, str] | None:
         """Return the free bytes under the tighter of the two limits, and that limit's name."""
-        budget, own = self._store.counters.get(_BUDGET) or None, self.limit(account.name)
-        if budget is not None:
-            usable = budget if reserved else budget * (100 - RESERVE_PERCENT) // 100
-            free = usable - self._store.bytes
-            if own is None or free < own - account.bytes:
-                return free, MEMORY
-        return None if own is None else (own - account.bytes, account.name)
+        free, own = self._free_in_budget(reserved), self._free_in(account)
+        if free is not None and (own is None or free < own):
+            return free, MEMORY
+        return None if own is None else (own, account.name)
+
+    def _free_in(self, account: Account) -> int | None:
+        """Return the free bytes under a feature's own limit, or None if it has none."""
+        limit = self.limit(account.name)
+        return None if limit is None else limit - account.bytes
+
+    def _free_in_budget(self, reserved: bool) -> int | None:
+        """Return the free bytes under the budget, if any; with the reserve if `reserved`."""
+        store = self._store
+        budget = store.counters.get(_BUDGET)
+        if not budget:
+            return None
+        if reserved:
+            return budget - store.bytes
+        reserve = self._reserve()
+        if self.counts_identities:
+            # Locks and sessions fill the reserve first. Otherwise an identity that leaks locks
+            # would leave the others only the reserve, and so no space for keys or transactions.
+            reserve = max(reserve - sum(store.accounts[it].bytes for it in RESERVED_FOR), 0)
+        return budget - reserve - store.bytes
+
+    def _reserve(self) -> int:
+        budget = self._store.counters.get(_BUDGET, 0)
+        return budget - budget * (100 - RESERVE_PERCENT) // 100
 
     # Commands.
 

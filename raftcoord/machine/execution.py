@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from types import GeneratorType
 from typing import Any, cast
 
-from raftcoord.commands import BUDGETED, Batch, BatchDone, Command, Envelope, Replayed, Reply
+from raftcoord.commands import BUDGETED, Batch, BatchDone, Envelope, Replayed, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, LimitReached, RaftcoordError
 from raftcoord.incremental import Incremental, as_incremental
@@ -171,6 +171,7 @@ class Executor:
             if reply is None:
                 changes, events, _, _ = savepoint = store.savepoint()
                 store.grown.clear()
+                store.payers.clear()
                 try:
                     try:
                         self._access.check(command, envelope.identity, envelope.credential)
@@ -182,7 +183,7 @@ class Executor:
                         if type(reply) is GeneratorType:
                             reply = yield from reply
                         self._elections.follow(events)
-                        self._check_budget(command, reply, savepoint)
+                        self._check_budget(envelope, reply, savepoint)
                     except RaftcoordError as error:
                         reply = self._rejection(error, envelope, changes)
                     # A batch stores its replies together, so only those that change need a row.
@@ -194,15 +195,16 @@ class Executor:
             ends.append(len(store.events))
         return replies, ends
 
-    def _check_budget(self, command: Command, reply: Reply, savepoint: Savepoint) -> None:
+    def _check_budget(self, envelope: Envelope, reply: Reply, savepoint: Savepoint) -> None:
         """Roll back a command that has added more than the budget allows, and raise its error."""
         if not self._store.grown:
             return
+        command = envelope.command
         is_exempt = command.priority or command.essential or type(reply) is Replayed
         if is_exempt or self._store.level < BUDGETED:
             return
         try:
-            self._budget.check()
+            self._budget.check(envelope.identity)
         except LimitReached:
             self._store.rollback(savepoint)
             raise

@@ -182,7 +182,7 @@ class Machine:
         self.add(Reports(store, self.transactions))
         self.dtm = self.add(DtmTransactions(store, self.transactions))
         self.simple = self.add(Simple(store, locks, self.transactions))
-        self.access = Access(store, sessions, self.transactions.stored.name)
+        self.access = access = Access(store, sessions, self.transactions.stored.name)
         revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
         self.add(AccessChanges(store, self.access, revocation.start_scan))
         self.add(Replays(self.idempotency_keys, locks, sessions))
@@ -191,6 +191,7 @@ class Machine:
         history = self.key_store.history
         cluster.on_raise = lambda: history.level_raised(founding.first_version)
         self.budget.on_change = history.limit_changed
+        self.budget.has_access_control = lambda: access.begun
         self.dedup.on_settle = self.idempotency_keys.settle
         self._executor = Executor(
             store,

@@ -98,7 +98,7 @@ class Sessions(Resource):
             int,
             tuple[Revoked, ...],
             survives_restore=False,
-            cost=Cost("sessions"),
+            cost=Cost("sessions", identity=lambda number, _: self.identity_of(number)),
         )
         self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
         self._ends: dict[str, Callable[[list[tuple[Any, ...]]], Incremental[None]]] = {}
@@ -139,6 +139,11 @@ class Sessions(Resource):
         if session is None:
             raise refuse(UnknownSession, id=number)
         return session
+
+    def identity_of(self, number: int) -> str:
+        """Return the identity that opened a session, even if the current entry has ended it."""
+        session = self.table.rows.get(number) or self._store.scratch["session", number]
+        return session.identity
 
     def expires_in(self, session: Session) -> int:
         """Return the session's remaining milliseconds."""
@@ -262,6 +267,7 @@ class Sessions(Resource):
     def _end(self, session: Session, reason: str) -> Incremental[None]:
         store, number = self._store, session.id
         store.delete(self.table, number)
+        store.scratch["session", number] = session  # its identity gets the refunds for its locks
         if self.revoked.get(number) is not None:
             store.delete(self.revoked, number)
         self._deadlines.disarm(("session", number))

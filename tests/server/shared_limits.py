@@ -31,12 +31,13 @@ class SharedLimit:
     Attributes:
         fill: takes all that one team can get, and asserts that it gets no more.
         first: sends another team's first request, and asserts that it succeeds.
-        named: the limit's name in the problem that names the first team.
+        named: the limit's name in the problem that names the first team; None if that team
+            takes nothing from the others, so that there is no problem.
         server: arguments of `served`, which make the limit small.
     """
 
     name: str
     fill: Callable[[Team], Awaitable[None]]
     first: Callable[[Team], Awaitable[None]]
-    named: str
+    named: str | None
     server: dict[str, Any] = field(default_factory=dict)

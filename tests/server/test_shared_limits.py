@@ -10,6 +10,7 @@ from tests.server.handling.test_access import ApiClient, identity
 from tests.server.harness import in_loop, served
 from tests.server.node_limits import NODE_LIMITS
 from tests.server.shared_limits import SharedLimit, Team
+from tests.server.state_limits import STATE_LIMITS
 
 CONSOLE_PATTERNS = re.findall(r'\[\s*"[\w-]+",\s*/\^(.+)\$/', SCRIPTS["pages/health.js"])
 
@@ -18,7 +19,7 @@ async def problems(caller: ApiClient) -> list[str]:
     return (await caller("GET", "/v1/cluster")).json()["problems"]
 
 
-@pytest.mark.parametrize("limit", [*NODE_LIMITS], ids=lambda limit: limit.name)
+@pytest.mark.parametrize("limit", STATE_LIMITS + NODE_LIMITS, ids=lambda limit: limit.name)
 @in_loop
 async def test_full_share_leaves_room_and_is_reported(limit: SharedLimit) -> None:
     async with served(**limit.server) as server, AsyncExitStack() as stack:
@@ -34,7 +35,7 @@ async def test_full_share_leaves_room_and_is_reported(limit: SharedLimit) -> Non
         await limit.first(modest)
 
         naming = [text for text in await problems(admin) if text.startswith("identity ")]
-        assert any(limit.named in text for text in naming), naming
+        assert any(limit.named in text for text in naming) if limit.named else not naming, naming
         for text in naming:
             (match,) = filter(None, (re.fullmatch(it, text) for it in CONSOLE_PATTERNS))
             assert match[1] == "greedy"

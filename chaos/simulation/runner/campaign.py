@@ -21,7 +21,8 @@ FIVE_EVERY = 4
 UPGRADE_EVERY = 20
 """In the `mixed` profile, every Nth seed runs a rolling upgrade."""
 SAGAS_EVERY = 10
-"""In the `mixed` profile, every Nth seed runs sagas, and as many run with a low budget."""
+"""In the `mixed` profile, every Nth seed runs sagas, and as many run with a low budget, half of
+them with access control."""
 KEYS_EVERY = 5
 """In the `mixed` profile, every Nth seed runs keys."""
 CHOICES = ("mixed", *PROFILES, "both")
@@ -81,7 +82,7 @@ def profile_of(seed: int, choice: str) -> tuple[str, ...]:
     if choice == "mixed" and seed % SAGAS_EVERY == SAGAS_EVERY // 2:
         return ("sagas",)
     if choice == "mixed" and seed % SAGAS_EVERY == 3:
-        return ("budget",)
+        return ("shares",) if seed // SAGAS_EVERY % 2 else ("budget",)
     if choice == "mixed" and seed % KEYS_EVERY == 2:
         return ("keys",)
     if choice == "mixed":

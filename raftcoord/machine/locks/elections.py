@@ -7,9 +7,11 @@
   the previous one. A campaign may carry a value, which is set on election.
 - If a successor is elected in the same entry, no vacancy is reported.
 - A leaderless election is kept for `LockBounds.ELECTION_MEMORY`. Beyond `LockBounds.ELECTIONS` of
-  them, the one that has been vacant longest is evicted.
+  them with the same payer, the one that has been vacant longest is evicted. The payer is the
+  identity of the last leader; see `store.payers`.
 """
 
+from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Self
 
@@ -31,10 +33,12 @@ from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.payers import Payers
 from raftcoord.machine.store.tables import Record, Store, Table
 
 FORGOTTEN = "forgotten"
-"""Counter that holds the number of the last evicted vacancy."""
+"""Counter that holds the number of the last evicted vacancy that had no payer."""
+_ALL_PAYERS = ""
 _LOCK_CHANGES = ("lock.granted", "lock.released")
 
 
@@ -106,6 +110,9 @@ class Elections(Resource):
         self._store = store
         self._deadlines = deadlines
         self._locks = locks
+        self._payers: Payers[str] = Payers(
+            store, "election-payers", str, account="locks", survives_restore=True
+        )
         self.table: Table[str, Election] = Table(
             store,
             "elections",
@@ -113,7 +120,12 @@ class Elections(Resource):
             Election,
             survives_restore=True,
             ordered=True,
-            cost=Cost("locks", 270, payload=lambda it: (it.term.meta, it.value and it.value.value)),
+            cost=Cost(
+                "locks",
+                270,
+                payload=lambda it: (it.term.meta, it.value and it.value.value),
+                identity=self._payers.of,
+            ),
         )
         self.vacancies: Table[int, str] = Table(
             store,
@@ -124,6 +136,9 @@ class Elections(Resource):
             ordered=True,
             cost=Cost("locks", 300),
         )
+        # Payer → the numbers of its vacancies in ascending order, and their count.
+        self._vacancies_of: dict[str, dict[int, bool]] = {}
+        self._counts: dict[str, int] = {}
         deadlines.on("election", self.forget, survives_restore=True)
 
     # Reads.
@@ -193,9 +208,19 @@ class Elections(Resource):
 
     def forget(self, name: str) -> None:
         """Delete a vacant election."""
-        record = self.table.rows[name]
-        self._store.delete(self.table, name)
-        self._end_vacancy(name, record)
+        record, payer = self.table.rows[name], self._payers.of(name)
+        self._payers.delete(self.table, name)
+        self._end_vacancy(name, record, payer)
+
+    def rebuild(self) -> Iterator[None]:
+        """Rebuild the indexes from the tables, in steps."""
+        for numbers, names in self.vacancies.scan():
+            for number, name in zip(numbers, names, strict=True):
+                if payer := self._payers.of(name):
+                    self._vacancies_of.setdefault(payer, {})[number] = True
+                    for counted in (payer, _ALL_PAYERS):
+                        self._counts[counted] = self._counts.get(counted, 0) + 1
+            yield
 
     def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
         """End all current terms, keeping the values."""
@@ -222,37 +247,63 @@ class Elections(Resource):
         if "value" in candidacy:
             value = Value(candidacy["value"], token, store.time)
         if record is not None and record.vacancy:
-            self._end_vacancy(name, record)
-        store.put(self.table, name, Election(term, value, 0))
+            self._end_vacancy(name, record, self._payers.of(name))
+        payer = self._locks.grants.payer(token, grant)
+        self._payers.put(self.table, name, Election(term, value, 0), payer)
         proclaimed = None if value is None else value.value
         store.emit(
             "election.elected", name, Elected(token, term.session, term.owner, meta, proclaimed)
         )
 
     def _vacate(self, name: str, record: Election, reason: str) -> None:
-        store, term = self._store, record.term
-        if len(self.vacancies) >= LockBounds.ELECTIONS:
-            self._forget_oldest()
+        store, term, payer = self._store, record.term, self._payers.of(name)
+        if self._count(payer) >= LockBounds.ELECTIONS:
+            self._forget_oldest(payer)
         number = store.next("vacancy")
+        self._index(payer, number, 1)
         ended = Term(term.token, term.session, term.owner, term.meta, term.began, store.time)
         store.put(self.vacancies, number, name)
         store.put(self.table, name, Election(ended, record.value, number))
         self._deadlines.arm(("election", name), store.time + LockBounds.ELECTION_MEMORY)
         store.emit("election.vacant", name, Vacant(term.token, reason))
 
-    def _end_vacancy(self, name: str, record: Election) -> None:
+    def _end_vacancy(self, name: str, record: Election, payer: str) -> None:
         """Remove the election from the vacancies."""
+        self._index(payer, record.vacancy, -1)
         self._store.delete(self.vacancies, record.vacancy)
         self._deadlines.disarm(("election", name))
 
-    def _forget_oldest(self) -> None:
+    def _index(self, payer: str, number: int, sign: int) -> None:
+        """Add a vacancy to those of its payer, or remove it if `sign` is -1."""
+        if not payer:
+            return
+        store = self._store
+        if sign < 0:
+            store.unset(self._vacancies_of[payer], number)
+        else:
+            store.set(self._vacancies_of.setdefault(payer, {}), number, True)
+        store.add(self._counts, payer, sign)
+        store.add(self._counts, _ALL_PAYERS, sign)
+
+    def _count(self, payer: str) -> int:
+        """Return the number of vacancies with this payer, which may be ""."""
+        if payer:
+            return self._counts.get(payer) or 0
+        return len(self.vacancies) - (self._counts.get(_ALL_PAYERS) or 0)
+
+    def _forget_oldest(self, payer: str) -> None:
+        """Evict the oldest vacancy with this payer, so that no identity evicts another's values."""
+        if payer:
+            oldest = next(number for number, there in self._vacancies_of[payer].items() if there)
+            self.forget(self.vacancies[oldest])
+            return
         # Start after the last evicted number. A session can end a thousand terms in one entry, and
         # deleted keys stay in the sorted order until the entry is committed.
         store, order = self._store, self.vacancies.order
         assert order is not None
         for number in order.after(store.counters.get(FORGOTTEN)):
             name = self.vacancies.get(number)
-            if name is not None:
+            if name is not None and not self._payers.of(name):
                 self.forget(name)
                 store.set(store.counters, FORGOTTEN, number)
                 return

@@ -18,7 +18,7 @@ from typing import cast
 from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
 
-from raftcoord.commands import Granted, Meta
+from raftcoord.commands import IDENTITY_SHARES, Granted, Meta
 from raftcoord.machine.events import LockGranted, LockReleased, RequestId
 from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.options import WHOLE, LockOptions, mode
@@ -42,7 +42,8 @@ class Grant(Record, frozen=True):
         simple: acquired through the simple protocol; the owner is its value.
         since: cluster time of the grant.
         again: for each reentrant acquire that is not released yet, the requests that received it.
-        closed: the grant has no holder, and its permits become free at `expires`.
+        closed: the grant has no holder, and its permits become free at `expires`. Of `holder`,
+            only the identity is still used: it pays for the record.
     """
 
     name: str
@@ -77,9 +78,6 @@ def _index_bytes(grant: Grant) -> int:
     return indexes if grant.expires is None else indexes + 100
 
 
-_COST = Cost("locks", 270, lambda _, grant: grant.holder.identity, extra=_index_bytes)
-
-
 class HolderView(Struct, frozen=True, gc=False):
     """A holder as shown to callers; `expires_in` and `held_for` in ms."""
 
@@ -106,11 +104,22 @@ class Grants:
             int,
             Grant,
             survives_restore=False,
-            cost=_COST,
+            cost=Cost(
+                "locks",
+                270,
+                owner=lambda _, grant: grant.holder.identity,
+                extra=_index_bytes,
+                identity=self.payer,
+            ),
         )
         self._several: dict[str, tuple[dict[int, bool], dict[int, bool]]] = {}
         self._tokens: dict[tuple[str, Holder], int] = {}
         self.held: dict[Holder, int] = store.large_index()
+
+    def payer(self, token: int, grant: Grant) -> str:
+        """Return the identity that the memory budget charges for a grant."""
+        holder = grant.holder
+        return holder.identity if grant.closed else holder.payer(self._sessions)
 
     def with_packed_meta(self, token: int) -> Grant:
         """Return an existing grant with its `meta` as `msgspec.Raw`."""
@@ -266,6 +275,9 @@ class Grants:
         closed = replace(
             grant, ttl=None, expires=until, meta=None, requests=(), again=(), closed=True
         )
+        if self._store.level >= IDENTITY_SHARES:  # a closed grant can outlive its session
+            holder = replace(grant.holder, identity=self.payer(token, grant))
+            closed = replace(closed, holder=holder)
         self._store.put(self.table, token, closed)
         self._deadlines.arm(("grant", token), until)
         if grant.terms.permits != WHOLE:

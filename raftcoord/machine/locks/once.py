@@ -49,7 +49,12 @@ class Once(Resource):
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        cost = Cost("slots", 130, owner=lambda key, _: key.partition(SEPARATOR)[0])
+        cost = Cost(
+            "slots",
+            130,
+            owner=lambda key, _: key.partition(SEPARATOR)[0],
+            identity=lambda _, slot: slot.identity,
+        )
         self.table: PackedTable[str, Slot] = PackedTable(
             store, "slots", str, Slot, survives_restore=True, ordered=True, cost=cost
         )

@@ -33,6 +33,10 @@ class Holder(Record, frozen=True):
     identity: str
     owner: str
 
+    def payer(self, sessions: Sessions) -> str:
+        """Return the identity that the memory budget charges for its grants and waiters."""
+        return self.identity if self.session is None else sessions.identity_of(self.session)
+
 
 class Lock(Record, frozen=True):
     """Lock that is held or awaited. A free lock has no record.
@@ -112,7 +116,13 @@ class Queues:
             int,
             Waiter,
             survives_restore=False,
-            cost=Cost("locks", 1_200, lambda _, it: it.holder.identity, lambda it: it.meta),
+            cost=Cost(
+                "locks",
+                1_200,
+                owner=lambda _, it: it.holder.identity,
+                payload=lambda it: it.meta,
+                identity=lambda _, it: it.holder.payer(sessions),
+            ),
         )
         self.bundles: Table[int, tuple[str, ...]] = Table(
             store, "bundles", int, tuple[str, ...], survives_restore=False, cost=Cost("locks")

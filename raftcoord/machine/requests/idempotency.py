@@ -106,7 +106,12 @@ class IdempotencyKeys(Resource):
             int,
             KeyRecord,
             survives_restore=False,
-            cost=Cost(ACCOUNT, 350, lambda _, it: _owner(it.identity, it.name)),
+            cost=Cost(
+                ACCOUNT,
+                350,
+                owner=lambda _, it: _owner(it.identity, it.name),
+                identity=lambda _, it: it.identity,
+            ),
         )
         self.lanes = Lanes(store, deadlines)
         self._numbers: dict[str, int] = store.large_index()
@@ -208,7 +213,8 @@ class IdempotencyKeys(Resource):
         is_repeat = type(reply) is TransactionAnswer and store.change_count() == savepoint[0]
         if store.level < BUDGETED or not (is_repeat or type(envelope.command) in _RENEWALS):
             return False
-        return self._budget.has_used_share(ACCOUNT, _owner(envelope.identity, key.name))
+        identity = envelope.identity
+        return self._budget.has_used_share(ACCOUNT, _owner(identity, key.name), identity)
 
     def _arm(self, number: int, ends: int) -> None:
         """Schedule the collection of a key that has its reply."""

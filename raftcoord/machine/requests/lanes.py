@@ -58,7 +58,12 @@ class Lanes:
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
-        cost = Cost("idempotency", 480, lambda _, lane: lane_owner(lane.identity))
+        cost = Cost(
+            "idempotency",
+            480,
+            owner=lambda _, lane: lane_owner(lane.identity),
+            identity=lambda _, lane: lane.identity,
+        )
         self.table: Table[str, Lane] = Table(
             store, "lanes", str, Lane, survives_restore=False, cost=cost
         )

@@ -12,7 +12,7 @@
 - `since` is the fencing token. It is greater than that of all earlier owners of the partition.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import product
 from math import inf
@@ -95,22 +95,28 @@ class _Released(dict[int, float]):
 class Handoff:
     """Tables of partitions and incarnations.
 
+    Args:
+        payer: returns the identity that is charged for a ring.
+
     Attributes:
         filled: ring → bitmap of the non-empty buckets.
         known: ring → member → session → incarnation. Includes departed members until they
             acknowledge.
     """
 
-    def __init__(self, store: Store, sessions: Sessions) -> None:
+    def __init__(self, store: Store, sessions: Sessions, payer: Callable[[str], str]) -> None:
         self._store = store
         self._sessions = sessions
+        cost = partial(
+            Cost, "rings", owner=lambda key, _: key[0], identity=lambda key, _: payer(key[0])
+        )
         self.parts: Table[tuple[str, int], Partitions] = Table(
             store,
             "parts",
             tuple[str, int],
             Partitions,
             survives_restore=True,
-            cost=Cost("rings", 200, lambda key, _: key[0], extra=lambda it: 300 * len(it)),
+            cost=cost(200, extra=lambda it: 300 * len(it)),
         )
         self.incarnations: Table[tuple[str, int], Incarnation] = Table(
             store,
@@ -118,7 +124,7 @@ class Handoff:
             tuple[str, int],
             Incarnation,
             survives_restore=False,
-            cost=Cost("rings", 300, lambda key, _: key[0]),
+            cost=cost(300),
         )
         self.filled: dict[str, int] = {}
         self.known: dict[str, dict[str, dict[int, int | None]]] = {}

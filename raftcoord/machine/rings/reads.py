@@ -48,6 +48,7 @@ from raftcoord.machine.rings.records import (
 )
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
+from raftcoord.machine.store.payers import Payers
 from raftcoord.machine.store.tables import Store, Table
 
 FEW_KEYS = 64
@@ -60,8 +61,23 @@ class RingReads:
     def __init__(self, store: Store, sessions: Sessions) -> None:
         self._store = store
         self._sessions = sessions
+        self._ring_payers: Payers[str] = Payers(
+            store, "ring-payers", str, account="rings", survives_restore=True
+        )
+        self._member_payers: Payers[tuple[str, str]] = Payers(
+            store, "member-payers", tuple[str, str], account="rings", survives_restore=True
+        )
+        self._change_payers: Payers[tuple[str, int]] = Payers(
+            store, "change-payers", tuple[str, int], account="rings", survives_restore=False
+        )
         self.table: Table[str, Ring] = Table(
-            store, "rings", str, Ring, survives_restore=True, ordered=True, cost=Cost("rings", 330)
+            store,
+            "rings",
+            str,
+            Ring,
+            survives_restore=True,
+            ordered=True,
+            cost=Cost("rings", 330, identity=self._ring_payers.of),
         )
         self.members: Table[tuple[str, str], Member] = Table(
             store,
@@ -69,7 +85,13 @@ class RingReads:
             tuple[str, str],
             Member,
             survives_restore=True,
-            cost=Cost("rings", 230, lambda key, _: key[0], lambda it: it.meta),
+            cost=Cost(
+                "rings",
+                230,
+                lambda key, _: key[0],
+                lambda it: it.meta,
+                identity=self._member_payers.of,
+            ),
         )
         self.changes: Table[tuple[str, int], Change] = Table(
             store,
@@ -77,12 +99,18 @@ class RingReads:
             tuple[str, int],
             Change,
             survives_restore=False,
-            cost=Cost("rings", 230, lambda key, _: key[0], lambda it: it.before and it.before.meta),
+            cost=Cost(
+                "rings",
+                230,
+                lambda key, _: key[0],
+                lambda it: it.before and it.before.meta,
+                identity=self._change_payers.of,
+            ),
         )
         self._members_by_ring: dict[str, dict[str, Member | None]] = {}
         self._points = PointCache()
         self._last_plan: tuple[tuple[str, int, int], Shared[Ranges]] | None = None
-        self.handoff = Handoff(store, sessions)
+        self.handoff = Handoff(store, sessions, self._ring_payers.of)
 
     # Reads.
 

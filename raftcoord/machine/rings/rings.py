@@ -94,7 +94,7 @@ class Rings(RingReads, Resource):
         if command.if_exists is False and ring is not None:
             raise refuse(PreconditionFailed, name=name, version=ring.version, reason="ring")
         if ring is None:
-            return RingChanged(name, self._make(name, settings).version, True)
+            return RingChanged(name, self._make(name, settings, envelope.identity).version, True)
         if ring.settings == settings:
             return RingChanged(name, ring.version, False)
         points = sum(_point_count(settings, member.weight) for _, member in self._present(name))
@@ -102,7 +102,9 @@ class Rings(RingReads, Resource):
         resets = _resets_handoff(ring.settings, settings)
         if resets:
             self._check_unused(name, ring)
-        changed = self._next(name, Ring(settings, ring.version, ring.first, points), ring, None)
+        changed = self._next(
+            name, Ring(settings, ring.version, ring.first, points), ring, None, envelope.identity
+        )
         if resets and ring.settings.handoff:
             self.handoff.end(name)
         if resets and settings.handoff:
@@ -156,11 +158,12 @@ class Rings(RingReads, Resource):
             self._check_handoff(name, settings, member_id, member)
         if session is not None and (before is None or before.session != session):
             self._sessions.check_capacity(session)
+        payer = envelope.identity
         if ring is None:
-            made = self._make(name, settings, points)
-            self._place(name, member_id, None, member)
+            made = self._make(name, settings, payer, points)
+            self._place(name, member_id, None, member, payer)
         else:
-            made = yield from self._change(name, ring, points, member_id, before, member)
+            made = yield from self._change(name, ring, points, member_id, before, member, payer)
         return RingChanged(name, made.version, True)
 
     def _born(
@@ -212,12 +215,12 @@ class Rings(RingReads, Resource):
             self._check_unused(name, ring)
             self.handoff.end(name)
         for member_id, member in self._present(name):
-            self._place(name, member_id, member, None)
+            self._place(name, member_id, member, None, "")
             yield
         self._points.drop(name)
         for version in range(ring.first + 1, ring.version + 1):
-            store.delete(self.changes, (name, version))
-        store.delete(self.table, name)
+            self._change_payers.delete(self.changes, (name, version))
+        self._ring_payers.delete(self.table, name)
         store.unset(self._members_by_ring, name)
         floor = max(store.counters.get("ring", 0), ring.version)
         store.set(store.counters, "ring", floor)
@@ -246,9 +249,9 @@ class Rings(RingReads, Resource):
                 if member.session is None:
                     points += _point_count(settings, member.weight)
                 else:
-                    store.delete(self.members, (name, member_id))
+                    self._member_payers.delete(self.members, (name, member_id))
             for kept in range(ring.first + 1, ring.version + 1):
-                store.delete(self.changes, (name, kept))
+                self._change_payers.delete(self.changes, (name, kept))
             store.put(self.table, name, Ring(settings, version, version, points))
             if settings.handoff:
                 self.handoff.end(name)
@@ -270,24 +273,25 @@ class Rings(RingReads, Resource):
         inside = self._members_by_ring[name]
         return len(inside) >= RingBounds.MEMBERS and len(self._present(name)) >= RingBounds.MEMBERS
 
-    def _make(self, name: str, settings: Settings, points: int = 0) -> Ring:
+    def _make(self, name: str, settings: Settings, payer: str, points: int = 0) -> Ring:
         version = self._store.counters.get("ring", 0) + 1
         ring = Ring(settings, version, version, points)
-        self._store.put(self.table, name, ring)
+        self._ring_payers.put(self.table, name, ring, payer)
         self._store.set(self._members_by_ring, name, {})
         self._store.emit("ring.changed", name, version)
         if settings.handoff:
             self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
         return ring
 
-    def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None) -> Ring:
+    def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None, payer: str) -> Ring:
         """Store `ring` as the version after `before`."""
         store, version = self._store, before.version + 1
         first = max(before.first, version - RingBounds.RING_VERSIONS + 1)
         member = None if member_id is None else self._members_by_ring[name].get(member_id)
-        store.put(self.changes, (name, version), Change(member_id, member, before.settings))
+        change = Change(member_id, member, before.settings)
+        self._change_payers.put(self.changes, (name, version), change, payer)
         if first > before.first:
-            store.delete(self.changes, (name, first))
+            self._change_payers.delete(self.changes, (name, first))
         made = Ring(ring.settings, version, first, ring.points)
         store.put(self.table, name, made)
         store.emit("ring.changed", name, version)
@@ -296,7 +300,8 @@ class Rings(RingReads, Resource):
     def _remove(self, name: str, member_id: str, *, dead: bool = False) -> Incremental[Ring]:
         ring, member = self.table.rows[name], self.members.rows[name, member_id]
         points = ring.points - _point_count(ring.settings, member.weight)
-        return self._change(name, ring, points, member_id, member, None, dead=dead)
+        payer = self._member_payers.of((name, member_id))
+        return self._change(name, ring, points, member_id, member, None, payer, dead=dead)
 
     def _change(
         self,
@@ -306,6 +311,7 @@ class Rings(RingReads, Resource):
         member_id: str,
         was: Member | None,
         member: Member | None,
+        payer: str,
         *,
         dead: bool = False,
     ) -> Incremental[Ring]:
@@ -313,14 +319,15 @@ class Rings(RingReads, Resource):
 
         Args:
             points: total points of the ring after the change.
+            payer: the identity that is charged for the member and for the record of the change.
             dead: the member leaves because its session has ended.
         """
         handoff, inside = ring.settings.handoff, self._members_by_ring[name]
         before = (yield from self._points.load(name, ring, inside)) if handoff else None
         made = self._next(
-            name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id
+            name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id, payer
         )
-        self._place(name, member_id, was, member)
+        self._place(name, member_id, was, member, payer)
         if before is not None:
             after = yield from self._points.load(name, made, inside)
             change = MemberChange(made.version, member_id, was, inside, before, after, dead)
@@ -328,7 +335,7 @@ class Rings(RingReads, Resource):
         return made
 
     def _place(
-        self, name: str, member_id: str, before: Member | None, member: Member | None
+        self, name: str, member_id: str, before: Member | None, member: Member | None, payer: str
     ) -> None:
         store, inside, holding = (
             self._store,
@@ -338,10 +345,10 @@ class Rings(RingReads, Resource):
         if before is not None and before.session is not None:
             self._sessions.remove_holding(before.session, holding)
         if member is None:
-            store.delete(self.members, (name, member_id))
+            self._member_payers.delete(self.members, (name, member_id))
             store.unset(inside, member_id)
             return
-        store.put(self.members, (name, member_id), member)
+        self._member_payers.put(self.members, (name, member_id), member, payer)
         store.set(inside, member_id, member)
         if member.session is not None:
             self._sessions.add_holding(member.session, holding)

@@ -1,4 +1,7 @@
-"""Memory use of the tables, by feature and by owner.
+"""Memory use of the tables, by feature, by owner and by identity.
+
+The budget's shares go by identity from feature level 5 on, if access control is on, and otherwise
+by owner. Both are always counted, so neither change needs a pass over the rows.
 
 Sizes are computed from the records and never measured, so all nodes arrive at the same numbers.
 They decide which commands the budget rejects: a change to a size needs a new feature level.
@@ -25,10 +28,12 @@ class Cost(Struct, frozen=True):
         account: the feature that the table belongs to.
         row: bytes per row for its Python objects, its index entries and its deadline. 0 if the
             table is not charged: it has a small fixed limit, or another table pays for it.
-        owner: returns the owner of a key and record, such as the identity that created it.
+        owner: returns the owner of a key and record, such as the name of a slot.
         payload: returns the part of a record that a caller has defined, such as `meta`. It is
             charged per object. A packed table needs none.
         extra: returns further bytes for a record whose objects or index entries vary in number.
+        identity: returns the identity that pays for a key and record, or "" for none. The default
+            is the owner. Its result must not change while the record is stored.
     """
 
     account: str = "other"
@@ -36,14 +41,16 @@ class Cost(Struct, frozen=True):
     owner: Callable[[Any, Any], str] | None = None
     payload: Callable[[Any], Any] | None = None
     extra: Callable[[Any], int] | None = None
+    identity: Callable[[Any, Any], str] | None = None
 
     def is_same(self, key: Any, one: Any, other: Any) -> bool:
-        """Return whether two records of equal length have the same charge and owner."""
-        payload, extra, owner = self.payload, self.extra, self.owner
+        """Return whether two records of equal length have the same charge, owner and identity."""
+        payload, extra, owner, identity = self.payload, self.extra, self.owner, self.identity
         return (
             (payload is None or payload(one) is payload(other))
             and (extra is None or extra(one) == extra(other))
             and (owner is None or owner(key, one) == owner(key, other))
+            and (identity is None or identity(key, one) == identity(key, other))
         )
 
 
@@ -52,14 +59,16 @@ class Account:
 
     Attributes:
         by_owner: owner → bytes, for the tables that declare an owner.
+        by_identity: identity → bytes, for the rows that an identity pays for.
     """
 
-    __slots__ = ("by_owner", "bytes", "name")
+    __slots__ = ("by_identity", "by_owner", "bytes", "name")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.bytes = 0
         self.by_owner: dict[str, int] = {}
+        self.by_identity: dict[str, int] = {}
 
 
 def payload_bytes(value: Any) -> int:

@@ -205,8 +205,11 @@ class Store:
         time: time of the current entry, never below the clock. New leases count from it.
         digest: the digest of all changes so far.
         bytes: total of all accounts.
+        by_identity: identity → its bytes in all accounts.
         grown: account → owner, for the rows added since the caller last cleared it. The owner is
             None if their tables declare none.
+        payers: the identities that pay for the rows added since the caller last cleared it.
+        scratch: values that are needed until the current entry is committed, even in a rollback.
         has_internal_events: the current entry has emitted an event with an internal key, such as
             that of an election's lock. A rollback does not reset this.
     """
@@ -217,7 +220,10 @@ class Store:
         self.tables: dict[str, Table[Any, Any]] = {}
         self.accounts: dict[str, Account] = {}
         self.bytes = 0
+        self.by_identity: dict[str, int] = {}
         self.grown: dict[str, str | None] = {}
+        self.payers: dict[str, None] = {}
+        self.scratch: dict[Hashable, Any] = {}
         self._large_indexes: list[dict[Any, Any]] = []
         self.counters: dict[str, int] = {}
         self.events: list[Event] = []
@@ -274,7 +280,7 @@ class Store:
             return
         size = cost.row + len(change)
         if is_new:
-            owner = self._charge(table, key, record, size, 1)
+            owner, identity = self._charge(table, key, record, size, 1)
         else:
             former = table.unpack(old)
             freed = size - len(row) + len(old) if table.packed else table.size(key, old)
@@ -283,11 +289,13 @@ class Store:
             # Counting the objects of a payload can take 400 µs, and most changes keep it.
             differs = cost.payload is not None and cost.payload(former) is not cost.payload(record)
             self._charge(table, key, former, freed, -1, differs)
-            owner = self._charge(table, key, record, size, 1, differs)
+            owner, identity = self._charge(table, key, record, size, 1, differs)
             if size - freed <= MINOR_GROWTH:
                 return
         if owner is not None or cost.account not in self.grown:
             self.grown[cost.account] = owner
+        if identity:
+            self.payers[identity] = None
 
     def delete(self, table: Table[K, R], key: K, record: R | None = None) -> None:
         """Delete an existing row. Pass its `record` if it is packed and already decoded."""
@@ -313,8 +321,8 @@ class Store:
         size: int,
         sign: int,
         with_payload: bool = True,
-    ) -> str | None:
-        """Charge a row to its account, or refund it if `sign` is -1. Return its owner.
+    ) -> tuple[str | None, str | None]:
+        """Charge a row to its account, or refund it if `sign` is -1. Return its owner and identity.
 
         Args:
             size: the result of `Table.size`.
@@ -325,14 +333,20 @@ class Store:
         size = sign * (size if cost.extra is None else size + cost.extra(record))
         account.bytes += size
         self.bytes += size
-        if cost.owner is None:
-            return None
-        owner, shares = cost.owner(key, record), account.by_owner
-        if held := shares.get(owner, 0) + size:
-            shares[owner] = held
-        else:
-            del shares[owner]
-        return owner
+        owner = None
+        if cost.owner is not None:
+            owner, shares = cost.owner(key, record), account.by_owner
+            if held := shares.get(owner, 0) + size:
+                shares[owner] = held
+            else:
+                del shares[owner]
+        if identity := owner if cost.identity is None else cost.identity(key, record):
+            for shares in (account.by_identity, self.by_identity):
+                if held := shares.get(identity, 0) + size:
+                    shares[identity] = held
+                else:
+                    del shares[identity]
+        return owner, identity
 
     def charge_loaded(self, table: Table[K, R]) -> Iterator[None]:
         """Charge the rows of a table that was loaded from a snapshot, in steps."""
@@ -470,6 +484,7 @@ class Store:
             if table.order is not None:
                 table.order.update(keys, table.rows)
         self._reordered.clear()
+        self.scratch.clear()
         events = tuple(self.events)
         self.events.clear()
         self.has_internal_events = False

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raftcoord.commands import BUDGETED
-from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Usage
+from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Share, Usage
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.backlog import ROWS_PER_SECOND, SCAN_BATCH
 
@@ -36,6 +36,7 @@ FILLING: Final = 0.6
 SOON: Final = 3_600
 QUIET: Final = 900
 """Seconds for which a shortage must have been over before it is logged again."""
+_REJECTED_PERCENT: Final = 100 * SHARE // (SHARE + 1)
 
 
 class Outlook(NamedTuple):
@@ -191,7 +192,7 @@ def describe(outlook: Outlook) -> str:
     """Return the problem of a feature that is low on memory."""
     name, left = outlook.usage.name, outlook.seconds_left
     if left is None:
-        consequence = f"new ones can be rejected from {100 * SHARE // (SHARE + 1)} % on"
+        consequence = f"new ones can be rejected from {_REJECTED_PERCENT} % on"
     elif left:
         consequence = f"at the recent growth, the rest lasts for {duration(left)}"
     else:
@@ -200,6 +201,22 @@ def describe(outlook: Outlook) -> str:
         f"{'idempotency keys' if name == 'idempotency' else name} use {int(outlook.fill * 100)} %"
         f" of their space; {consequence}: `raftcoord budget` shows the largest owner, and"
         f" `raftcoord budget set --{outlook.limit_name} SIZE` raises the limit"
+    )
+
+
+def large_shares(machine: Machine) -> list[Share]:
+    """Return, for each limit, the largest identity if it holds nearly all that it can get."""
+    shares = machine.budget.largest_shares()
+    return [it for it in shares if it.held >= NEARLY_FULL * (it.held + it.free)]
+
+
+def describe_share(share: Share) -> str:
+    """Return the problem of an identity that holds nearly all that it can get."""
+    name, percent = share.limit_name, 100 * share.held // (share.held + share.free)
+    return (
+        f"identity {share.identity} holds {percent} % of the space open to it under the limit"
+        f" `{name}`, and can be rejected from {_REJECTED_PERCENT} % on: find out why it needs so"
+        f" much, or raise the limit with `raftcoord budget set --{name} SIZE`"
     )
 
 

@@ -23,7 +23,9 @@ from raftcoord.server.operations.capacity import (
     NEARLY_FULL,
     Capacity,
     describe,
+    describe_share,
     duration,
+    large_shares,
     shortages,
 )
 from raftcoord.server.operations.members import members_of
@@ -70,7 +72,7 @@ def problems_of(context: HealthSources, backlog: Backlog, caller: str | None = N
         *_handoff_problems(backlog.handoffs, may_read),
         *_callback_problems(backlog.failures, may_read),
         *_transaction_problems(context),
-        *memory_problems(context),
+        *memory_problems(context, caller),
         *_share_problems(context, status.id, caller),
         *_backup_problems(machine, context.health.max_backup_age),
     ]
@@ -239,11 +241,14 @@ def _transaction_problems(context: HealthSources) -> Iterator[str]:
         )
 
 
-def memory_problems(context: HealthSources) -> Iterator[str]:
-    """Yield a problem for each limit on memory that is nearly reached."""
+def memory_problems(context: HealthSources, caller: str | None) -> Iterator[str]:
+    """Yield a problem for each limit on memory that is nearly reached; see `problems_of`."""
     machine = context.machine
     if machine.level >= BUDGETED:
         yield from map(describe, shortages(context.capacity.outlooks(machine)))
+        for share in large_shares(machine):
+            is_named = may_name(machine.access, caller, share.identity)
+            yield describe_share(share if is_named else share._replace(identity=HIDDEN))
         if warnings_of(machine) and machine.budget.used > BudgetBounds.MEMORY_LIMITS[MEMORY]:
             yield (
                 "the state has outgrown the default memory budget, and the cluster has none:"

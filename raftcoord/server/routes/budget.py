@@ -1,5 +1,7 @@
 """/v1/budget: the memory budget, its use, and changes to its limits."""
 
+from heapq import nlargest
+from operator import itemgetter
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from msgspec import defstruct
@@ -8,8 +10,8 @@ from raftcoord.commands import BUDGETED, BudgetBounds, BudgetSet, Command, Need,
 from raftcoord.errors import Malformed
 from raftcoord.inputs import parse_size
 from raftcoord.kinds import LIMITS, Kind
-from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import HISTORY, MEMORY, NAMES
+from raftcoord.machine.machine import Machine
 from raftcoord.machine.requests.lanes import lane_owner
 from raftcoord.server.context import (
     AppContext,
@@ -25,13 +27,15 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.operations.capacity import Outlook
 from raftcoord.server.operations.health import memory_problems, warnings_of
+from raftcoord.server.operations.shares import may_name
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import budget as schemas
 
 _DEFAULT: Final = "default"
 _SIZES: Final = "1 MiB to 1 TiB, in bytes or with a unit such as 2GiB or 300MB; none; default"
 _NAMED_OWNERS: Final[dict[str, Kind]] = {"slots": "once", "rings": "rings"}
-"""Resource kind of a feature's owners. All other features are owned by identities."""
+"""Resource kind of a feature's owners, unless the budget counts identities."""
+_LISTED_IDENTITIES: Final = 10
 
 
 def _size(field: str, value: int | str) -> int | str:
@@ -76,13 +80,18 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
     """Get the memory budget, and each feature's limit, use and estimated time left."""
     headers = (await read(context, params, lambda: None)).headers
     largest = await context.capacity.largest_owners(context.machine)
+    caller = request.caller.identity
+
+    def identity(name: str, used: int) -> schemas.LargestOwner:
+        is_visible = may_name(context.machine.access, caller, name)
+        return {"name": name if is_visible else None, "used": used}
 
     def feature(outlook: Outlook) -> schemas.FeatureUsage:
         usage, left = outlook.usage, outlook.seconds_left
         owner: schemas.LargestOwner | None = None
         if usage.name in largest:
             name, used = largest[usage.name]
-            is_visible = _may_see(context.machine.access, request.caller.identity, usage.name, name)
+            is_visible = _may_see(context.machine, caller, usage.name, name)
             owner = {"name": name if is_visible else None, "used": used}
         return {
             "name": usage.name,
@@ -98,30 +107,31 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
     def view() -> schemas.Budget:
         machine = context.machine
         is_enforced = machine.level >= BUDGETED
+        identities = nlargest(_LISTED_IDENTITIES, machine.budget.identities.items(), itemgetter(1))
         return {
             "enforced": is_enforced,
             "memory": machine.budget.limit(MEMORY) if is_enforced else None,
             "used": machine.budget.used,
             "shrink": machine.budget.shrinks,
             "features": [feature(outlook) for outlook in context.capacity.outlooks(machine)],
+            "identities": [identity(name, used) for name, used in identities],
             "history": {
                 "used": machine.key_store.history.size,
                 "limit": machine.budget.limit(HISTORY),
             },
-            "problems": list(memory_problems(context)),
+            "problems": list(memory_problems(context, caller)),
             "warnings": warnings_of(machine),
         }
 
     return Response(*context.gateway.reads.stale(view), headers=NO_STORE + headers)
 
 
-def _may_see(access: Access, identity: str, feature: str, owner: str) -> bool:
+def _may_see(machine: Machine, identity: str, feature: str, owner: str) -> bool:
     """Return whether a caller could also learn the name of an owner from other routes."""
-    if not access.begun:
-        return True
-    if feature in _NAMED_OWNERS:
+    access = machine.access
+    if access.begun and feature in _NAMED_OWNERS and not machine.budget.counts_identities:
         return access.allows(identity, Need("read", _NAMED_OWNERS[feature], owner))
-    return owner in (identity, lane_owner(identity)) or access.allows(identity, Need("admin", "*"))
+    return owner == lane_owner(identity) or may_name(access, identity, owner)
 
 
 def set_budget(context: AppContext, request: Request, body: _Settings) -> SetBudget:

@@ -4,7 +4,7 @@ from typing import TypedDict
 
 
 class LargestOwner(TypedDict):
-    """The identity, slot name or ring that uses the most of a feature.
+    """An identity, slot name or ring, and the memory that it uses.
 
     Attributes:
         name: empty for callers without an identity, and null if the caller may not see it.
@@ -58,6 +58,8 @@ class Budget(TypedDict):
         memory: the budget in bytes; null if there is none.
         used: the bytes that the whole state uses.
         shrink: whether the oldest finished transactions lose their details when space is short.
+        identities: the ten that use the most in all features together, largest first. It is empty
+            without access control, and below feature level 5.
         problems: those of /v1/cluster that concern the budget.
         warnings: those of /v1/cluster that concern the budget.
     """
@@ -67,6 +69,7 @@ class Budget(TypedDict):
     used: int
     shrink: bool
     features: list[FeatureUsage]
+    identities: list[LargestOwner]
     history: HistoryUsage
     problems: list[str]
     warnings: list[str]

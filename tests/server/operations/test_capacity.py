@@ -7,6 +7,7 @@ from math import inf
 import pytest
 
 from raftcoord.commands import BudgetBounds, SetBudget
+from raftcoord.machine.budget import Share
 from raftcoord.machine.store.accounts import Account
 from raftcoord.server.operations import capacity
 from raftcoord.server.operations.capacity import INTERVAL, QUIET, Outlook
@@ -193,4 +194,4 @@ async def every_memory_problem() -> list[str]:
         for use in (lambda seconds: 730, lambda seconds: 610 + seconds, lambda seconds: 800):
             slots.run(120, use)
             found += await problems(server)
-        return found
+        return [*found, capacity.describe_share(Share("shop", "locks", 8, 1))]

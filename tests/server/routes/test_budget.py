@@ -102,7 +102,7 @@ async def test_owners_are_named_only_to_callers_who_may_see_them() -> None:
         worker = await identity(admin, "worker", "read cluster", "write once", "write locks")
         await worker("POST", "/v1/once/payroll/1", {"owner": "a"})
         await worker("POST", "/v1/locks/a/acquire", {"owner": "a", "ttl": 60})
-        named = ["payroll", "worker"]
+        named = ["worker", "worker"]
         for caller, expected in ((admin, named), (worker, named), (monitor, [None, None])):
             view = (await caller("GET", "/v1/budget")).json()
             assert [feature(view, it)["largest"]["name"] for it in ("slots", "locks")] == expected

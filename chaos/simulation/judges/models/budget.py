@@ -3,6 +3,8 @@
 - A command that frees space or finishes begun work is never rejected for space.
 - New work is accepted only within the budget, the reserve, its feature's limit and its owner's
   share. It is rejected only close to one of them.
+- With access control, from level 5 on, the owner is an identity, which is counted across features.
+  A lock counts for the identity of its session.
 - The running counts equal those of a node that restores a snapshot, and so counts from scratch.
 """
 
@@ -16,6 +18,8 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     BUDGETED,
+    IDENTITY_SHARES,
+    AcquireLock,
     AddToKey,
     BudgetBounds,
     BudgetSet,
@@ -24,14 +28,19 @@ from raftcoord.commands import (
     CommitKeys,
     DeleteRing,
     ForgetTransaction,
+    Granted,
+    JoinRing,
     KeysCommitted,
     LeaveRing,
     NoteCallbacks,
     PutKey,
     RetryCallbacks,
+    RingChanged,
     SetBudget,
+    SlotClaimed,
 )
 from raftcoord.errors import LimitReached
+from raftcoord.machine.budget import Usage
 from raftcoord.machine.machine import Machine
 
 ESSENTIAL = PRIORITY_COMMANDS | {
@@ -85,28 +94,65 @@ class BudgetModel(Model):
             if type(command) in ESSENTIAL or _only_deletes_keys(entry):
                 raise Violation(BUDGET, f"{command} is rejected for space")
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
-            feature = reply.fields["field"]
-            if entry.last and not self._shrinks and self._room(entry, feature) > LARGEST_COMMAND:
+            feature, owner = reply.fields["field"], reply.fields["owner"]
+            is_visible = entry.last and not self._shrinks
+            if is_visible and self._room(entry, feature, owner) > LARGEST_COMMAND:
                 raise Violation(BUDGET, f"new {feature} are rejected despite free space")
         elif command is not None and entry.last and entry.machine.level >= BUDGETED:
             grown = [CREATIONS.get(event.kind) for event in entry.events]
             for feature in ["keys"] if _creates_key(entry) else grown:
                 if feature and (room := self._room(entry, feature)) < 0:
                     raise Violation(BUDGET, f"new {feature} exceed a limit by {-room:.0f} bytes")
+            if _counts_identities(entry.machine):
+                self._check_payer(entry)
+
+    def _check_payer(self, entry: Entry) -> None:
+        """Check that a new lock, slot or ring member counts for its identity."""
+        command, reply, identity = entry.command, entry.reply, entry.envelope.identity
+        kinds = {event.kind for event in entry.events}
+        if isinstance(command, AcquireLock) and isinstance(reply, Granted):
+            feature = "locks"
+            if command.session is not None:
+                identity = entry.machine.sessions.table[command.session].identity
+            is_new = any(
+                it.kind == "lock.granted" and it.data.reply == reply for it in entry.events
+            )
+            if is_new and (room := self._room(entry, feature, identity)) < 0:
+                raise Violation(BUDGET, f"new locks exceed a limit by {-room:.0f} bytes")
+        elif isinstance(reply, SlotClaimed) and "once.claimed" in kinds:
+            feature = "slots"
+        elif isinstance(command, JoinRing) and isinstance(reply, RingChanged) and reply.changed:
+            feature = "rings"
+        else:
+            return
+        if identity and identity not in _usage(entry.machine)[feature].owners:
+            raise Violation(BUDGET, f"{command} is not charged to {identity}")
 
     def is_exceeded(self, entry: Entry) -> bool:
         """Return whether the state was larger than the budget before or after a log entry."""
         used = max(self._used.get(entry.number - 1, 0), entry.machine.budget.used)
         return 0 < self._limits.get("memory", 0) < used
 
-    def _room(self, entry: Entry, feature: str) -> float:
-        """Return the bytes that the sender of the entry's command may still add to a feature."""
-        command = entry.command
-        usage = next(usage for usage in entry.machine.budget.usage() if usage.name == feature)
+    def _room(self, entry: Entry, feature: str, identity: str | None = None) -> float:
+        """Return the bytes that the sender of the entry's command may still add to a feature.
+
+        Args:
+            identity: replaces the sender, if shares go by identity.
+        """
+        command, usages = entry.command, _usage(entry.machine)
+        usage = usages[feature]
         defaults = BudgetBounds.MEMORY_LIMITS if "memory" in self._limits else {}
         budget = self._limits.get("memory") or float("inf")
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
         usable = budget if feature in RESERVED_FOR else budget * UNRESERVED_PERCENT / 100
+        if _counts_identities(entry.machine):
+            identity = identity or entry.envelope.identity
+            usable = min(usable + sum(usages[name].used for name in RESERVED_FOR), budget)
+            in_all = sum(it.owners.get(identity, 0) for it in usages.values())
+            return min(
+                usable - entry.machine.budget.used - in_all / SHARE,
+                own - usage.used - usage.owners.get(identity, 0) / SHARE,
+            )
         held = usage.used  # an upper bound for the owners that the model does not know
         if feature in (*CREATIONS.values(), "keys"):
             owner = command.name if isinstance(command, ClaimSlot) else entry.envelope.identity
@@ -125,6 +171,14 @@ class BudgetModel(Model):
         for counted, recounted in zip(machine.budget.usage(), copy.budget.usage(), strict=True):
             if counted != recounted:
                 raise Violation(BUDGET, f"the leader counts {counted}, but has {recounted}")
+
+
+def _usage(machine: Machine) -> dict[str, Usage]:
+    return {usage.name: usage for usage in machine.budget.usage()}
+
+
+def _counts_identities(machine: Machine) -> bool:
+    return machine.access.begun and machine.level >= IDENTITY_SHARES
 
 
 def _written_keys(command: CommitKeys) -> list[bytes]:

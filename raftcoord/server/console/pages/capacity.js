@@ -32,7 +32,17 @@ export class Capacity {
     const features = table(t("capacity"), this.columns(), this.budget.features, {
       id: ({ name }) => name,
     });
-    return [head, this.summary(this.budget), features];
+    return [head, this.summary(this.budget), features, this.identities(this.budget)];
+  }
+
+  identities({ identities, memory, used: total }) {
+    const columns = [
+      { name: "largest-identities", kind: "main", cell: ({ name }) => owner(name) },
+      { name: "memory-used", cell: ({ used }) => meter(size(used), used / (memory ?? total)) },
+    ];
+    const rows = identities.map((one, rank) => ({ ...one, rank }));
+    const content = table(t("largest-identities"), columns, rows, { id: ({ rank }) => rank });
+    return rows.length > 0 && h("section", { class: "identities" }, content);
   }
 
   summary({ enforced, memory, used, shrink, problems, warnings }) {

@@ -119,6 +119,10 @@ const SENTENCES = [
     /^(\S+) has reached its limit of (\d+) connections, and rejects new ones: close unused ones, or raise limits\.connections and the open-file limit \(ulimit -n\)$/,
   ],
   [
+    "share-large",
+    /^identity (.+) holds (\d+) % of the space open to it under the limit `(\w+)`, and can be rejected from (\d+) % on: find out why it needs so much, or raise the limit with `(.+)`$/,
+  ],
+  [
     "share-held",
     /^identity (.+) holds its whole share of (\S+) on (\S+), and gets no more: find out why it needs so many, or raise that limit$/,
   ],
