@@ -25,6 +25,7 @@ from raftcoord.cli.common import (
     with_client,
 )
 from raftcoord.cli.key_values import FORMATS, as_line, from_argument, from_file, print_value
+from raftcoord.cli.prefixes import narrow, suggesting
 from raftcoord.client import Client
 from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, KeyEntry, entry_of, parse_key
 from raftcoord.errors import Malformed, NotFound, UnknownKey
@@ -245,8 +246,13 @@ def delete(
 @with_client
 def list_keys(client: Client, prefix: str, names: bool, as_json: bool) -> None:
     """List the keys with a prefix, in ascending order. The table shortens long values."""
+    prefixes = narrow(client, "keys", prefix)
     if names:
-        pages = each_page(client, "keys", prefix=prefix, values="false")
+        pages = (
+            page
+            for one in prefixes
+            for page in each_page(client, "keys", prefix=one, values="false")
+        )
         found = (entry["key"] for page in pages for entry in page)
         if as_json:
             echo_json(list(found))
@@ -254,7 +260,7 @@ def list_keys(client: Client, prefix: str, names: bool, as_json: bool) -> None:
             for name in found:
                 echo(name)
         return
-    entries = [entry._asdict() for entry in client.keys.list(prefix)]
+    entries = [entry._asdict() for one in prefixes for entry in client.keys.list(one)]
     show(list(map(_for_json, entries)) if as_json else entries, as_json, _COLUMNS)
 
 
@@ -288,7 +294,10 @@ def watch(client: Client, prefix: str, since: int | None, exact: bool, as_json: 
     """
     if exact:
         parse_key(prefix)
-    with closing(client.keys.watch(prefix, since=since)) as changes:
+    with (
+        suggesting(client, "key watch", {"keys": ""}),
+        closing(client.keys.watch(prefix, since=since)) as changes,
+    ):
         for change in changes:
             if exact and change.key != prefix:
                 continue

@@ -21,13 +21,13 @@ from raftcoord.cli.common import (
     get,
     getter,
     next_waiters,
-    pages,
     show,
     tls_options,
     warn,
     with_client,
 )
 from raftcoord.cli.posix import require_posix
+from raftcoord.cli.prefixes import readable_entries
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import RaftcoordError
 
@@ -48,7 +48,7 @@ def lock() -> None:
 @with_client
 def list_locks(client: Client, prefix: str, as_json: bool) -> None:
     """List the locks that have holders or waiters, or those whose name starts with PREFIX."""
-    found = pages(client, "locks", prefix=prefix)
+    found = readable_entries(client, "locks", prefix)
     show(found, as_json, _COLUMNS)
     if cut := sum(map(_has_more_holders, found)):
         warn(f"only the first holders of {cut} of these locks are shown; `lock get` shows more")

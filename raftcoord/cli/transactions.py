@@ -25,6 +25,7 @@ from raftcoord.cli.common import (
     with_client,
 )
 from raftcoord.cli.postgres import recover
+from raftcoord.cli.prefixes import readable_entries, readable_prefixes
 from raftcoord.client import Client
 from raftcoord.errors import (
     Forgotten,
@@ -92,8 +93,14 @@ def _find(client: Client, name: str, *, by_key: bool) -> Record:
             found = pages(client, "transactions", key=name) if name else []
     except OutcomeLost as error:
         number = error.fields["id"]
-        found = get(client, f"{_PATH}?state=lost&limit=1&after={number - 1}")["transactions"]
-        if not found or found[0]["id"] != number:  # begun after the backup
+        query = {"state": "lost", "after": str(number - 1), "limit": "1"}
+        found = [
+            record
+            for prefix in readable_prefixes(client, "transactions")
+            for record in next(each_page(client, "transactions", prefix=prefix, **query))
+            if record["id"] == number
+        ]
+        if not found:  # begun after the backup
             raise
     if not found:
         raise UnknownTransaction(f"no transaction has the key {name!r}, or its retention has ended")
@@ -117,7 +124,8 @@ def list_transactions(client: Client, prefix: str | None, state: str | None, as_
     failed `tries`. `next` is the time until its next attempt. `detail` is the last error, or else
     the outcome. Empty columns are omitted.
     """
-    records = pages(client, "transactions", state=state, prefix=prefix)
+    records = readable_entries(client, "transactions", prefix or "", state=state)
+    records.sort(key=getter("id"))
     if as_json:
         show(records, as_json, {})
     else:

@@ -20,6 +20,7 @@ from raftcoord.cli.common import (
     warn,
     with_client,
 )
+from raftcoord.cli.prefixes import readable_entries, readable_prefixes, suggesting
 from raftcoord.client import Client
 from raftcoord.errors import UnknownRing
 
@@ -45,7 +46,7 @@ _ELECTION = {
 @with_client
 def list_elections(client: Client, prefix: str, as_json: bool) -> None:
     """List all elections, or those whose name starts with PREFIX."""
-    show(pages(client, "elections", prefix=prefix), as_json, _ELECTION)
+    show(readable_entries(client, "elections", prefix), as_json, _ELECTION)
 
 
 @election.command("get")
@@ -83,12 +84,13 @@ def ring() -> None:
 
 
 @ring.command("ls")
+@click.argument("prefix", default="")
 @AS_JSON
 @with_client
-def list_rings(client: Client, as_json: bool) -> None:
-    """List all rings with their settings and their number of members."""
+def list_rings(client: Client, prefix: str, as_json: bool) -> None:
+    """List all rings with their settings, or those whose name starts with PREFIX."""
     records = []
-    for listed in pages(client, "rings"):  # an entry has only the name and the version
+    for listed in readable_entries(client, "rings", prefix):  # only names and versions
         with suppress(UnknownRing):  # deleted meanwhile
             record = get(client, f"/v1/rings/{quote(listed['name'], safe='')}")
             record["member_count"] = len(record.pop("members"))
@@ -170,14 +172,18 @@ def session() -> None:
 @AS_JSON
 @with_client
 def list_sessions(client: Client, as_json: bool) -> None:
-    """List sessions by id."""
+    """List sessions by id. Without the permission to read all, list those of your identity."""
+    own = None
+    if "" not in readable_prefixes(client, "sessions"):
+        warn("your rules limit this list to the sessions of your identity")
+        own = "true"
     columns = {
         "id": getter("id"),
         "ttl (s)": getter("ttl"),
         "ends in (s)": getter("expires_in"),
         "meta": getter("meta"),
     }
-    show(pages(client, "sessions"), as_json, columns)
+    show(pages(client, "sessions", own=own), as_json, columns)
 
 
 @session.command("get")
@@ -213,6 +219,10 @@ def end(client: Client, number: int) -> None:
     client._core.request("DELETE", f"/v1/sessions/{number}", key=True)
 
 
+_WATCHED = {kind: f"{kind}/" for kind in ("locks", "elections", "once", "rings")}
+"""The kinds whose paths continue with a name, and the start of those paths."""
+
+
 @click.command()
 @click.argument("prefix", default="")
 @click.option("--since", type=int, help="Start after this revision instead of now.")
@@ -231,7 +241,10 @@ def watch(client: Client, prefix: str, since: int | None, exact: bool, as_json: 
         raise click.UsageError("Keys have a watch of their own: raftcoord key watch PREFIX")
     if exact and not name:
         raise click.UsageError("--exact needs a whole path, such as locks/orders.")
-    with closing(client.watch(prefix, since=since)) as changes:
+    with (
+        suggesting(client, "watch", _WATCHED),
+        closing(client.watch(prefix, since=since)) as changes,
+    ):
         for change in changes:
             if exact and change.path != prefix:
                 continue
