@@ -35,7 +35,7 @@ class Verdict:
     Attributes:
         safe: whether the members can stop.
         reason: why, in one sentence.
-        obstacles: what is wrong with any member or connection, also if the stop is safe.
+        obstacles: the defects of all members and connections, also if the stop is safe.
     """
 
     cluster: str

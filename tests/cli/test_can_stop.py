@@ -1,4 +1,4 @@
-"""`cluster can-stop` and `cluster show` combine what each member says about itself."""
+"""`cluster can-stop` and `cluster show` combine the members' own reports."""
 
 import json
 from collections.abc import Callable

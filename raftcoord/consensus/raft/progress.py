@@ -36,8 +36,8 @@ class Progress:
         catches_up_from: index of the snapshot that it gets, or of the last entry that it has
             acknowledged while it lacked committed ones; 0 if there is none.
         progressed_at: monotonic time of its last response while it was catching up.
-        outrun: what the leader lacked to keep the entries that the follower needed, until the
-            follower has caught up; see `retention`.
+        outrun: the resource for lack of which the leader discarded entries that the follower
+            needed; None again once the follower has caught up; see `retention`.
     """
 
     node: PeerNode

@@ -35,7 +35,7 @@ class DiskUse(NamedTuple):
     """A node's disk space in bytes.
 
     Attributes:
-        free: what the file system has left.
+        free: the unused space of the file system.
         usable: `free`, plus the node's journal and last snapshot.
         needed: the part of `usable` that compaction cannot free: two snapshots and two journal
             files.

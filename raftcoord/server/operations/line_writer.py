@@ -36,7 +36,7 @@ class LineWriter(ABC):
     """Queue and writer thread for the lines of one destination.
 
     Args:
-        name: what problems call the destination, such as "audit log".
+        name: the destination's name in problems, such as "audit log".
         descriptor: the open destination.
         delay: seconds for which lines are collected for one write.
 

@@ -37,7 +37,7 @@ class Limit(NamedTuple):
     """A limit on this process's memory, in bytes.
 
     Attributes:
-        source: where the operator has set it.
+        source: the kind of limit, such as "cgroup".
         reserved: address space that counts towards it but holds no data, such as threads' stacks.
     """
 

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Client, LockLost, Misused, Unavailable
-from raftcoord.errors import Forbidden, LimitReached, RateLimited
+from raftcoord.client.transport.retries import is_node_specific
+from raftcoord.errors import Forbidden, LimitReached, OutcomeUnknown, Overloaded, RateLimited
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import Driver, InspectedCluster, next_change
@@ -94,6 +95,12 @@ def test_too_many_connections_are_the_cause(cluster: InspectedCluster) -> None:
         with Client(cluster.address, retry_timeout=0.3) as second:
             with pytest.raises(LimitReached, match="1 connections from this address"):
                 second.lock("b").acquire()
+
+
+def test_a_client_leaves_a_sick_node_but_not_a_busy_one() -> None:
+    assert is_node_specific(Overloaded("at the limit", reason="connections"))
+    assert is_node_specific(OutcomeUnknown("no outcome in time", reason="timeout"))
+    assert not is_node_specific(Overloaded("too many pending commands"))
 
 
 def test_a_lock_says_why_it_could_not_be_renewed(cluster: InspectedCluster) -> None:
