@@ -27,6 +27,7 @@ from raftcoord.commands import (
     Replayed,
     Reply,
     SetBudget,
+    TransactionNeed,
 )
 from raftcoord.commands.access import (
     BeginAccess,
@@ -213,7 +214,11 @@ def _request_resources(route: Route, request: Request, response: Response) -> li
 
 
 def _paths(needs: Iterable[Need]) -> list[str]:
-    return list(dict.fromkeys(f"{need.kind}/{need.name}" for need in needs))
+    return list(dict.fromkeys(f"{need.kind}/{_name(need)}" for need in needs))
+
+
+def _name(need: Need) -> str:
+    return str(need.target or "") if isinstance(need, TransactionNeed) else need.name
 
 
 def _public_credential(request: Request) -> str | None:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from raftcoord.commands import Need
+from raftcoord.commands import Need, transaction_need
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.incremental import Incremental
 from raftcoord.kinds import Kind
@@ -69,7 +69,7 @@ def _holdings(machine: Machine, number: int) -> Iterator[_Holding]:
         member = machine.rings.handoff.incarnations.rows[ring, born].member
         yield _Holding("former_members", {"ring": ring, "id": member}, Need("read", "rings", ring))
     for (transaction,) in sorted(held.get("transaction", ())):
-        yield _Holding("transactions", transaction, Need("read", "transactions"))
+        yield _Holding("transactions", transaction, transaction_need("read", transaction))
     for key in map(as_text, machine.key_store.held_by(number)):
         yield _Holding("keys", key, Need("read", "keys", key or ""))
 

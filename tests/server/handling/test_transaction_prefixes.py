@@ -155,6 +155,15 @@ async def test_the_simple_protocols_key_counts_under_v1() -> None:
 
 
 @in_loop
+async def test_holdings_show_own_transactions() -> None:
+    async with teams() as (_, a, _):
+        session = (await a("POST", "/v1/sessions", {"ttl": 600})).json()["id"]
+        number = await begin(a, "a/1", session=session)
+        held = await a("GET", f"/v1/sessions/{session}/holdings")
+        assert held.json()["transactions"] == [number]
+
+
+@in_loop
 async def test_a_replay_is_authorized_again() -> None:
     async with teams() as (admin, a, _):
         target, key = f"{ALL}/{await begin(a, 'a/1')}/rollback", {"Idempotency-Key": "k"}

@@ -385,3 +385,13 @@ async def test_reads_lists_and_denied_commits_name_their_keys(tmp_path: Path) ->
         (["locks/"], "forbidden"),
         (["keys/app/a", "keys/other"], "forbidden"),
     ]
+
+
+@in_loop
+async def test_denied_requests_name_their_transactions(tmp_path: Path) -> None:
+    async with audited(tmp_path / "audit.log") as (_, admin, log):
+        user = await identity(admin, "app", "write transactions app/")
+        await user("POST", "/v1/transactions", {"participants": ["a"], "timeout": 5, "key": "b/1"})
+        await user("GET", "/v1/transactions?prefix=b/")
+        named = [line["resource"] for line in log.lines() if line["identity"] == "app"]
+    assert named == [["transactions/b/1"], ["transactions/b/"]]
