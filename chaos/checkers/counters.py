@@ -37,6 +37,7 @@ COUNTERS = {
         "simple.prepare": "transaction",
         "saga.begin": "id",
         "keyed.begin": "id",
+        "rights.transact": "id",
     },
     "session id": {"session.open": "id", "keyed.open": "id"},
 }

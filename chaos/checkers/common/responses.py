@@ -33,6 +33,7 @@ READS = frozenset(
         "etcd.range",
         "etcd.watch",
         "rights.read",
+        "rights.transaction",
     )
 )
 

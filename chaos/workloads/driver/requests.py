@@ -42,6 +42,7 @@ Arguments are named as in the API; durations are seconds.
 | rights.begin; .role, .identity | identity; name, rules or roles |
 | rights.credential; .revoke | name; id |
 | rights.acquire, .release, .read | as for lock |
+| rights.transact; .rollback, .transaction | as saga.begin; id: a rollback, and a read |
 
 Every write also accepts `idempotency_key`, and every operation `credential`.
 """
@@ -244,6 +245,9 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "rights.acquire": _post("/v1/locks/{}/acquire", "name"),
     "rights.release": _post("/v1/locks/{}/release", "name"),
     "rights.read": _without_body("GET", "/v1/locks/{}", "name"),
+    "rights.transact": _post("/v1/transactions"),
+    "rights.rollback": _post("/v1/transactions/{}/rollback", "id"),
+    "rights.transaction": _without_body("GET", "/v1/transactions/{}", "id"),
     "simple.lock": _simple_lock,
     "simple.unlock": _simple_lock,
     "simple.prepare": _simple_transaction,

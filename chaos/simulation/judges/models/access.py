@@ -7,6 +7,7 @@ because the server checks again when it responds and a right may have been resto
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -15,16 +16,20 @@ from chaos.simulation.judges.base import ACCESS
 from chaos.simulation.judges.models.model import Entry, Model, completed_requests, request_of
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
+    AcknowledgeTransaction,
     AcquireLock,
     AcquireLocks,
     AddToKey,
     AdvanceClock,
     AnyCommand,
+    BeginTransaction,
     CancelAcquire,
     CancelWait,
     Choice,
     CommitKeys,
+    CommitTransaction,
     DeleteKeys,
+    ForgetTransaction,
     FoundCluster,
     KeepAlive,
     NoteCallbacks,
@@ -34,7 +39,11 @@ from raftcoord.commands import (
     RefreshLock,
     ReleaseLock,
     ReleaseLocks,
+    ReportFailure,
+    RetryCallbacks,
+    RollbackTransaction,
     Span,
+    VoteTransaction,
 )
 from raftcoord.commands.access import (
     OPERATOR,
@@ -53,6 +62,17 @@ from raftcoord.machine.events import RequestId
 _RANK = {"read": 1, "write": 2, "admin": 3}
 _ALL = Rule("admin", "*")
 _BY_NODES = (AdvanceClock, FoundCluster, RaiseLevel, NoteCallbacks, CancelAcquire)
+BY_TRANSACTION = (
+    BeginTransaction,
+    VoteTransaction,
+    CommitTransaction,
+    RollbackTransaction,
+    AcknowledgeTransaction,
+    ReportFailure,
+    RetryCallbacks,
+    ForgetTransaction,
+)
+"""Commands whose permission `OwnerModel` checks."""
 _VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
 
 
@@ -141,6 +161,11 @@ class AccessModel(Model):
             if not may and not isinstance(outcome, RaftcoordError):
                 raise Violation(ACCESS, f"the waiter {identity} gets {name} without permission")
 
+    def since(self, revision: int) -> list[_Tables]:
+        """Return the tables at a revision, and all later ones."""
+        later = bisect_right(self._history, revision, key=lambda tables: tables.revision)
+        return self._history[later - 1 :]
+
     # Responses to clients.
 
     def invoked(self, time: float, line: Invoke) -> None:
@@ -155,9 +180,7 @@ class AccessModel(Model):
             return
         public = str(request.arguments["credential"]).partition(".")[0]
         name, verb = str(request.arguments["name"]), _VERBS[request.kind]
-        later = [tables for tables in self._history if tables.revision > line.revision]
-        then = self._history[len(self._history) - len(later) - 1]
-        for tables in (then, *later):
+        for tables in self.since(line.revision):
             if not tables.credentials:
                 return
             owner = tables.credentials.get(public)
@@ -199,4 +222,4 @@ def _names(command: AnyCommand) -> tuple[str, ...]:
         return command.names
     if isinstance(command, ReleaseLocks):
         return tuple(command.tokens)
-    return () if isinstance(command, CommitKeys) else ("",)
+    return () if isinstance(command, (CommitKeys, *BY_TRANSACTION)) else ("",)

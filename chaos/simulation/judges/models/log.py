@@ -17,6 +17,7 @@ from chaos.simulation.judges.models.idempotency import IdempotencyModel
 from chaos.simulation.judges.models.keys import KeyModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.model import Entry, Model
+from chaos.simulation.judges.models.owners import OwnerModel
 from chaos.simulation.judges.models.rings import RingModel
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
@@ -61,7 +62,7 @@ class Models:
 
         deadlines = self.deadlines = DeadlineModel()
         self.budget = BudgetModel()
-        self._add(AccessModel())
+        self._add(OwnerModel(self._add(AccessModel())))
         sessions = self._add(SessionModel(deadlines))
         locks = self._add(LockModel(deadlines, sessions))
         rings = self._add(RingModel(sessions))
