@@ -90,7 +90,13 @@ PROFILES = {
     ),
     "access": Profile(
         "access",
-        workloads=("locks", "sessions", "transactions", "chaos.workloads.rights:Rights"),
+        workloads=(
+            "locks",
+            "sessions",
+            "transactions",
+            "chaos.workloads.rights:Rights",
+            "chaos.workloads.teams:Teams",
+        ),
         auth=True,
     ),
 }
