@@ -11,6 +11,7 @@ from typing import Any
 
 from raftcoord.cli.common import get, pages, warn
 from raftcoord.client import Client
+from raftcoord.commands.transaction_access import DTM_KEY_PREFIX
 from raftcoord.errors import Forbidden
 
 _MAX_SHOWN = 5
@@ -19,8 +20,11 @@ _MAX_SHOWN = 5
 def readable_prefixes(client: Client, kind: str) -> list[str]:
     """Return the sorted prefixes that the caller may read. None of them starts with another."""
     rules = get(client, "/v1/access")["rules"]
+    prefixes = [rule.get("prefix", "") for rule in rules if rule["kind"] in (kind, "*")]
+    if kind == "transactions":  # a rule applies to dtm's gid, but a list selects by key
+        prefixes += [DTM_KEY_PREFIX + prefix for prefix in prefixes]
     found: list[str] = []
-    for prefix in sorted(rule.get("prefix", "") for rule in rules if rule["kind"] in (kind, "*")):
+    for prefix in sorted(prefixes):
         if not found or not prefix.startswith(found[-1]):
             found.append(prefix)
     return found

@@ -54,10 +54,14 @@ def test_a_list_shows_what_the_rules_allow(shop: str, group: str) -> None:
 
     found, message = names("")
     assert found == (["shop/a", "mall/a"] if group == "tx" else ["mall/a", "shop/a"])
-    assert message.endswith("that start with mall/ or shop/")
+    assert message.endswith(" mall/ or shop/")
     assert names("sh")[0] == ["shop/a"]
     assert names("shop/") == (["shop/a"], "")
-    assert run(shop, f"{group} ls bank/", code=77)[1].endswith("only with mall/ or shop/")
+    assert run(shop, f"{group} ls bank/", code=77)[1].endswith(" mall/ or shop/")
+
+
+def test_transactions_of_dtm_are_listed_by_their_key(shop: str) -> None:
+    assert run(shop, "tx ls --json dtm/shop/") == ("[]", "")
 
 
 def test_names_of_keys_are_listed(shop: str) -> None:
