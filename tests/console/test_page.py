@@ -180,7 +180,7 @@ def test_a_credential_is_asked_for_and_goes_nowhere_else(
     expect(button).to_be_disabled()
     expect(button).to_have_attribute("title", re.compile("the permission to admin locks"))
     page.get_by_role("link", name="Sessions", exact=True).click()
-    expect(page.get_by_text("none of its roles allows 'read sessions'")).to_be_visible()
+    expect(page.get_by_text("the sessions of your identity")).to_be_visible()
     page.get_by_role("link", name="Cluster", exact=True).click()
     expect(page.get_by_role("heading", name="Events locks/shop/")).to_be_visible()
     admin.acquire("secret/2")

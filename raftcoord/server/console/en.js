@@ -204,6 +204,12 @@ export default {
 
   "actions": "Actions",
   "begins-with": "Prefix",
+  "your-prefixes": "Your prefixes",
+  "other-prefix": "Your rules do not cover this prefix. Choose one of your prefixes above.",
+  "own-sessions": "These are the sessions of your identity. Others need the rule “read sessions”.",
+  "opened-by": "Opened by",
+  "rules-of": "Rules of {identity}",
+  "nodes-hidden": "The nodes and their problems need the rule “read cluster”.",
   "pages": "Pages",
   "previous": "Previous",
   "next": "Next",

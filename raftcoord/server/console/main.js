@@ -15,7 +15,7 @@ import { count } from "./pages/rates.js";
 import * as rings from "./pages/rings.js";
 import * as sessions from "./pages/sessions.js";
 import * as transactions from "./pages/transactions.js";
-import { announce, closeDialog } from "./parts/dialog.js";
+import { announce, closeDialog, whyNot } from "./parts/dialog.js";
 import { href, readRoute, route, setQuery } from "./router.js";
 import { may, state } from "./state.js";
 import { clock, duration, say, t } from "./texts.js";
@@ -43,7 +43,18 @@ const main = document.getElementById("main");
 
 const section = () => (SECTIONS.has(route.section) ? route.section : "");
 
+/** Substitute for the capacity page, all of whose requests the node would reject. */
+const NO_CAPACITY = {
+  concerns: [],
+  async load() {},
+  show: () => [
+    h("div", { class: "head" }, h("h1", { tabindex: "-1" }, t("capacity"))),
+    h("p", { class: "empty card" }, whyNot("read", "cluster")),
+  ],
+};
+
 function page() {
+  if (section() === "capacity" && state.access && !may("read", "cluster")) return NO_CAPACITY;
   const { list, detail } = SECTIONS.get(section());
   return route.name && detail ? detail : list;
 }

@@ -23,7 +23,7 @@ export const reload = () => dispatchEvent(new Event("reload"));
 
 const VERBS = ["read", "write", "admin"];
 /** Kinds that /v1/watch does not report. */
-const WITHOUT_EVENTS = ["cluster", "keys"];
+const WITHOUT_EVENTS = ["backups", "cluster", "keys"];
 
 /** Return whether the user seems to have a permission. The node makes the real check. */
 export function may(verb, kind, name = "") {
@@ -35,14 +35,22 @@ export function may(verb, kind, name = "") {
   );
 }
 
-/** Return the name prefix under which the user may list this kind, or null. */
-export function prefixFor(kind) {
-  if (may("read", kind)) return "";
-  const rules = (state.access?.rules ?? []).filter(
-    (rule) => rule.kind === "*" || rule.kind === kind,
-  );
-  return rules[0]?.prefix ?? null;
+/** Return the prefixes under which the user may list a kind. */
+export function prefixesFor(kind) {
+  const rules = (state.access?.rules ?? []).filter((rule) => ["*", kind].includes(rule.kind));
+  const found = [];
+  for (const prefix of rules.map((rule) => rule.prefix ?? "").sort())
+    if (!found.length || !prefix.startsWith(found.at(-1))) found.push(prefix);
+  // A rule applies to dtm's gid, but a list selects by key.
+  const hasGids = kind === "transactions" && found[0];
+  return hasGids ? [...found, ...found.map((prefix) => `dtm/${prefix}`)] : found;
 }
+
+/** Return whether the user may list a kind by this prefix. */
+export const mayList = (kind, prefix) => prefixesFor(kind).some((one) => prefix.startsWith(one));
+
+/** Return the first of those prefixes, or "" if there is none. */
+export const prefixFor = (kind) => prefixesFor(kind)[0] ?? "";
 
 /**
  * Return the path prefix that the user may watch: everything, or the scope of the first rule.
@@ -50,7 +58,10 @@ export function prefixFor(kind) {
  */
 export function toldOf() {
   if (may("read", "*")) return "";
-  const rule = (state.access?.rules ?? []).find(({ kind }) => !WITHOUT_EVENTS.includes(kind));
+  const rule = (state.access?.rules ?? []).find(
+    ({ kind, prefix }) => !WITHOUT_EVENTS.includes(kind) && !(prefix && kind === "sessions"),
+  );
+  if (rule?.kind === "transactions") return "transactions/"; // the node applies the prefix
   return rule ? `${rule.kind === "*" ? "locks" : rule.kind}/${rule.prefix ?? ""}` : null;
 }
 

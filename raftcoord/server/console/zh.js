@@ -204,6 +204,12 @@ export default {
 
   "actions": "操作",
   "begins-with": "前缀",
+  "your-prefixes": "您的前缀",
+  "other-prefix": "您的规则不包含此前缀。请从上方选择您的前缀。",
+  "own-sessions": "这些是您的身份打开的会话。查看其他会话需要规则“read sessions”。",
+  "opened-by": "打开者",
+  "rules-of": "{identity} 的规则",
+  "nodes-hidden": "查看节点及其问题需要规则“read cluster”。",
   "pages": "分页",
   "previous": "上一页",
   "next": "下一页",

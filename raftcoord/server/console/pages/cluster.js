@@ -3,7 +3,7 @@
 import { h } from "../dom.js";
 import { ask, path } from "../node.js";
 import { action, whyNot } from "../parts/dialog.js";
-import { state } from "../state.js";
+import { may, state } from "../state.js";
 import { number, say, t } from "../texts.js";
 import { events } from "./events.js";
 import { healthy, wrong } from "./health.js";
@@ -43,9 +43,7 @@ export class Cluster {
           ),
       ),
       counts(),
-      cluster
-        ? this.nodes(cluster)
-        : h("p", { class: "quiet" }, state.access && whyNot("read", "cluster")),
+      cluster ? this.nodes(cluster) : state.access && ownRules(state.access),
       h("div", { class: "columns" }, events(), rates()),
     ];
   }
@@ -133,6 +131,23 @@ export class Cluster {
     if (right || cluster.node === cluster.leader) return right;
     return cluster.leader ? t("ask-leader", { leader: cluster.leader }) : t("no-leader");
   }
+}
+
+/** Render the user's rules, which take the place of the nodes without the right to see those. */
+function ownRules({ identity, rules }) {
+  if (may("read", "cluster")) return null; // the nodes are about to be loaded
+  const text = ({ verb, kind, prefix }) => [verb, kind, prefix].filter(Boolean).join(" ");
+  return h(
+    "section",
+    { class: "part", "aria-labelledby": "rules" },
+    h("h2", { id: "rules" }, t("rules-of", { identity })),
+    h(
+      "ul",
+      { class: "card guards" },
+      rules.map((rule) => h("li", null, h("code", null, text(rule)))),
+      h("li", { class: "quiet" }, t("nodes-hidden")),
+    ),
+  );
 }
 
 /** Return a link to another node's console. */

@@ -5,7 +5,7 @@ import { ask, path } from "../node.js";
 import { age, full, holder, json, quiet, rest, sessionLink, shortLink } from "../parts/cells.js";
 import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
-import { List, emptyState, example } from "../parts/lists.js";
+import { List, emptyState, example, examplePath } from "../parts/lists.js";
 import { t } from "../texts.js";
 import { WAITING, queueOf } from "./locks.js";
 
@@ -15,7 +15,10 @@ export const list = new List("elections", {
   named: true,
   id: ({ name }) => name,
   empty: () =>
-    emptyState(t("no-elections"), example("POST", "/v1/elections/mailer/campaign", CAMPAIGN)),
+    emptyState(
+      t("no-elections"),
+      example("POST", `${examplePath("elections", "mailer")}/campaign`, CAMPAIGN),
+    ),
   columns: [
     { name: "election", kind: "main", cell: ({ name }) => shortLink("elections", name) },
     {

@@ -5,7 +5,7 @@ import { Refused, ask, look, path } from "../node.js";
 import { badge, full, json, quiet, sessionLink, shortLink } from "../parts/cells.js";
 import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
-import { List, emptyState, example } from "../parts/lists.js";
+import { List, emptyState, example, examplePath } from "../parts/lists.js";
 import { table } from "../parts/table.js";
 import { redraw } from "../state.js";
 import { number, percent, say, t } from "../texts.js";
@@ -32,9 +32,13 @@ function forgotten(error) {
 }
 
 export const list = new List("rings", {
+  named: true,
   size: SIZE,
   id: ({ name }) => name,
-  empty: () => emptyState(t("no-rings"), example("PUT", "/v1/rings/cache/members/cache-1", {})),
+  empty() {
+    const join = example("PUT", `${examplePath("rings", "cache")}/members/cache-1`, {});
+    return emptyState(t("no-rings"), join);
+  },
   async extend(rings) {
     const known = new Map(list.loaded?.entries?.map((shares) => [shares.name, shares]));
     const reads = rings.map((ring) => sharesOf(ring, known.get(ring.name)).catch(forgotten));

@@ -7,7 +7,7 @@ import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { List, emptyState, example } from "../parts/lists.js";
 import { table } from "../parts/table.js";
-import { left } from "../state.js";
+import { left, may, state } from "../state.js";
 import { duration, t } from "../texts.js";
 
 const remaining = ({ ttl, expires_in }, read) =>
@@ -15,6 +15,9 @@ const remaining = ({ ttl, expires_in }, read) =>
 
 export const list = new List("sessions", {
   id: ({ id }) => id,
+  query: () => ({ own: may("read", "sessions") ? null : true }),
+  note: () =>
+    state.access && !may("read", "sessions") && h("p", { class: "note" }, t("own-sessions")),
   empty: () => emptyState(t("no-sessions"), example("POST", "/v1/sessions", { ttl: 60 })),
   columns: [
     { name: "session", cell: ({ id }) => link("sessions", id) },
@@ -42,6 +45,7 @@ export const detail = new Detail("sessions", {
     facts({
       "ttl": duration(session.ttl),
       "time-left": remaining(session, read),
+      "opened-by": session.identity,
       "about": json(session.meta),
     }),
     holdingsOf(session),
@@ -81,7 +85,8 @@ function holdingsOf({ held, hidden }) {
 
 function end(session) {
   const id = String(session.id);
-  return action(t("end-session"), id, whyNot("admin", "sessions"), () => ({
+  const why = session.identity === state.access.identity ? null : whyNot("admin", "sessions");
+  return action(t("end-session"), id, why, () => ({
     title: t("end-session-title", { id }),
     text: t("end-session-text"),
     verb: t("end-session"),

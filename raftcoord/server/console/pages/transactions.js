@@ -7,7 +7,7 @@ import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { List, emptyState, example } from "../parts/lists.js";
 import { href, route, withQuery } from "../router.js";
-import { state } from "../state.js";
+import { prefixFor, prefixesFor, state } from "../state.js";
 import { has, number, say, t } from "../texts.js";
 import { lastError, timeline } from "./timeline.js";
 import { namesIn } from "./values.js";
@@ -29,7 +29,7 @@ export const list = new List("transactions", {
   note: () => chosen() === "lost" && h("p", { class: "note" }, t("lost-text")),
   empty: () =>
     chosen() === "open"
-      ? emptyState(t("no-transactions"), example("POST", "/v1/transactions", BEGIN))
+      ? emptyState(t("no-transactions"), firstTransaction())
       : h("p", { class: "empty card" }, t("none-so")),
   columns: [
     {
@@ -48,6 +48,12 @@ export const list = new List("transactions", {
     { name: "actions", kind: "acts desktop", cell: actions },
   ],
 });
+
+/** Return an example command. A rule with a prefix covers only transactions with such a key. */
+function firstTransaction() {
+  const prefix = prefixFor("transactions");
+  return example("POST", "/v1/transactions", prefix ? { key: `${prefix}42`, ...BEGIN } : BEGIN);
+}
 
 function filters() {
   const choice = (wanted) => {
@@ -117,10 +123,12 @@ async function fetchTransaction(id) {
     return ordered(JSON.parse(text), text);
   } catch (error) {
     if (!(error instanceof Refused && error.problem.type?.endsWith("outcome-lost"))) throw error;
-    const query = { state: "lost", after: Number(id) - 1, limit: 1 };
-    const text = await lookText("/v1/transactions", query);
-    const [lost] = JSON.parse(text).transactions;
-    if (lost?.id === Number(id)) return ordered(lost, text);
+    for (const prefix of prefixesFor("transactions")) {
+      const query = { state: "lost", prefix, after: Number(id) - 1, limit: 1 };
+      const text = await lookText("/v1/transactions", query);
+      const [lost] = JSON.parse(text).transactions;
+      if (lost?.id === Number(id)) return ordered(lost, text);
+    }
     throw error;
   }
 }
@@ -149,7 +157,8 @@ function actions(one) {
 
 function button(one, what, verb, text = `${what}-text`) {
   const name = nameOf(one);
-  return action(t(what), name, whyNot(verb, "transactions"), () => ({
+  const keyOrGid = one.key?.replace(/^dtm\//, "");
+  return action(t(what), name, whyNot(verb, "transactions", keyOrGid), () => ({
     title: t(`${what}-title`, { id: name }),
     text: t(text),
     verb: t(what),

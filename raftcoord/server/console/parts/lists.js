@@ -4,10 +4,11 @@
 // loads the first `SORTED` entries, and says so if there are more.
 
 import { h } from "../dom.js";
-import { Refused, curl, look } from "../node.js";
-import { route, setQuery } from "../router.js";
-import { prefixFor, reload } from "../state.js";
+import { Refused, curl, look, path } from "../node.js";
+import { route, setQuery, withQuery } from "../router.js";
+import { mayList, prefixFor, prefixesFor, reload, state } from "../state.js";
 import { t } from "../texts.js";
+import { whyNot } from "./dialog.js";
 import { table } from "./table.js";
 
 const SIZE = 50;
@@ -54,12 +55,13 @@ export class List {
 
   /** Return the prefix that the user typed, or else the one that the user may list. */
   prefix() {
-    return route.query.get("prefix") ?? prefixFor(this.what) ?? "";
+    return route.query.get("prefix") ?? prefixFor(this.what);
   }
 
   async load() {
     if (this.filters !== String(route.query)) this.afters = [null];
     this.filters = String(route.query);
+    if (this.named && !mayList(this.what, this.prefix())) return; // see `body`
     const order = this.order();
     const page = this.afters.length;
     try {
@@ -123,13 +125,29 @@ export class List {
         h("h1", { tabindex: "-1" }, t(this.what)),
         h("div", { class: "acts" }, this.controls?.(), this.named && this.filter()),
       ),
+      this.named && this.scope(),
       this.note?.(),
       this.body(),
     ];
   }
 
+  /** Render links to the prefixes that the user may list, unless they cover everything. */
+  scope() {
+    const prefixes = prefixesFor(this.what);
+    if (!prefixes[0]) return null;
+    const choice = (prefix) => {
+      const isCurrent = this.prefix().startsWith(prefix);
+      return h("a", { href: withQuery({ prefix }), "aria-current": isCurrent && "true" }, prefix);
+    };
+    const props = { key: "scope", class: "choice note", "aria-label": t("your-prefixes") };
+    return h("nav", props, h("span", null, t("your-prefixes")), prefixes.map(choice));
+  }
+
   body() {
     const message = (text) => h("p", { class: "empty card" }, text);
+    // The node would reject each poll, and write it to its audit log.
+    if (this.named && state.access && !mayList(this.what, this.prefix()))
+      return message(prefixFor(this.what) ? t("other-prefix") : whyNot("read", this.what));
     if (!this.loaded) return h("p", { class: "empty" }, t("loading"));
     const { entries, next, among, read, refused } = this.loaded;
     if (refused) return message(refused);
@@ -164,7 +182,7 @@ export class List {
 
   filter() {
     const oninput = ({ target: { value } }) => {
-      setQuery({ prefix: value === (prefixFor(this.what) ?? "") ? null : value });
+      setQuery({ prefix: value === prefixFor(this.what) ? null : value });
       reload();
     };
     const typing = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
@@ -207,7 +225,10 @@ export function emptyState(text, command) {
 
 /** Return an example command that acquires a lock. */
 export const takeLock = () =>
-  example("POST", "/v1/locks/orders/acquire", { owner: "me", ttl: 60 });
+  example("POST", `${examplePath("locks", "orders")}/acquire`, { owner: "me", ttl: 60 });
+
+/** Return the API path of an example, under a prefix that the user has a rule for. */
+export const examplePath = (kind, name) => path(kind, prefixFor(kind) + name);
 
 /** Return an example request as a curl command. */
 export const example = (method, path, body) => curl(method, path, { body: JSON.stringify(body) });
