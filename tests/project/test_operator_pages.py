@@ -44,11 +44,15 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
     with closing(Site(tmp_path)) as site:
         for heading in ("Install", "Configure", "Start"):
             site.follow("deploy.md", heading)
-        for heading in ("Access control", "Client certificates", "Audit log"):
+        for heading in ("Access control", "Two teams", "Client certificates", "Audit log"):
             site.follow("security.md", heading)
+        run_program_of_two_teams(site)
         with site.client() as client:
             client.keys.put("before-backup", 1)
         schedule_backups(site)
+        for pattern in ("secret", "*.credential", "backup.env"):
+            modes = {stat.S_IMODE(file.stat().st_mode) for file in site.files.glob(pattern)}
+            assert modes == {0o600}, pattern
         site.hosts["workstation"].run(
             "RAFTCOORD_CREDENTIAL= raftcoord cluster can-stop --wait 1m", site.files
         )
@@ -61,6 +65,15 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
         recover(site)
     for page in ("deploy.md", "operate.md", "security.md"):
         assert blocks_of(page) <= site.followed, f"{page} has code that did not run"
+
+
+def run_program_of_two_teams(site: Site) -> None:
+    section = (DOCS / "security.md").read_text().partition("### Two teams")[2]
+    program = section.partition("```python\n")[2].partition("```")[0]
+    environment = os.environ | site.hosts["workstation"].shell
+    command = [sys.executable, "-c", program]
+    output = subprocess.check_output(command, cwd=site.files, env=environment, timeout=120)
+    assert output == b"search cannot see billing's transaction\n"
 
 
 def schedule_backups(site: Site) -> None:
