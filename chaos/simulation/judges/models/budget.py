@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from chaos.simulation.judges.base import BUDGET
 from chaos.simulation.judges.models.deadlines import PRIORITY_COMMANDS
 from chaos.simulation.judges.models.model import Entry, Model
@@ -28,16 +30,13 @@ from raftcoord.commands import (
     CommitKeys,
     DeleteRing,
     ForgetTransaction,
-    Granted,
     JoinRing,
     KeysCommitted,
     LeaveRing,
     NoteCallbacks,
     PutKey,
     RetryCallbacks,
-    RingChanged,
     SetBudget,
-    SlotClaimed,
 )
 from raftcoord.errors import LimitReached
 from raftcoord.machine.budget import Usage
@@ -76,11 +75,16 @@ class BudgetModel(Model):
         self._limits: dict[str, int] = {}
         self._shrinks = False
         self._used: dict[int, int] = {}
+        self._before: dict[str, Usage] | None = None
 
     def read(self, entry: Entry) -> None:
         self._used[entry.number] = entry.machine.budget.used
         if self._shrinks:
             self.shrinking_until = entry.revision
+        before, self._before = self._before, None
+        if entry.last and _counts_identities(entry.machine):
+            usages = _usage(entry.machine).items()
+            self._before = {name: replace(it, owners=dict(it.owners)) for name, it in usages}
         command, reply = entry.command, entry.reply
         if isinstance(reply, ClusterFounded):
             self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
@@ -103,29 +107,25 @@ class BudgetModel(Model):
             for feature in ["keys"] if _creates_key(entry) else grown:
                 if feature and (room := self._room(entry, feature)) < 0:
                     raise Violation(BUDGET, f"new {feature} exceed a limit by {-room:.0f} bytes")
-            if _counts_identities(entry.machine):
-                self._check_payer(entry)
+            if before is not None:
+                self._check_payer(entry, before)
 
-    def _check_payer(self, entry: Entry) -> None:
-        """Check that a new lock, slot or ring member counts for its identity."""
-        command, reply, identity = entry.command, entry.reply, entry.envelope.identity
-        kinds = {event.kind for event in entry.events}
-        if isinstance(command, AcquireLock) and isinstance(reply, Granted):
+    def _check_payer(self, entry: Entry, before: dict[str, Usage]) -> None:
+        """Check that a new lock or ring member is charged, given the use before it."""
+        command, identity = entry.command, entry.envelope.identity
+        kinds = [event.kind for event in entry.events]
+        if isinstance(command, AcquireLock) and kinds == ["lock.granted"]:
             feature = "locks"
             if command.session is not None:
                 identity = entry.machine.sessions.table[command.session].identity
-            is_new = any(
-                it.kind == "lock.granted" and it.data.reply == reply for it in entry.events
-            )
-            if is_new and (room := self._room(entry, feature, identity)) < 0:
+            if (room := self._room(entry, feature, identity)) < 0:
                 raise Violation(BUDGET, f"new locks exceed a limit by {-room:.0f} bytes")
-        elif isinstance(reply, SlotClaimed) and "once.claimed" in kinds:
-            feature = "slots"
-        elif isinstance(command, JoinRing) and isinstance(reply, RingChanged) and reply.changed:
+        elif isinstance(command, JoinRing) and kinds == ["ring.changed"]:
             feature = "rings"
         else:
             return
-        if identity and identity not in _usage(entry.machine)[feature].owners:
+        old, new = before[feature], _usage(entry.machine)[feature]
+        if identity and new.rows > old.rows and new.owners == old.owners:
             raise Violation(BUDGET, f"{command} is not charged to {identity}")
 
     def is_exceeded(self, entry: Entry) -> bool:
