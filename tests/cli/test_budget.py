@@ -91,3 +91,15 @@ def test_python_client_does_not_retry_when_the_budget_is_full(cli: Cli) -> None:
             with pytest.raises(LimitReached, match="raftcoord budget set --memory SIZE"):
                 request()
             assert cli.here.do(lambda server: server.node.proposed) == before + 1
+
+
+def test_show_names_the_largest_identities(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "identities" not in cli.run("budget")
+    with Client(cli.here.address) as client:
+        begun = client._core.request("POST", "/v1/access:begin", {"identity": "shop"}).value
+    monkeypatch.setenv("RAFTCOORD_CREDENTIAL", begun["credential"])
+    with Client(cli.here.address, credential=begun["credential"]) as client, client.lock("a"):
+        output = cli.run("budget")
+    (locks,) = (line for line in lines(output) if line.startswith("locks "))
+    assert " shop: " in locks
+    assert "Largest identities, in all features:\n  shop: " in output

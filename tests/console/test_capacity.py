@@ -3,7 +3,7 @@
 from playwright.sync_api import expect
 
 from raftcoord.testing import MemoryCluster
-from tests.console.test_page import HOSTILE, Caller, Open, visit
+from tests.console.test_page import HOSTILE, Caller, Open, sign_in, visit
 from tests.server.routes.test_budget import feature, overfill
 
 
@@ -53,3 +53,16 @@ def test_shortage_is_shown_in_chinese(window: Open, raftcoord_cluster: MemoryClu
     raftcoord_cluster.do(overfill)
     page = visit(window(locale="zh-CN"), raftcoord_cluster, "capacity")
     expect(page.locator(".problems")).to_contain_text("锁与选举已占用其空间的 100%")
+
+
+def test_identity_with_a_leak_is_named(window: Open, raftcoord_cluster: MemoryCluster) -> None:
+    begun = Caller(raftcoord_cluster)("POST", "access:begin", body={"identity": "shop"})
+    shop = Caller(raftcoord_cluster, begun["credential"])
+    shop("POST", "budget", body={"keys": "1MiB"})
+    for name in "abcd":
+        shop("PUT", "keys", name, body={"value": "x" * 220_000})
+    page = window().page
+    page.goto(f"http://{raftcoord_cluster.address}/#/capacity")
+    sign_in(page, begun["credential"])
+    expect(page.get_by_role("table", name="Largest identities")).to_contain_text("shop")
+    expect(page.locator(".budget .problems")).to_contain_text("identity shop holds 83 %")

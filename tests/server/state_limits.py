@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from typing import Any
 from unittest.mock import patch
@@ -47,6 +48,12 @@ async def lock_in_session(team: Team, number: int, **fields: Any) -> Reply:
     if opened.status != 200:
         return opened
     return await lock(team, number, session=opened.json()["id"], **fields)
+
+
+async def holding(team: Team, number: int) -> Reply:
+    if not number:
+        await session(team, number)
+    return await lock(team, number, session=latest_session(team))
 
 
 async def closed_lock(team: Team, number: int) -> Reply:
@@ -170,6 +177,11 @@ async def exhaust(team: Team, add: Add, reason: str) -> None:
         assert number < 1_000
 
 
+async def add_first(kinds: list[Add], team: Team) -> None:
+    for add in kinds:
+        assert (reply := await add(team, 0)).status == 200, reply.json()
+
+
 def memory(name: str, limit: str, leaks: list[Add], firsts: list[Add]) -> SharedLimit:
     """Return the row in which one team leaks each of `leaks`, and the other adds `firsts`."""
 
@@ -179,11 +191,7 @@ def memory(name: str, limit: str, leaks: list[Add], firsts: list[Add]) -> Shared
         for add in leaks:
             await exhaust(team, add, "share")
 
-    async def first(team: Team) -> None:
-        for add in firsts:
-            assert (reply := await add(team, 0)).status == 200, reply.json()
-
-    return SharedLimit(name, fill, first, f"--{limit} ")
+    return SharedLimit(name, fill, partial(add_first, firsts), f"--{limit} ")
 
 
 def own_count(declared_in: object, constant: str, add: Add, reason: str) -> SharedLimit:
@@ -193,10 +201,7 @@ def own_count(declared_in: object, constant: str, add: Add, reason: str) -> Shar
         team.stack.enter_context(patch.object(declared_in, constant, 3))
         await exhaust(team, add, reason)
 
-    async def first(team: Team) -> None:
-        assert (reply := await add(team, 0)).status == 200, reply.json()
-
-    return SharedLimit(constant, fill, first, None)
+    return SharedLimit(constant, fill, partial(add_first, [add]), None)
 
 
 def evicting(declared_in: object, constant: str, add: Add) -> SharedLimit:
@@ -207,16 +212,7 @@ def evicting(declared_in: object, constant: str, add: Add) -> SharedLimit:
         for number in range(8):
             assert (await add(team, number)).status == 200
 
-    async def first(team: Team) -> None:
-        assert (reply := await add(team, 0)).status == 200, reply.json()
-
-    return SharedLimit(constant, fill, first, None)
-
-
-async def holding(team: Team, number: int) -> Reply:
-    if not number:
-        await session(team, number)
-    return await lock(team, number, session=latest_session(team))
+    return SharedLimit(constant, fill, partial(add_first, [add]), None)
 
 
 STATE_LIMITS = [
@@ -229,4 +225,6 @@ STATE_LIMITS = [
     evicting(LockBounds, "ELECTIONS", vacant_election),
     evicting(KeyBounds, "KEY_HISTORY", key),
     evicting(bounds, "FEED", lock),
+    # A wait lasts long, but must not keep its node's window of request numbers from moving.
+    evicting(bounds, "STORED_ANSWERS", waiter),
 ]

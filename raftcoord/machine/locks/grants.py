@@ -119,7 +119,9 @@ class Grants:
     def payer(self, token: int, grant: Grant) -> str:
         """Return the identity that the memory budget charges for a grant."""
         holder = grant.holder
-        return holder.identity if grant.closed else holder.payer(self._sessions)
+        if holder.session is None or grant.closed:
+            return holder.identity
+        return holder.payer(self._sessions)
 
     def with_packed_meta(self, token: int) -> Grant:
         """Return an existing grant with its `meta` as `msgspec.Raw`."""

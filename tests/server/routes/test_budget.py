@@ -106,6 +106,8 @@ async def test_owners_are_named_only_to_callers_who_may_see_them() -> None:
         for caller, expected in ((admin, named), (worker, named), (monitor, [None, None])):
             view = (await caller("GET", "/v1/budget")).json()
             assert [feature(view, it)["largest"]["name"] for it in ("slots", "locks")] == expected
+            held = sum(feature(view, it)["largest"]["used"] for it in ("slots", "locks"))
+            assert view["identities"] == [{"name": expected[0], "used": held}]
         assert (await monitor("POST", "/v1/budget", {"memory": "2G"})).status == 403
         operator = await identity(admin, "ops", "admin cluster")
         assert (await operator("POST", "/v1/budget", {"memory": "2G"})).status == 200
