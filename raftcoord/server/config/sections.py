@@ -93,7 +93,8 @@ class CallbacksConfig:
     )
     concurrency: int = _key(
         "count",
-        "maximum callbacks in progress; 0 derives it from the open-file limit",
+        "maximum callbacks in progress, without the reserve for other identities;"
+        " 0 derives it from the open-file limit",
         0,
         high=16_384,
     )
@@ -140,7 +141,8 @@ class LimitsConfig:
     )
     connections: int = _key(
         "count",
-        "maximum open connections; 0 derives it from the open-file limit",
+        "maximum open connections, without the reserve for other identities;"
+        " 0 derives it from the open-file limit",
         0,
         high=1_000_000,
     )
@@ -155,12 +157,19 @@ class LimitsConfig:
     )
     max_lock_waiters: int = _key(
         "count",
-        "maximum waiting acquires; also applies separately to reads and to waits for decisions",
+        "maximum waiting acquires, without the reserve for other identities;"
+        " also applies separately to reads and to waits for decisions",
         16_384,
         low=64,
         high=1_000_000,
     )
-    watches: int = _key("count", "maximum open watches", 1_024, low=1, high=100_000)
+    watches: int = _key(
+        "count",
+        "maximum open watches, without the reserve for other identities",
+        1_024,
+        low=1,
+        high=100_000,
+    )
 
 
 @dataclass(frozen=True)

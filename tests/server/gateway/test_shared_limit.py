@@ -2,7 +2,9 @@
 
 import pytest
 
-from raftcoord.server.gateway.shared_limit import SharedLimit
+from raftcoord.server.connections.admission import SPARE
+from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
+from raftcoord.server.process import RESERVED_FILES
 from tests.memory import kept_entries
 
 
@@ -45,3 +47,9 @@ def test_released_places_leave_no_entries() -> None:
         for identity in "aab":
             step(identity)
     assert (places.used, kept_entries(places)) == (0, 0)
+
+
+def test_reserves_fit_into_the_reserved_files() -> None:
+    """The other half is for 64 handshakes of peers, their links, and about 20 files of the node."""
+    spare_connections = tls_handshakes = SPARE
+    assert spare_connections + tls_handshakes + 2 * RESERVE_OF_FILES <= RESERVED_FILES // 2
