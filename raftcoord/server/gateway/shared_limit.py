@@ -26,8 +26,8 @@ from typing import Final
 RESERVE: Final = 1 / 4
 """Size of the reserve in proportion to the limit."""
 RESERVE_OF_FILES: Final = 32
-"""Largest reserve of a limit whose places are open files. The limits on connections and callbacks
-already divide all files but `process.RESERVED_FILES`, so their reserves must fit into those."""
+"""Largest reserve of connections, and of callbacks. Their limits already use all open files except
+`process.RESERVED_FILES`, so both reserves must fit into those."""
 
 
 class SharedLimit:

@@ -9,7 +9,7 @@ from tests.memory import kept_entries
 
 
 def fill(places: SharedLimit, *identities: str) -> list[int]:
-    """Let identities take places in turns until all are rejected; return what each holds."""
+    """Let identities take places in turns until all are rejected, and return their counts."""
     while sum(map(places.take, identities)):
         pass
     return [places.held_by(identity) for identity in identities]
