@@ -60,8 +60,10 @@ class OwnerModel(Model):
             or identity == OPERATOR
         ):
             return
-        is_begin = isinstance(command, BeginTransaction)
-        name = self._visible(_name(command.key) if is_begin else self._names.get(command.id, ""))
+        if isinstance(command, BeginTransaction):
+            name = self._visible(_name(command.key))
+        else:
+            name = self._visible(self._names.get(command.id, ""))
         verb = "admin" if isinstance(command, ForgetTransaction) else "write"
         may = name.startswith(tuple(tables.prefixes(identity, verb, "transactions")))
         text = f"{type(command).__name__} of {identity} for the name {name!r}"
