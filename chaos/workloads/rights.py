@@ -6,6 +6,7 @@ from typing import Any
 
 from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
+from raftcoord.errors import Unauthenticated
 
 NAMES = ("rights/1", "rights/2", "rights/22")
 ROLES = ("r1", "r2")
@@ -13,13 +14,16 @@ ROLES = ("r1", "r2")
 ADMIN = "root"
 TTL = 1.5
 WAITS = (None, None, 0.3, 1.5)
+LIFETIMES = (None, None, 1.0, 2.0)
+"""Seconds for which a credential lasts. Some end during a wait."""
 
 
 class Rights(Workload):
     """An identity that acquires and reads locks with or without permission.
 
-    It also changes roles, revokes its credential and tries to lock out the admin. These requests
-    use the agent's default credential, the operator's. The cluster must require authentication.
+    It also changes roles, revokes its credential or lets it expire, and tries to lock out the
+    admin. These requests use the agent's default credential, the operator's. The cluster must
+    require authentication.
     """
 
     name = "rights"
@@ -59,7 +63,8 @@ class Rights(Workload):
         for role in ROLES:
             await agent.ask("rights.role", name=role, rules=self._rules())
         await agent.ask("rights.identity", name=agent.name, roles=list(ROLES))
-        given = await agent.ask("rights.credential", name=agent.name)
+        ttl = agent.random.choice(LIFETIMES)
+        given = await agent.ask("rights.credential", name=agent.name, ttl=ttl)
         if given.ok:
             self._credential = str(given.answer["credential"])
 
@@ -73,9 +78,15 @@ class Rights(Workload):
         taken = await agent.ask(
             "rights.acquire", name=name, owner=owner, ttl=TTL, wait=wait, credential=credential
         )
+        if taken.slug == Unauthenticated.slug:
+            self._credential = None
         if taken.ok:
             await agent.pause(agent.random.uniform(0, 0.1))
             token = int(taken.answer["token"])
+            if agent.chance(0.2):
+                await agent.ask("rights.identity", name=agent.name, roles=[])
+            if agent.chance(0.15):
+                owner = agent.unique("w")  # the release fails, and other agents wait for the lease
             await agent.ask(
                 "rights.release", name=name, owner=owner, token=token, credential=credential
             )

@@ -94,6 +94,13 @@ groups:
           summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within a week, or has expired."
           what_to_do: "`raftcoord cluster show` and the node's log name it. Replace it, or remove it if it is unused."
 
+      - alert: RaftcoordCredentialExpiring
+        expr: raftcoord_credentials_expiring > 0 and raftcoord_is_leader == 1
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} credentials are near the end of their lifetime."
+          what_to_do: "`raftcoord access credentials` lists them. Give each client a new one, then revoke the old one."
+
       - alert: RaftcoordBackupTooOld
         expr: raftcoord_backup_age_seconds > (raftcoord_backup_max_age_seconds > 0) and raftcoord_is_leader == 1 and raftcoord_level >= 4
         for: 5m

@@ -8,13 +8,24 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, fail, getter, pages, show, with_client
+from raftcoord.cli.common import (
+    AS_JSON,
+    OFFLINE,
+    PLAINTEXT,
+    duration,
+    fail,
+    getter,
+    pages,
+    show,
+    with_client,
+)
 from raftcoord.client import Client
-from raftcoord.commands.access import VERBS
+from raftcoord.commands.access import VERBS, AccessBounds
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
 from raftcoord.kinds import Kind
 from raftcoord.server.config.config import load
 from raftcoord.server.handling.auth import operator_credential
+from raftcoord.server.operations import capacity
 
 
 @click.group()
@@ -52,6 +63,31 @@ def list_identities(client: Client, as_json: bool) -> None:
         "credentials": getter("credentials"),
     }
     show(pages(client, "identities"), as_json, columns)
+
+
+@access.command("credentials")
+@AS_JSON
+@with_client
+def list_credentials(client: Client, as_json: bool) -> None:
+    """List credentials with their time of creation and remaining lifetime."""
+
+    def left(times: dict[str, Any]) -> str:
+        return "never" if times["expires_in"] is None else capacity.duration(times["expires_in"])
+
+    found = [
+        {"identity": identity["name"], **times}
+        for identity in pages(client, "identities")
+        for times in identity.get("credential_times")
+        # An older node lists only the public parts, and its cluster has no lifetimes.
+        or [{"id": one, "created": None, "expires_in": None} for one in identity["credentials"]]
+    ]
+    columns = {
+        "identity": getter("identity"),
+        "credential": getter("id"),
+        "created": getter("created"),
+        "expires in": left,
+    }
+    show(found, as_json, columns)
 
 
 @access.command("roles")
@@ -104,18 +140,25 @@ def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) ->
 
 @access.command()
 @click.argument("identity")
+@click.option(
+    "--ttl",
+    type=duration(AccessBounds.CREDENTIAL_TTL_MIN / 1000, AccessBounds.CREDENTIAL_TTL / 1000),
+    metavar="DURATION",
+    help="Lifetime, such as 90d. Without it, the credential lasts until it is revoked.",
+)
 @with_client
-def credential(client: Client, identity: str) -> None:
+def credential(client: Client, identity: str, ttl: float | None) -> None:
     """Create a credential for IDENTITY and print it. It cannot be shown again."""
     path = f"/v1/identities/{quote(identity, safe='')}/credentials"
-    click.echo(client._core.request("POST", path, {}, once=True).value["credential"])
+    body = {} if ttl is None else {"ttl": ttl}
+    click.echo(client._core.request("POST", path, body, once=True).value["credential"])
 
 
 @access.command()
 @click.argument("credential")
 @with_client
 def revoke(client: Client, credential: str) -> None:
-    """Revoke CREDENTIAL. The part before the dot is enough."""
+    """Revoke CREDENTIAL, and end its waits. The part before the dot is enough."""
     _change(client, "credentials", credential.partition(".")[0], None)
 
 

@@ -11,6 +11,7 @@ import msgspec
 
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Reply, Verb
+from raftcoord.errors import Unauthenticated
 from raftcoord.kinds import Kind
 
 
@@ -25,6 +26,8 @@ class AccessBounds:
     """Roles per identity."""
     CREDENTIALS: Final = 8
     """Credentials per identity: one in use, its replacement, and a few forgotten ones."""
+    CREDENTIAL_TTL_MIN: Final = 1_000
+    CREDENTIAL_TTL: Final = 3_650 * 86_400_000
 
 
 VERBS: Final = ("read", "write", "admin")
@@ -65,6 +68,7 @@ class BeginAccess(Command, frozen=True, tag="access.begin"):
         identity: name of the admin.
         credential: as in `PutCredential`.
         digest: as in `PutCredential`.
+        created: as in `PutCredential`. This credential has no lifetime.
 
     Errors: access-begun, malformed.
     """
@@ -73,6 +77,7 @@ class BeginAccess(Command, frozen=True, tag="access.begin"):
     identity: str
     credential: str
     digest: bytes
+    created: int | None = None
 
 
 class PutRole(Command, frozen=True, tag="role.put"):
@@ -132,6 +137,8 @@ class PutCredential(Command, frozen=True, tag="credential.put"):
     Args:
         credential: public part of the credential.
         digest: SHA-256 of the whole credential; the public part serves as salt.
+        created: Unix time in ms at the node that received the request; only for display.
+        ttl: milliseconds of cluster time after which the credential is deleted; None for never.
 
     Errors: unknown-identity, limit-reached.
     """
@@ -140,6 +147,8 @@ class PutCredential(Command, frozen=True, tag="credential.put"):
     identity: str
     credential: str
     digest: bytes
+    created: int | None = None
+    ttl: int | None = None
 
 
 class DeleteCredential(Command, frozen=True, tag="credential.delete"):
@@ -158,6 +167,11 @@ class AccessChanged(Reply, frozen=True, tag="access.changed"):
     name: str
 
 
+def unknown_credential() -> Unauthenticated:
+    """Return the error for a caller whose credential is not valid, or no longer."""
+    return refusals.refuse(Unauthenticated, reason="unknown")
+
+
 def _forbidden(fields: refusals.Fields) -> str:
     if "identity" not in fields:
         return "permission is missing for another lock in this request"
@@ -173,7 +187,10 @@ _SENTENCES: refusals.Sentences = {
     ),
     "forbidden": _forbidden,
     "forbidden:not-yours": "session {session} does not belong to {identity}",
-    "last-admin": "this change would leave no admin; create another admin first",
+    "last-admin": (
+        "this change would leave no admin with a credential that never expires; create another"
+        " one first"
+    ),
     "limit-reached:credentials": (
         "{identity} has {limit} credentials, the maximum; delete one first"
     ),
@@ -185,7 +202,7 @@ _SENTENCES: refusals.Sentences = {
     "precondition-failed:role": "role {name} already exists",
     "role-in-use": "role {role} is assigned to {identity}; remove it from that identity first",
     "unauthenticated": "this cluster requires a credential",
-    "unauthenticated:unknown": "this credential is unknown; it may have been revoked",
+    "unauthenticated:unknown": "this credential is unknown, revoked or expired",
     "unknown-credential": "credential {credential} does not exist",
     "unknown-identity": "identity {identity} does not exist",
     "unknown-role": "role {role} does not exist",

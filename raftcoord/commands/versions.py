@@ -125,6 +125,10 @@ TRANSACTION_PREFIXES: Final = 5
 """From this level on, a rule's prefix applies to transactions, and their events have their name."""
 IDENTITY_SHARES: Final = 5
 """From this level on, with access control, the memory budget counts each identity's use."""
+HOLDERS_RELEASE: Final = 5
+"""From this level on, a holder needs no rule to release, resign or leave."""
+CREDENTIAL_LIFETIMES: Final = 5
+"""From this level on, credentials have times, and their lock waits end with them."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
@@ -162,6 +166,8 @@ LEVELS: Final = Levels(
         "transaction.dtm-begin": Change(2, ("retention", "vote_attempts")),
     },
     {  # level 5
+        "access.begin": Change(2, ("created",)),
+        "credential.put": Change(2, ("created", "ttl")),
         "budget.set": Change(2, (), lambda command: "history" in command.limits),
     },
 )

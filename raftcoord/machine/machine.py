@@ -48,6 +48,7 @@ from raftcoord.errors import (
 from raftcoord.incremental import Incremental
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.changes import AccessChanges
+from raftcoord.machine.access.holders import Holders
 from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.backups import Backups
 from raftcoord.machine.budget import MEMORY, Budget
@@ -182,9 +183,10 @@ class Machine:
         self.add(Reports(store, self.transactions))
         self.dtm = self.add(DtmTransactions(store, self.transactions))
         self.simple = self.add(Simple(store, locks, self.transactions))
-        self.access = access = Access(store, sessions, self.transactions.stored.name)
+        gives_up = Holders(sessions, locks, self.rings).gives_up
+        self.access = access = Access(store, sessions, self.transactions.stored.name, gives_up)
         revocation = Revocation(store, deadlines, self.access, sessions, locks.scheduler)
-        self.add(AccessChanges(store, self.access, revocation.start_scan))
+        self.add(AccessChanges(store, deadlines, access, revocation))
         self.add(Replays(self.idempotency_keys, locks, sessions))
         self.key_store = self.add(KeyStore(store, deadlines, sessions, guards, self.budget))
 

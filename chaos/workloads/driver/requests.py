@@ -40,7 +40,7 @@ Arguments are named as in the API; durations are seconds.
 | keyed.open, .begin, .acquire, .release | as for session, transaction and lock |
 | native.ring, .ranges; .session | ring, and for ranges member; id: objects of the client library |
 | rights.begin; .role, .identity | identity; name, rules or roles |
-| rights.credential; .revoke | name; id |
+| rights.credential; .revoke | name, ttl; id |
 | rights.acquire, .release, .read | as for lock |
 | rights.transact; .rollback, .transaction | as saga.begin; id: a rollback, and a read |
 
@@ -240,7 +240,7 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "rights.begin": _post("/v1/access:begin"),
     "rights.role": _put("/v1/roles/{}", "name"),
     "rights.identity": _put("/v1/identities/{}", "name"),
-    "rights.credential": _without_body("POST", "/v1/identities/{}/credentials", "name"),
+    "rights.credential": _post("/v1/identities/{}/credentials", "name"),
     "rights.revoke": _without_body("DELETE", "/v1/credentials/{}", "id"),
     "rights.acquire": _post("/v1/locks/{}/acquire", "name"),
     "rights.release": _post("/v1/locks/{}/release", "name"),

@@ -4,16 +4,19 @@
 - After that, a command needs a rule in one of its identity's roles. The check runs when the command
   is applied, so a revocation takes effect with its log entry.
 - Only the identity that opened a session may use it. Session admins may also end it.
+- From feature level 5 on, a holder needs no rule to give up what it holds (`holders`).
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
 from raftcoord.commands import (
+    CREDENTIAL_LIFETIMES,
+    HOLDERS_RELEASE,
     TRANSACTION_PREFIXES,
     AccessBounds,
     Command,
@@ -22,7 +25,7 @@ from raftcoord.commands import (
     Verb,
     lock_need,
 )
-from raftcoord.commands.access import OPERATOR, VERBS, Rule
+from raftcoord.commands.access import OPERATOR, VERBS, Rule, unknown_credential
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.sessions import KeepAlive
 from raftcoord.errors import Deadlock, Forbidden, RaftcoordError, Unauthenticated
@@ -33,6 +36,8 @@ from raftcoord.machine.store.tables import Record, Store, Table
 ALL_RIGHTS = Rule("admin", "*")
 MAX_NAMED_PREFIXES = 3
 """Prefixes that an error names. Errors are replicated, so a change needs a new feature level."""
+
+_R = TypeVar("_R")
 
 
 class Role(Record, frozen=True):
@@ -52,6 +57,27 @@ class Credential(Record, frozen=True):
 
     identity: str
     digest: bytes
+
+
+class Lifetime(Record, frozen=True):
+    """Lifetime of a credential: its length in ms, and its end in cluster time."""
+
+    ttl: int
+    expires: int
+
+
+class CredentialView(Struct, frozen=True, gc=False):
+    """Credential as shown to callers.
+
+    Args:
+        id: its public part.
+        created: Unix time in ms; None if it was created below feature level 5.
+        expires_in: milliseconds left; None if it never expires.
+    """
+
+    id: str
+    created: int | None
+    expires_in: int | None
 
 
 class IdentityView(Struct, frozen=True, gc=False):
@@ -109,14 +135,24 @@ class Access:
 
     Args:
         transaction_name: returns the name of the transaction with an id, or None without a record.
+        gives_up: `Holders.gives_up`.
+
+    Attributes:
+        created: credential → Unix time of its creation in ms.
+        lifetimes: the lifetime of each credential that has one.
     """
 
     def __init__(
-        self, store: Store, sessions: Sessions, transaction_name: Callable[[int], str | None]
+        self,
+        store: Store,
+        sessions: Sessions,
+        transaction_name: Callable[[int], str | None],
+        gives_up: Callable[[Command, str], bool],
     ) -> None:
         self._store = store
         self._sessions = sessions
         self._transaction_name = transaction_name
+        self._gives_up = gives_up
         self._indexes: dict[str, RuleIndex] = {}
         self.roles: Table[str, Role] = Table(
             store, "roles", str, Role, survives_restore=True, ordered=True
@@ -127,6 +163,12 @@ class Access:
         self.credentials: Table[str, Credential] = Table(
             store, "credentials", str, Credential, survives_restore=True
         )
+        self.created: Table[str, int] = Table(
+            store, "credentials-created", str, int, survives_restore=True
+        )
+        self.lifetimes: Table[str, Lifetime] = Table(
+            store, "credential-lifetimes", str, Lifetime, survives_restore=True
+        )
 
     # Reads.
 
@@ -134,6 +176,26 @@ class Access:
     def begun(self) -> bool:
         """Whether access control is on."""
         return bool(self.credentials.rows)
+
+    def is_valid(self, credential: str) -> bool:
+        """Return whether a credential exists and has not expired, even if it is not deleted yet."""
+        if self.credentials.get(credential) is None:
+            # Older builds accept a credential until the end of the entry that deletes it.
+            return credential in self.credentials.rows and self._store.level < CREDENTIAL_LIFETIMES
+        lifetime = self.lifetimes.get(credential)
+        return lifetime is None or lifetime.expires > self._store.clock
+
+    def describe(self, credential: str) -> CredentialView:
+        """Return the times of a credential."""
+        lifetime = self.lifetimes.get(credential)
+        left = None if lifetime is None else max(lifetime.expires - self._store.time, 0)
+        return CredentialView(credential, self.created.get(credential), left)
+
+    def present(self, table: Table[str, _R]) -> Iterable[tuple[str, _R]]:
+        """Return the rows of a table, without those that the current entry has deleted."""
+        if self._store.level < CREDENTIAL_LIFETIMES:
+            return table.rows.items()  # older builds roll back a command that meets such a row
+        return (row for row in table.rows.items() if row[1] is not None)
 
     def allows(self, identity: str, need: Need) -> bool:
         """Return whether the identity has the permission."""
@@ -213,10 +275,14 @@ class Access:
             if isinstance(command, KeepAlive):
                 return  # merged keepalives: the receiving nodes have checked each caller
             raise refuse(Unauthenticated, reason="missing")
-        if credential and credential not in self.credentials.rows:
-            raise refuse(Unauthenticated, reason="unknown")
-        for need in command.needs():
-            self.require(identity, need)
+        if credential and not self.is_valid(credential):
+            raise unknown_credential()
+        try:
+            for need in command.needs():
+                self.require(identity, need)
+        except Forbidden:
+            if self._store.level < HOLDERS_RELEASE or not self._gives_up(command, identity):
+                raise
         for session, verb in command.used_sessions():
             self._check_session(session, identity, verb)
 
@@ -258,7 +324,7 @@ class Access:
 
     def credentials_of(self, identity: str) -> Iterator[str]:
         """Yield the public parts of the identity's credentials."""
-        for name, record in self.credentials.rows.items():
+        for name, record in self.present(self.credentials):
             if record.identity == identity:
                 yield name
 

@@ -1,12 +1,14 @@
 """Handlers for the commands that change roles, identities and credentials.
 
 A change that would remove the last admin is rejected. An admin that has only certificates does not
-count, because the state machine cannot know whether they still work.
+count, because the state machine cannot know whether they still work. Neither does a credential
+with a lifetime, so an expiry can neither lock the operators out nor turn access control off.
+
+A lifetime is measured in cluster time, so no wrong wall clock can end it early.
 """
 
-from collections.abc import Callable
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 from raftcoord.commands import AccessBounds, Envelope
 from raftcoord.commands.access import (
@@ -34,28 +36,34 @@ from raftcoord.errors import (
     UnknownIdentity,
     UnknownRole,
 )
-from raftcoord.machine.access.access import ALL_RIGHTS, Access, Credential, Identity, Role
+from raftcoord.machine.access.access import ALL_RIGHTS, Access, Credential, Identity, Lifetime, Role
+from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.resource import Resource, handles
+from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store, Table
 
 ADMIN = "admin"
 """Role of the first identity."""
+TICK: Final = 60_000
+"""Most milliseconds between two entries while a credential has a lifetime. A restart of all nodes
+forgets the time since the last entry, so lifetimes would never end in an idle cluster."""
+_TICK: Final = ("credential-tick", 0)
 
 
 class AccessChanges(Resource):
-    """Handlers of the access commands.
+    """Handlers of the access commands, and expiry of credentials."""
 
-    Args:
-        changed: called after a command that may change an identity's permissions. Deleting an
-            unused role, and adding or deleting a credential, do not.
-    """
-
-    def __init__(self, store: Store, access: Access, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, store: Store, deadlines: Deadlines, access: Access, revocation: Revocation
+    ) -> None:
         self._store = store
+        self._deadlines = deadlines
         self._access = access
-        self._changed = changed
+        self._revocation = revocation
         self.roles, self.identities = access.roles, access.identities
         self.credentials = access.credentials
+        deadlines.on("credential", self.end_credential, survives_restore=True)
+        deadlines.on(_TICK[0], self.tick, survives_restore=True)
 
     @handles(BeginAccess)
     def begin(self, command: BeginAccess, envelope: Envelope) -> AccessChanged:
@@ -67,8 +75,8 @@ class AccessChanges(Resource):
         others = () if known is None else tuple(role for role in known.roles if role != ADMIN)
         put(self.roles, ADMIN, Role((Rule("admin", "*"),)))
         put(self.identities, command.identity, Identity((ADMIN, *others)))
-        put(self.credentials, command.credential, Credential(command.identity, command.digest))
-        self._changed()
+        self._add_credential(command)
+        self._revocation.start_scan()
         return AccessChanged(command.identity)
 
     @handles(PutRole)
@@ -83,7 +91,7 @@ class AccessChanges(Resource):
             raise refuse(LimitReached, field="rules", limit=AccessBounds.RULES, reason="rules")
         self._require_remaining_admin(roles={command.name: Role(command.rules)})
         self._store.put(self.roles, command.name, Role(command.rules))
-        self._changed()
+        self._revocation.start_scan()
         return AccessChanged(command.name)
 
     @handles(DeleteRole)
@@ -91,7 +99,7 @@ class AccessChanges(Resource):
         """Delete an unused role."""
         if self.roles.get(command.name) is None:
             raise _unknown_role(command.name)
-        for name, record in self.identities.rows.items():
+        for name, record in self._access.present(self.identities):
             if command.name in record.roles:
                 raise refuse(RoleInUse, role=command.name, identity=name)
         self._store.delete(self.roles, command.name)
@@ -114,7 +122,7 @@ class AccessChanges(Resource):
                 raise _unknown_role(role)
         self._require_remaining_admin(identities={command.name: Identity(command.roles)})
         self._store.put(self.identities, command.name, Identity(command.roles))
-        self._changed()
+        self._revocation.start_scan()
         return AccessChanged(command.name)
 
     @handles(DeleteIdentity)
@@ -124,9 +132,9 @@ class AccessChanges(Resource):
             raise _unknown_identity(command.name)
         self._require_remaining_admin(identities={command.name: Identity(())})
         for credential in list(self._access.credentials_of(command.name)):
-            self._store.delete(self.credentials, credential)
+            self.end_credential(credential)
         self._store.delete(self.identities, command.name)
-        self._changed()
+        self._revocation.start_scan()
         return AccessChanged(command.name)
 
     @handles(PutCredential)
@@ -144,8 +152,12 @@ class AccessChanges(Resource):
                 reason="credentials",
                 identity=command.identity,
             )
-        record = Credential(command.identity, command.digest)
-        self._store.put(self.credentials, command.credential, record)
+        self._add_credential(command)
+        if command.ttl is not None:
+            lifetime = Lifetime(command.ttl, self._store.time + command.ttl)
+            self._store.put(self._access.lifetimes, command.credential, lifetime)
+            self._deadlines.arm(("credential", command.credential), lifetime.expires)
+            self._deadlines.arm_by(_TICK, self._store.time + TICK)
         return AccessChanged(command.identity)
 
     @handles(DeleteCredential)
@@ -155,10 +167,34 @@ class AccessChanges(Resource):
         if record is None:
             raise refuse(UnknownCredential, credential=command.credential)
         self._require_remaining_admin(without=command.credential)
-        self._store.delete(self.credentials, command.credential)
+        self.end_credential(command.credential)
         return AccessChanged(record.identity)
 
+    # Expiry.
+
+    def end_credential(self, credential: str) -> None:
+        """Delete a credential, and end its lock waits."""
+        self._store.delete(self.credentials, credential)
+        if self._access.created.get(credential) is not None:
+            self._store.delete(self._access.created, credential)
+        if self._access.lifetimes.get(credential) is not None:
+            self._store.delete(self._access.lifetimes, credential)
+            self._deadlines.disarm(("credential", credential))
+            if not any(self._access.present(self._access.lifetimes)):
+                self._deadlines.disarm(_TICK)
+        self._revocation.scan_soon()
+
+    def tick(self, _: int) -> None:
+        """Request the next entry; see `TICK`."""
+        self._deadlines.arm(_TICK, self._store.time + TICK)
+
     # Helpers.
+
+    def _add_credential(self, command: BeginAccess | PutCredential) -> None:
+        record = Credential(command.identity, command.digest)
+        self._store.put(self.credentials, command.credential, record)
+        if command.created is not None:
+            self._store.put(self._access.created, command.credential, command.created)
 
     def _require_remaining_admin(
         self,
@@ -166,7 +202,7 @@ class AccessChanges(Resource):
         identities: dict[str, Identity] | None = None,
         without: str = "",
     ) -> None:
-        """Reject a change that would leave no admin with a credential."""
+        """Reject a change that would leave no admin with a credential that never expires."""
         if not self._access.begun:
             return
         all_roles = {**self.roles.rows, **(roles or {})}
@@ -174,8 +210,9 @@ class AccessChanges(Resource):
         # Cached, because 80,000 credentials can each have the same 64 roles of 256 rules.
         is_admin_role = cache(lambda role: ALL_RIGHTS in all_roles[role].rules)
         is_admin = cache(lambda identity: any(map(is_admin_role, all_identities[identity].roles)))
-        for name, credential in self.credentials.rows.items():
-            if name != without and is_admin(credential.identity):
+        for name, credential in self._access.present(self.credentials):
+            is_lasting = name != without and self._access.lifetimes.get(name) is None
+            if is_lasting and is_admin(credential.identity):
                 return
         raise refuse(LastAdmin)
 

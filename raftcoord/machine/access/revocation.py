@@ -1,4 +1,4 @@
-"""Removal of waiters that have lost their permission for a lock.
+"""Removal of waiters that have lost their permission for a lock, or their credential.
 
 A wait outlasts the permission check of its command, so the permission is checked again before the
 grant. Waiters that lose it are also removed within the next few entries, so that they do not block
@@ -8,7 +8,8 @@ each queue would take sixty times as long.
 
 from typing import Final
 
-from raftcoord.commands import lock_need
+from raftcoord.commands import CREDENTIAL_LIFETIMES, lock_need
+from raftcoord.commands.access import unknown_credential
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
 from raftcoord.machine.access.access import Access
@@ -46,34 +47,49 @@ class Revocation:
         self._locks = locks
         self._queues = locks.queues
         locks.queues.refusal = self.refusal
+        locks.credentials.is_valid = access.is_valid
         deadlines.on("rights", self.scan, survives_restore=False)
 
     def refusal(self, waiter: Waiter) -> RaftcoordError | None:
         """Return why a waiter may not get its lock, or None if it may."""
         if not self._access.begun:
             return None
+        revoked = self._locks.credentials.revoked(waiter)
+        if revoked and len(revoked) == self._waiting(waiter):
+            return unknown_credential()
         holder = waiter.holder
         identity = holder.identity
         if holder.session is not None:
             session = self._sessions.live(holder.session)
-            if session is None or not session.identity:
-                return None  # the session has ended, or predates access control
+            if session is None:
+                return None
+            if not session.identity:  # it predates access control, so only a credential can end
+                is_left_over = not self._queues.names(waiter) and self._waiting(waiter)
+                return _GONE if is_left_over and self._store.level >= CREDENTIAL_LIFETIMES else None
             identity = session.identity
         if not identity:
             return refuse(Unauthenticated, reason="missing", waiting=True)
         if not self._queues.names(waiter):
             # Another waiter of this request was removed: it was forbidden, or timed out.
-            waits = any(asked.ends > self._store.clock for asked in waiter.asked)
-            return _GONE if waits else None
+            return _GONE if self._waiting(waiter) else None
         try:
             self._access.require(identity, lock_need("write", waiter.name))
         except Forbidden as error:
             return error.with_traceback(None)
         return None
 
+    def _waiting(self, waiter: Waiter) -> int:
+        """Return the number of the waiter's requests that have not timed out."""
+        return sum(asked.ends > self._store.clock for asked in waiter.asked)
+
     def start_scan(self) -> None:
         """Start expiring the waits that have lost their permission."""
         self.scan("")
+
+    def scan_soon(self) -> None:
+        """Schedule a scan for waits that have lost their credential. Many can expire at once."""
+        if self._locks.credentials.table.rows:
+            self._deadlines.arm(("rights", ""), self._store.clock)
 
     def scan(self, after: str) -> None:
         """Scan the locks after this name. Later entries continue if there are too many."""
@@ -85,7 +101,7 @@ class Revocation:
             sequence = 0 if lock is None else lock.head
             while sequence:
                 waiter = self._queues.waiters.rows[sequence]
-                if self.refusal(waiter) is not None:
+                if self.refusal(waiter) is not None or self._locks.credentials.revoked(waiter):
                     self._deadlines.arm(("wait", sequence), self._store.clock)
                 sequence = waiter.next
                 places += 1

@@ -27,6 +27,7 @@ from raftcoord.commands import (
     Released,
     ReleaseLock,
 )
+from raftcoord.commands.access import unknown_credential
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
 from raftcoord.incremental import Incremental
@@ -206,9 +207,7 @@ class Locks(Resource):
             if command.wait > 0:
                 place = self._live_waiter(name, holder)
                 if place is not None:
-                    return self._join(
-                        name, *place, options, limit, self._waiting_request(command, envelope)
-                    )
+                    return self._join(command, envelope, *place, options, limit)
             try:
                 self.check_free(name, holder, options, limit)
             except LockHeld:
@@ -241,6 +240,7 @@ class Locks(Resource):
                 name, holder, command.ttl, command.meta, options, limit, pending.request
             )
         waiter = Waiter(name, holder, command.ttl, command.meta, options, (pending,))
+        self.scheduler.credentials.add(envelope)
         return Queued(name, self.scheduler.enqueue(waiter), pending.ends - self._store.time)
 
     def acquire_simple(
@@ -377,11 +377,14 @@ class Locks(Resource):
         self.scheduler.free(token, "session-gone")
 
     def expire_wait(self, sequence: int) -> None:
-        """End the waiter's timed-out requests, or all of them if it has lost its permission."""
+        """End the waiter's revoked or timed-out requests, or all if it has lost its permission."""
         waiter, clock = self.queues.waiters.rows[sequence], self._store.clock
         forbidden = self.queues.refusal(waiter)
         if forbidden is not None:
             self.scheduler.leave_all(waiter, waiter.requests(), forbidden)
+            return
+        if revoked := self.scheduler.credentials.revoked(waiter):
+            self.scheduler.leave_all(waiter, revoked, unknown_credential())
             return
         over = tuple([pending.request for pending in waiter.asked if pending.ends <= clock])
         self.scheduler.leave(sequence, waiter, over, self.scheduler.timeout_error(sequence, waiter))
@@ -450,19 +453,21 @@ class Locks(Resource):
 
     def _join(
         self,
-        name: str,
+        command: AcquireLock,
+        envelope: Envelope,
         sequence: int,
         waiter: Waiter,
         options: LockOptions,
         limit: int,
-        pending: WaitingRequest,
     ) -> Queued:
+        name, pending = command.name, self._waiting_request(command, envelope)
         lock = self.table.rows[name]
         if waiter.bundle or options.permits != waiter.terms.permits or limit != lock.limit:
             raise errors.other_mode(name, waiter.holder.owner, waiter.terms.permits, lock.limit)
         if len(waiter.asked) >= LockBounds.JOINED_REQUESTS:
             raise errors.too_many_joined(name)
         self.queues.set_requests(sequence, waiter, (*waiter.asked, pending))
+        self.scheduler.credentials.add(envelope)
         return Queued(name, lock.waiting, pending.ends - self._store.time)
 
     def _held(self, command: ReleaseLock | RefreshLock, envelope: Envelope) -> Grant:

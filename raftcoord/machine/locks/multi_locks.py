@@ -57,7 +57,9 @@ class MultiLocks(Resource):
         wait = min(command.wait, LockBounds.WAIT)
         pending = WaitingRequest(request_of(envelope), self._store.time + wait)
         if wait > 0 and (waiters := self._places(names, holder)):
-            return self._join(command, options, waiters, pending)
+            queued = self._join(command, options, waiters, pending)
+            self._locks.scheduler.credentials.add(envelope)
+            return queued
         obstacle = self._obstacle(command, holder, options, limit)
         if obstacle is not None:
             if wait <= 0:
@@ -67,6 +69,7 @@ class MultiLocks(Resource):
             for name in names:
                 self._locks.scheduler.collect(name, holder)
             if not all(self._locks.scheduler.can_grant(name, holder, options) for name in names):
+                self._locks.scheduler.credentials.add(envelope)
                 return self._enqueue(command, holder, options, pending)
         elif session is not None:
             self._sessions.check_capacity(session, len(names))

@@ -21,10 +21,12 @@ from typing import Final
 from msgspec import Raw
 from msgspec.structs import replace
 
-from raftcoord.commands import AllGranted, Granted, Meta
+from raftcoord.commands import AllGranted, Granted, Meta, Reply
+from raftcoord.commands.access import unknown_credential
 from raftcoord.errors import LockHeld, RaftcoordError
 from raftcoord.machine.events import AllLocksGranted, RequestId, WaitEnded
 from raftcoord.machine.locks import errors
+from raftcoord.machine.locks.credentials import WaitCredentials
 from raftcoord.machine.locks.grants import Grant, Grants, HolderView
 from raftcoord.machine.locks.options import WHOLE, LockOptions
 from raftcoord.machine.locks.queue import Holder, Lock, Queues, Waiter
@@ -76,6 +78,7 @@ class LockScheduler:
         )
         self.grants = Grants(store, deadlines, sessions)
         self.queues = Queues(store, deadlines, sessions)
+        self.credentials = WaitCredentials(store)
 
     def taken(self, lock: Lock) -> int:
         """Return the number of permits in use."""
@@ -191,7 +194,7 @@ class LockScheduler:
         reply = self.grants.create(
             waiter.name, waiter.holder, waiter.ttl, waiter.meta, waiter.terms, requests
         )
-        self._dedup.settle(requests, reply)
+        self._settle(requests, reply)
         self._schedule_overtaking(waiter.holder)
         return reply.token
 
@@ -207,12 +210,15 @@ class LockScheduler:
                     self._deadlines.arm(("lock", name), self._store.clock)
 
     def _live_requests(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
-        """Return the waiter's live requests, and fail those that have timed out."""
-        clock = self._store.clock
+        """Return the waiter's live requests, and fail those that are timed out or revoked."""
+        clock, revoked = self._store.clock, self.credentials.revoked(waiter)
         late = tuple([pending.request for pending in waiter.asked if pending.ends <= clock])
         if late:
             self._end_wait(waiter.name, late, self.wait_error(waiter, lock))
-        return tuple([pending.request for pending in waiter.asked if pending.ends > clock])
+        if revoked:
+            self._end_wait(waiter.name, revoked, unknown_credential())
+        live = [pending.request for pending in waiter.asked if pending.ends > clock]
+        return tuple([request for request in live if request not in revoked])
 
     # Several locks at once.
 
@@ -240,7 +246,7 @@ class LockScheduler:
                 if lock.head and lock.taken < lock.limit:  # others may share it
                     self._deadlines.arm(("lock", name), self._store.clock)
         answer = AllGranted(tokens, holder.owner, holder.session, min(left))
-        self._dedup.settle(requests, answer)
+        self._settle(requests, answer)
         self._store.emit("lock.all-granted", names[0], AllLocksGranted(requests, answer))
         self._schedule_overtaking(holder)
         return here
@@ -363,8 +369,12 @@ class LockScheduler:
             self._end_wait(waiter.name, requests, error)
 
     def _end_wait(self, name: str, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
-        self._dedup.settle(requests, error)
+        self._settle(requests, error)
         self._store.emit("lock.wait-ended", name, WaitEnded(requests, error))
+
+    def _settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
+        self._dedup.settle(requests, reply)
+        self.credentials.remove(requests)
 
     def wait_error(self, waiter: Waiter, lock: Lock) -> RaftcoordError:
         """Return the error for a waiter that has timed out, or lost its session or permission."""

@@ -13,7 +13,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
-from raftcoord.commands.access import OPERATOR, Caller
+from raftcoord.commands.access import OPERATOR, Caller, unknown_credential
 from raftcoord.errors import Forbidden, Unauthenticated
 from raftcoord.machine.access.access import Access
 from raftcoord.server.gateway.gateway import Gateway
@@ -142,9 +142,9 @@ class Auth:
         if self._operator is not None and hmac.compare_digest(digest, self._operator):
             return Caller(OPERATOR)
         public = credential.partition(".")[0]
-        record = access.credentials.get(public)
+        record = access.credentials.get(public) if access.is_valid(public) else None
         if record is None or not hmac.compare_digest(digest, record.digest):
-            raise Unauthenticated("the credential is unknown or revoked", reason="unknown")
+            raise unknown_credential()
         return Caller(record.identity, public)
 
     def _from_certificate(self, access: Access, certificate: Any) -> Caller | None:

@@ -28,6 +28,7 @@ from raftcoord.server.operations.capacity import (
     large_shares,
     shortages,
 )
+from raftcoord.server.operations.expiry import credential_expiries
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.operations.shares import HIDDEN, full_shares, may_name
 
@@ -70,6 +71,7 @@ def problems_of(context: HealthSources, backlog: Backlog, caller: str | None = N
         *_tolerance_problems(status),
         *context.extra_problems(),
         *_handoff_problems(backlog.handoffs, may_read),
+        *_credential_problems(context, may_read),
         *_callback_problems(backlog.failures, may_read),
         *_transaction_problems(context),
         *memory_problems(context, caller),
@@ -210,6 +212,20 @@ def _handoff_problems(handoffs: Handoffs, may_read: MayRead) -> Iterator[str]:
         )
     if handoffs.overdue > len(listed):
         yield f"further ring members with an overdue handoff: {handoffs.overdue - len(listed)}"
+
+
+def _credential_problems(context: HealthSources, may_read: MayRead) -> Iterator[str]:
+    machine = context.machine
+    due = [one for one in credential_expiries(machine, context.gateway.clock_lag()) if one.is_due]
+    if due:
+        first = min(due)
+        names = first.id, machine.access.credentials[first.id].identity
+        public, identity = names if may_read("*", "") else (HIDDEN, HIDDEN)
+        yield (
+            f"credentials near the end of their lifetime: {len(due)}; the first is {public} of"
+            f" {identity}, which expires in {duration(first.left)}: replace each, then revoke it;"
+            " `raftcoord access credentials` shows all"
+        )
 
 
 def _callback_problems(failures: Failures, may_read: MayRead) -> Iterator[str]:

@@ -26,7 +26,7 @@ from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, Surveyor, backup_age
 from raftcoord.server.operations.capacity import Outlook, shortages
-from raftcoord.server.operations.expiry import FILES, Expiry
+from raftcoord.server.operations.expiry import FILES, Expiry, credential_expiries
 from raftcoord.server.operations.health import (
     HealthSources,
     is_cut_off,
@@ -315,7 +315,7 @@ def _handoffs(handoffs: Handoffs) -> Iterator[Metric]:
 
 
 def _maintenance(context: MetricSources) -> Iterator[Metric]:
-    """Yield the metrics about backups and certificates."""
+    """Yield the metrics about backups, certificates and credentials."""
     age, max_age = backup_age(context.machine), context.health.max_backup_age
     yield _gauge("backup_age_seconds", "Time since the last recorded backup", age)
     yield _gauge("backup_max_age_seconds", "Configured maximum age of the backup, or 0", max_age)
@@ -327,6 +327,13 @@ def _maintenance(context: MetricSources) -> Iterator[Metric]:
         first = min((expiry.at for expiry in expiries if expiry.file == file), default=inf)
         remaining.add_metric((file,), first - time.time())
     yield remaining
+    credentials = list(credential_expiries(context.machine, context.gateway.clock_lag()))
+    left, due = (
+        min((one.left for one in credentials), default=inf),
+        sum(one.is_due for one in credentials),
+    )
+    yield _gauge("credential_expiry_seconds", "Time until the first credential expires", left)
+    yield _gauge("credentials_expiring", "Credentials near the end of their lifetime", due)
 
 
 def _logs(context: MetricSources) -> Iterator[Metric]:

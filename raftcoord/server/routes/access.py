@@ -1,9 +1,13 @@
 """/v1/access, /v1/identities and /v1/roles: management of access control."""
 
+import time
+from datetime import UTC, datetime
 from functools import partial
 from typing import Annotated, Any
 
-from raftcoord.commands import AccessBounds
+from msgspec.structs import replace
+
+from raftcoord.commands import CREDENTIAL_LIFETIMES, AccessBounds
 from raftcoord.commands.access import (
     OPERATOR,
     AccessChanged,
@@ -25,13 +29,14 @@ from raftcoord.server.context import (
     ReadQuery,
     list_by_name,
     read,
+    seconds_left,
     submit,
 )
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.auth import Credential, new_credential
-from raftcoord.server.handling.bodies import Body, Fields, body_of
+from raftcoord.server.handling.bodies import Body, Fields
 from raftcoord.server.handling.conditions import Condition
-from raftcoord.server.handling.fields import Allowed
+from raftcoord.server.handling.fields import Allowed, Milliseconds
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
@@ -70,7 +75,20 @@ class _Identity(Fields):
     roles: Annotated[tuple[str, ...], Allowed("a list of at most 64 existing roles")]
 
 
-_BEGIN, _EMPTY = Body(_Begin), body_of(Fields)
+class _Credential(Fields):
+    """A new credential.
+
+    Attributes:
+        ttl: its lifetime in seconds of cluster time. Without one, it lasts until it is revoked.
+    """
+
+    ttl: Annotated[
+        Milliseconds | None,
+        fields.seconds(AccessBounds.CREDENTIAL_TTL_MIN, AccessBounds.CREDENTIAL_TTL),
+    ] = None
+
+
+_BEGIN, _CREDENTIAL = Body(_Begin), Body(_Credential)
 
 
 async def begin(context: AppContext, request: Request) -> Response:
@@ -89,7 +107,13 @@ async def get_access(context: AppContext, request: Request, params: ReadQuery) -
     def query() -> schemas.Access:
         # Without access control, every caller has the operator's permissions.
         rules = access.rules_of(identity if access.begun else OPERATOR)
-        return {"begun": access.begun, "identity": identity or None, "rules": rules}
+        public = request.caller.credential
+        return {
+            "begun": access.begun,
+            "identity": identity or None,
+            "rules": rules,
+            "credential": _times(context, public) if public else None,
+        }
 
     result = await read(context, params, query)
     return Response(result.value, result.revision, headers=NO_STORE + result.headers)
@@ -97,14 +121,14 @@ async def get_access(context: AppContext, request: Request, params: ReadQuery) -
 
 async def add_credential(context: AppContext, request: Request) -> Response:
     """Create a credential for an identity."""
-    await _unkeyed_body(request, _EMPTY)
+    ttl = (await _unkeyed_body(request, _CREDENTIAL)).ttl
     name, credential = fields.name("name", request.names[0]), new_credential()
     return await _issue(
         context,
         request,
         name,
         credential,
-        PutCredential(name, credential.public, credential.digest),
+        PutCredential(name, credential.public, credential.digest, ttl=ttl),
     )
 
 
@@ -128,7 +152,15 @@ async def _issue(
     command: BeginAccess | PutCredential,
 ) -> Response:
     """Submit a new credential and return the only response that ever shows it."""
-    result = await submit(context, request, command)
+
+    def for_level() -> BeginAccess | PutCredential:
+        # Only a cluster at that level accepts a ttl, even if this node has not seen the level yet.
+        has_ttl = isinstance(command, PutCredential) and command.ttl is not None
+        if has_ttl or context.machine.level >= CREDENTIAL_LIFETIMES:
+            return replace(command, created=round(time.time() * 1000))
+        return command
+
+    result = await submit(context, request, command, for_level=for_level)
     if isinstance(result.reply, RaftcoordError):
         return problem(result.reply, result.revision, headers=NO_STORE)
     payload: schemas.CredentialGiven = {"identity": name, "credential": credential.text}
@@ -201,7 +233,23 @@ async def list_roles(context: AppContext, request: Request, params: ListQuery) -
 
 def _identity(context: AppContext, found: IdentityView) -> schemas.Identity:
     roles, credentials = list(found.roles), list(found.credentials)
-    return {"name": found.name, "roles": roles, "credentials": credentials}
+    times = [_times(context, public) for public in credentials]
+    return {
+        "name": found.name,
+        "roles": roles,
+        "credentials": credentials,
+        "credential_times": times,
+    }
+
+
+def _times(context: AppContext, public: str) -> schemas.CredentialTimes:
+    found = context.machine.access.describe(public)
+    created = None if found.created is None else datetime.fromtimestamp(found.created / 1000, UTC)
+    return {
+        "id": public,
+        "created": None if created is None else f"{created:%Y-%m-%dT%H:%M:%SZ}",
+        "expires_in": None if found.expires_in is None else seconds_left(context, found.expires_in),
+    }
 
 
 def _role(context: AppContext, found: RoleView) -> schemas.Role:
@@ -228,7 +276,7 @@ ROUTES = declare.group(
             f"{_ONE_IDENTITY}/credentials",
             add_credential,
             schemas.CredentialGiven,
-            _EMPTY,
+            _CREDENTIAL,
             keyed=False,
         ),
         audit_name="identities/{}".format,

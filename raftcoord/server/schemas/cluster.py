@@ -201,6 +201,20 @@ class Transferred(TypedDict):
 # Access control.
 
 
+class CredentialTimes(TypedDict):
+    """The age and lifetime of a credential.
+
+    Attributes:
+        id: its public part.
+        created: the time of its creation (RFC 3339); null if that was below feature level 5.
+        expires_in: seconds of cluster time that it has left; null if it never expires.
+    """
+
+    id: str
+    created: str | None
+    expires_in: float | None
+
+
 class Access(TypedDict):
     """The caller's identity and permissions.
 
@@ -208,11 +222,13 @@ class Access(TypedDict):
         begun: whether access control is on. If not, everything is allowed.
         identity: the caller's identity; null without access control.
         rules: the rules of all its roles.
+        credential: the credential of this request; null if there is none, or for the operator's.
     """
 
     begun: bool
     identity: str | None
     rules: list[Rule]
+    credential: CredentialTimes | None
 
 
 class CredentialGiven(TypedDict):
@@ -238,11 +254,13 @@ class Identity(TypedDict):
 
     Attributes:
         credentials: the public parts of its credentials.
+        credential_times: their times, in the same order.
     """
 
     name: str
     roles: list[str]
     credentials: list[str]
+    credential_times: list[CredentialTimes]
 
 
 class Identities(TypedDict):

@@ -188,7 +188,7 @@ async def test_a_caller_can_read_its_permissions() -> None:
     async with served() as server:
         everything = [{"verb": "admin", "kind": "*"}]
         found = (await server.get("/v1/access")).json()
-        assert found == {"begun": False, "identity": None, "rules": everything}
+        assert found == {"begun": False, "identity": None, "rules": everything, "credential": None}
     async with locked_down() as (server, admin):
         shop = await identity(admin, "shop", "write locks a/", "read rings")
         rules = [
@@ -196,6 +196,7 @@ async def test_a_caller_can_read_its_permissions() -> None:
             {"verb": "read", "kind": "rings"},
         ]
         found = (await shop("GET", "/v1/access")).json()
+        assert found.pop("credential")["expires_in"] is None
         assert found == {"begun": True, "identity": "shop", "rules": rules}
         assert (await admin("GET", "/v1/access")).json()["rules"] == everything
         operator = ApiClient(server, operator_credential(SECRET))

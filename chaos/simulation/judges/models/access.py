@@ -3,6 +3,8 @@
 The model is built from the commands that change access. A log entry is checked against the state
 before it. A response without an entry must be allowed by some state at or after its revision,
 because the server checks again when it responds and a right may have been restored by then.
+
+From feature level 5 on, a holder releases without a rule, and a credential's waits end with it.
 """
 
 from __future__ import annotations
@@ -75,6 +77,16 @@ BY_TRANSACTION = (
 """Commands whose permission `OwnerModel` checks."""
 _VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
 
+_HOLDERS_RELEASE = _WAITS_END = 5
+"""Feature levels of these rules."""
+
+
+class _Wait(NamedTuple):
+    """The caller of a queued request. `credential` is empty if its end leaves the wait alone."""
+
+    identity: str
+    credential: str
+
 
 class _Tables(NamedTuple):
     """The access tables after a revision."""
@@ -117,7 +129,7 @@ class _Tables(NamedTuple):
         elif isinstance(command, PutCredential):
             credentials[command.credential] = command.identity
         elif isinstance(command, DeleteCredential):
-            del credentials[command.credential]
+            credentials.pop(command.credential, None)  # it may have expired, but still be stored
         else:
             return None
         return _Tables(revision, roles, identities, credentials)
@@ -128,38 +140,73 @@ class AccessModel(Model):
 
     def __init__(self) -> None:
         self._history = [_Tables(0, {}, {}, {})]
-        self._waiting: dict[RequestId, str] = {}
+        self._waiting: dict[RequestId, _Wait] = {}
+        self._expires: dict[str, int] = {}
+        self._ended: dict[str, tuple[int, int]] = {}  # log index and clock, by credential
+        self._holders: dict[object, str] = {}  # owner, by token; only from `_HOLDERS_RELEASE` on
         self._pending: dict[str, Invoke] = {}
 
     def read(self, entry: Entry) -> None:
+        self._expire(entry)
         tables, command = self._history[-1], entry.command
-        if entry.events and self._waiting:
+        self._follow_grants(entry)
+        if self._waiting:
             self._check_waits(entry, tables)
         if command is None or isinstance(entry.reply, RaftcoordError):
             return
-        identity = entry.envelope.identity
+        identity, credential = entry.envelope.identity, entry.envelope.credential
         if tables.credentials and not isinstance(command, _BY_NODES):
-            _check_command(tables, identity, entry.envelope.credential, command)
+            _check_command(tables, identity, credential, command, entry.machine.level)
         if isinstance(entry.reply, Queued):
-            self._waiting[request_of(entry.envelope)] = identity
+            ending = credential if entry.machine.level >= _WAITS_END else ""
+            self._waiting[request_of(entry.envelope)] = _Wait(identity, ending)
+        if isinstance(command, PutCredential) and command.ttl is not None:
+            self._expires[command.credential] = entry.now + command.ttl
         after = tables.changed(entry.revision, command)
         if after is not None:
-            self._history.append(after)
-            owners = after.credentials.values()
-            if owners and not any(after.allows(owner, "admin", "") for owner in owners):
-                raise Violation(ACCESS, "no administrator is left")
+            self._append(entry, after)
+
+    def _append(self, entry: Entry, after: _Tables) -> None:
+        for credential in self._history[-1].credentials.keys() - after.credentials.keys():
+            self._ended[credential] = entry.number, entry.clock
+            self._expires.pop(credential, None)
+        self._history.append(after)
+        owners = [owner for one, owner in after.credentials.items() if one not in self._expires]
+        if after.credentials and not any(after.allows(owner, "admin", "") for owner in owners):
+            raise Violation(ACCESS, "no administrator is left whose credential never expires")
+
+    def _expire(self, entry: Entry) -> None:
+        if due := {one for one, expires in self._expires.items() if expires <= entry.clock}:
+            tables = self._history[-1]
+            left = {one: owner for one, owner in tables.credentials.items() if one not in due}
+            self._append(entry, tables._replace(revision=entry.revision, credentials=left))
+        if entry.last and not isinstance(entry.command, DeleteCredential | DeleteIdentity):
+            for credential, expires in self._expires.items():
+                if entry.machine.access.credentials.get(credential) is None:
+                    raise Violation(ACCESS, f"credential {credential} ends before {expires} ms")
+
+    def _follow_grants(self, entry: Entry) -> None:
+        for event in entry.events:
+            if event.kind == "lock.released":
+                self._holders.pop(event.data.token, None)
+            elif event.kind == "lock.granted" and entry.machine.level >= _HOLDERS_RELEASE:
+                self._holders[event.data.reply.token] = event.data.reply.owner
 
     def _check_waits(self, entry: Entry, tables: _Tables) -> None:
         """Check ended waits against the old tables: deadlines fire before the entry's command."""
         for request, name, outcome in completed_requests(entry.events):
-            identity = self._waiting.pop(request, None)
-            if identity is None or identity == OPERATOR or not tables.credentials:
+            identity, credential = self._waiting.pop(request, (OPERATOR, ""))
+            if identity == OPERATOR or not tables.credentials:
                 continue
-            may = tables.allows(identity, "write", name)
+            may = tables.allows(identity, "write", name) and credential not in self._ended
             if may and isinstance(outcome, Forbidden | Unauthenticated):
                 raise Violation(ACCESS, f"{identity} may wait for {name}, but is forbidden")
             if not may and not isinstance(outcome, RaftcoordError):
                 raise Violation(ACCESS, f"the waiter {identity} gets {name} without permission")
+        for wait in self._waiting.values() if self._ended and not entry.backlog else ():
+            number, clock = self._ended.get(wait.credential, (entry.number, entry.clock))
+            if number < entry.number and clock < entry.clock:
+                raise Violation(ACCESS, f"a wait of {wait.identity} outlasts its credential")
 
     def since(self, revision: int) -> list[_Tables]:
         """Return the tables at a revision, and all later ones."""
@@ -176,8 +223,15 @@ class AccessModel(Model):
         request = self._pending.pop(line.id, None)
         if request is None or line.status is None or line.status >= 500 or line.revision is None:
             return
+        is_release = request.kind == "rights.release"
+        if is_release and line.slug == Forbidden.slug:
+            holder = request.arguments["owner"]  # unique to one client
+            if self._holders.get(request.arguments["token"]) == holder:
+                raise Violation(ACCESS, f"{holder} may not release its own lock")
         if line.slug in (Forbidden.slug, Unauthenticated.slug):
             return
+        if is_release and line.status == 200:
+            return  # `read` and the model of locks have checked its entry
         public = str(request.arguments["credential"]).partition(".")[0]
         name, verb = str(request.arguments["name"]), _VERBS[request.kind]
         for tables in self.since(line.revision):
@@ -190,7 +244,9 @@ class AccessModel(Model):
         raise Violation(ACCESS, f"{text} {line.revision}, but the caller lacks permission")
 
 
-def _check_command(tables: _Tables, identity: str, credential: str, command: AnyCommand) -> None:
+def _check_command(
+    tables: _Tables, identity: str, credential: str, command: AnyCommand, level: int
+) -> None:
     if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
         return
     text = f"{identity or 'anonymous'} runs {type(command).__name__}"
@@ -200,6 +256,8 @@ def _check_command(tables: _Tables, identity: str, credential: str, command: Any
         allowed = (Span.of_prefix(one.encode()) for one in tables.prefixes(identity, verb, "keys"))
         if not any(one.start <= span.start and span.end <= one.end for one in allowed):
             raise Violation(ACCESS, f"{text} without permission to {verb} {span}")
+    if isinstance(command, ReleaseLock | ReleaseLocks) and level >= _HOLDERS_RELEASE:
+        return  # the model of locks checks that the caller was the holder
     for name in _names(command):
         if not tables.allows(identity, "write", name):
             raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
