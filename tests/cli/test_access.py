@@ -40,6 +40,19 @@ def test_rights_are_given_and_taken(address: str, monkeypatch: pytest.MonkeyPatc
     assert "does not know this credential" in run("lock", "ls", "orders/", code=77)
 
 
+def test_credentials_are_listed_with_their_lifetimes(
+    address: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    file = tmp_path / "credential"
+    file.write_text(run("access", "credential", "admin", "--ttl", "90.5d"), "utf-16")
+    monkeypatch.delenv("RAFTCOORD_CREDENTIAL")
+    monkeypatch.setenv("RAFTCOORD_CREDENTIAL_FILE", str(file))
+    listed = run("access", "credentials")
+    assert "90 d" in listed
+    assert "never" in listed
+    assert "leader" in run("status")
+
+
 def test_status_distinguishes_denied_access_from_a_dead_node(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

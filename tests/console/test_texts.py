@@ -22,6 +22,7 @@ from raftcoord.server.operations import line_writer
 from raftcoord.server.operations.health import problems
 from raftcoord.server.operations.shares import FullShare
 from raftcoord.testing.node import LocalNode
+from tests.server.handling.test_credential_lifetimes import every_credential_problem
 from tests.server.harness import served
 from tests.server.operations.test_capacity import every_memory_problem
 from tests.server.operations.test_expiry import every_certificate_problem
@@ -85,6 +86,7 @@ def test_every_health_message_has_a_translation(tmp_path: Path) -> None:
     found = set()
     others = asyncio.run(every_state_problem()) + every_certificate_problem(tmp_path)
     others += asyncio.run(every_memory_problem()) + asyncio.run(every_process_problem())
+    others += asyncio.run(every_credential_problem())
     for problem in every_problem() + every_disk_problem() + others:
         matching = [key for key, pattern in patterns.items() if re.fullmatch(pattern, problem)]
         assert matching, problem

@@ -149,6 +149,7 @@ export default {
   "wrong.share-held": "identity {a} holds its whole share of {b} on {c}, and gets no more: find out why it needs so many, or raise that limit",
   "wrong.limit-below-budget": "the memory limit of {a} is {b}, but the budget of {c} needs {d}: raise the limit, or lower the budget with `{e}`",
   "wrong.limit-near": "{a} can run out of memory: its limit is {b}, and the state has grown to {c}: raise the limit, or lower the budget with `{d}`",
+  "wrong.credentials-end": "credentials near the end of their lifetime: {a}; the first is {b} of {c}, which expires in {d}: replace each, then revoke it; `{e}` shows all",
   "wrong.no-backup": "no backup is recorded: run `{a}`, and check its schedule",
   "wrong.old-backup": "no backup has been saved for {a}: run `{b}`, and check its schedule",
 

@@ -149,6 +149,7 @@ export default {
   "wrong.share-held": "身份 {a} 已用尽其在 {c} 上 {b} 的份额，无法再获得更多：请查明它为何需要这么多，或提高该上限",
   "wrong.limit-below-budget": "{a} 的内存上限为 {b}，而 {c} 的预算需要 {d}：请提高上限，或用 `{e}` 降低预算",
   "wrong.limit-near": "{a} 可能耗尽内存：其上限为 {b}，而状态已增长到 {c}：请提高上限，或用 `{d}` 降低预算",
+  "wrong.credentials-end": "有 {a} 个凭据即将到期；最早的是 {c} 的 {b}，将在 {d} 后过期：请逐一更换，然后吊销旧凭据；`{e}` 可列出全部凭据",
   "wrong.no-backup": "没有任何备份记录：请运行 `{a}`，并检查定时任务",
   "wrong.old-backup": "已有 {a} 没有保存备份：请运行 `{b}`，并检查定时任务",
 

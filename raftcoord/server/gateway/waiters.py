@@ -285,7 +285,7 @@ class LockWaiters:
     def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:
         """Return an error if the waiter has lost access while it was queued.
 
-        The queue checks the identity's permissions, but not whether the credential was revoked.
+        The queue does not know the credential of a wait that began below feature level 5.
         """
         try:
             self._machine.access.check(wait.command, *wait.caller)

@@ -77,3 +77,20 @@ def test_an_invalid_credential_is_not_echoed() -> None:
     with pytest.raises(Malformed) as refused:
         Client("localhost", credential="se\ncret")
     assert "cret" not in str(refused.value)
+
+
+def test_a_client_without_roles_releases_resigns_and_leaves(cluster: MemoryCluster) -> None:
+    admin = begin(cluster)
+    credential = worker(cluster, admin)
+    with cluster.client(credential=credential) as client, cluster.client(credential=admin) as root:
+        request = root._core.request
+        with (
+            client.lock("a/1"),
+            client.lock("a/2", "a/3"),
+            client.election("a/e").lead(),
+            client.ring("a/r").join("m"),
+        ):
+            request("PUT", "/v1/identities/w", {"roles": []})
+        assert not request("GET", "/v1/locks").value["locks"]
+        assert request("GET", "/v1/elections/a%2Fe").value["leader"] is None
+        assert not request("GET", "/v1/rings/a%2Fr").value["members"]

@@ -134,6 +134,10 @@ const SENTENCES = [
     "limit-near",
     /^(\S+) can run out of memory: its limit is (.+), and the state has grown to (.+): raise the limit, or lower the budget with `(.+)`$/,
   ],
+  [
+    "credentials-end",
+    /^credentials near the end of their lifetime: (\d+); the first is (\S+) of (.+), which expires in (.+): replace each, then revoke it; `(.+)` shows all$/,
+  ],
   ["no-backup", /^no backup is recorded: run `(.+)`, and check its schedule$/],
   ["old-backup", /^no backup has been saved for (.+): run `(.+)`, and check its schedule$/],
 ];
