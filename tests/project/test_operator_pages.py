@@ -99,13 +99,18 @@ def schedule_backups(site: Site) -> None:
 
 def expect_only_backups_allowed(site: Site, credential: str) -> None:
     """Try every other route that a rule can allow. A session needs none, and has one owner."""
+    with site.client() as admin:  # a release through an ended session gets 409 without a rule
+        session = admin._core.request("POST", "/v1/sessions", {"ttl": 600}).value["id"]
     for route in ALL:
         is_exempt = route.path in OPEN or named(route) in ANY_IDENTITY
         if is_exempt or route.path.startswith(("/v1/snapshot", "/v1/sessions/")):
             continue
         query = QUERIES.get(route.path, "") if route.method == "GET" else ""
         target = re.sub(r"{\w+}", "1", route.path) + query
-        status, text = request(site, credential, route.method, target, body_of(route))
+        body = body_of(route)
+        if body and "session" in body:
+            body = {**body, "session": session}
+        status, text = request(site, credential, route.method, target, body)
         assert status == 403, f"{named(route)}: {text}"
 
 
