@@ -10,6 +10,7 @@ Reloading runs in a thread, so that a function that blocks does not stop the eve
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 import math
@@ -23,15 +24,14 @@ from typing import Any, Final
 from raftcoord import arguments, inputs
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.addresses import CREDENTIAL, check_credential
-from raftcoord.client.transport.retries import Backoff
 from raftcoord.errors import Malformed
 
 CREDENTIAL_FILE: Final = "RAFTCOORD_CREDENTIAL_FILE"
 """Environment variable with the path of the default credential, unless `CREDENTIAL` is set."""
 RELOAD_INTERVAL: Final = 0.1
 """Least seconds between two reloads. Thousands of requests can be rejected together."""
-POLL_INTERVAL: Final = 0.25
-"""Most seconds between two checks of a request that waits for a new credential."""
+FIRST_POLL, POLL_INTERVAL = 0.002, 0.25
+"""Least and most seconds between two checks of a request that waits for a new credential."""
 STUCK_AFTER: Final = 5.0
 """Seconds after which a reload that has not returned no longer prevents another."""
 MAX_RELOADS: Final = 8
@@ -80,12 +80,7 @@ class Credential:
             source = Path(file)
         if source is None or isinstance(source, str):
             return cls(check_credential(source))
-        if isinstance(source, os.PathLike):
-            load = partial(_read, Path(source).absolute())  # the program may change its directory
-        elif callable(source) and not inspect.iscoroutinefunction(source):
-            load = partial(_call, source)
-        else:
-            raise _wrong_type(source)
+        load = _loader(source)
         return cls(load(), load)
 
     def headers(self) -> dict[str, str]:
@@ -102,13 +97,14 @@ class Credential:
         """
         if self._load is None:
             return False
-        began, backoff = now(), Backoff(POLL_INTERVAL)
+        began, pause = now(), FIRST_POLL
         until = max(until, began + POLL_INTERVAL)  # one reload, even for a request without retries
         while self.value == rejected:
             if now() >= until or (self._loaded_at >= began and not expects_new):
                 return self.value != rejected  # the thread may have just changed it
             self.reload_soon()
-            await backoff.sleep(until)
+            await asyncio.sleep(min(pause, until - now()))
+            pause = min(2 * pause, POLL_INTERVAL)
         return True
 
     def reload_soon(self) -> None:
@@ -141,6 +137,14 @@ class Credential:
         finally:
             with self._lock:
                 self._running -= 1
+
+
+def _loader(source: object) -> Callable[[], str | None]:
+    if isinstance(source, os.PathLike):
+        return partial(_read, Path(source).absolute())  # the program may change its directory
+    if callable(source) and not inspect.iscoroutinefunction(source):
+        return partial(_call, source)
+    raise _wrong_type(source)
 
 
 def _read(file: Path) -> str | None:
