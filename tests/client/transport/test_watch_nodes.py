@@ -107,11 +107,11 @@ def test_a_watch_waits_out_a_brief_overload_at_its_node(
 ) -> None:
     asked, accept = list[Watches](), Watches.open
 
-    def reject_once(node: Watches, prefix: str, since: int) -> Any:
+    def reject_once(node: Watches, *arguments: Any) -> Any:
         asked.append(node)
         if len(asked) == 1:
             raise Overloaded("too many reads are pending", retry_after=0.01)
-        return accept(node, prefix, since)
+        return accept(node, *arguments)
 
     monkeypatch.setattr(Watches, "open", reject_once)
     with Client([node.address for node in nodes]) as client:

@@ -106,7 +106,7 @@ def allocated() -> int:
 
 
 def test_no_step_of_an_install_grows_with_the_state() -> None:
-    loaded = LoadedMachine(10 * PER_YIELD, 20)
+    loaded = LoadedMachine(20 * PER_YIELD, 20)
     chunks = list(loaded.machine.pack())
     copy = Machine()
     work = copy.prepare(chunks)
@@ -116,7 +116,7 @@ def test_no_step_of_an_install_grows_with_the_state() -> None:
         most = max(most, calls_in(lambda: made.append(next(work))))  # noqa: B023
         prepared = made[0]
         assert copy.applied == 0, "it stays as it is"
-    assert most < 10 * PER_YIELD
+    assert most < 20 * PER_YIELD
     copy.become(prepared)
     assert copy.digest() == loaded.machine.digest()
     assert b"".join(copy.pack()) == b"".join(chunks)
