@@ -69,9 +69,9 @@ def seconds(
 def _allowed(low: float, high: float | None, *, positive: bool) -> str:
     is_bounded = high is not None and high != math.inf
     if positive:
-        return "more than 0" + (f", up to {high:g} seconds" if is_bounded else " seconds")
+        return "more than 0" + (f", up to {high:.12g} seconds" if is_bounded else " seconds")
     if is_bounded:
-        return f"{low:g} to {high:g} seconds"
+        return f"{low:g} to {high:.12g} seconds"
     return f"{low:g} or more seconds" + ("; infinity waits forever" if high == math.inf else "")
 
 

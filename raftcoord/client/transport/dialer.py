@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
 from collections.abc import Callable
 from functools import partial
@@ -13,7 +14,7 @@ import aiohttp
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import TlsProvider
-from raftcoord.client.transport.credentials import Credential
+from raftcoord.client.transport.credentials import CREDENTIAL_FILE, Credential
 from raftcoord.client.transport.http_connection import (
     HttpConnection,
     NotFromNode,
@@ -171,8 +172,10 @@ class Dialer:
         if isinstance(error, Unauthenticated):
             self._credential.reload_soon()  # other nodes may be down, so this error is not final
             text = f"{url} requires authentication: {error.detail}"
-            if self._credential.value:
+            if value := self._credential.value:
                 text = f"{url} does not know this credential: {error.detail}"
+                if os.path.isfile(value):
+                    text += f"; it names a file, which needs a pathlib.Path or {CREDENTIAL_FILE}"
             text += (
                 "; pass credential= (RAFTCOORD_CREDENTIAL), or over https a certificate, cert="
                 " (RAFTCOORD_CERT), which must name an existing identity"

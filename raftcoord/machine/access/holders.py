@@ -1,12 +1,12 @@
-"""Commands that need no rule, because the caller only gives up what it holds.
+"""Commands that need no rule, because the caller only gives up its own holdings.
 
 Keepalives need no rule. A client that has lost its roles could otherwise renew a lock for ever, and
 never release it.
 
-No response may reveal what others hold. Releasing a lock that the caller's own session does not
-hold fails in the same way whoever holds it, so a retry can get its usual error. Responses about a
-ring show its version, so they are only for its members. A session from before access control, and
-a ring member without a session, belong to no identity.
+No response may reveal the holdings of other identities. If the caller's own session does not hold a
+lock, its release fails in the same way for a free and a held lock, so a retry can get its usual
+error. Responses about a ring show its version, so they are only for its members. A session from
+before access control, and a ring member without a session, belong to no identity.
 """
 
 from raftcoord.commands import (
@@ -24,7 +24,7 @@ from raftcoord.machine.sessions import Sessions
 
 
 class Holders:
-    """Check of whether a caller is the holder of what its command gives up."""
+    """Check of whether a command gives up only the caller's own holdings."""
 
     def __init__(self, sessions: Sessions, locks: Locks, rings: Rings) -> None:
         self._sessions = sessions

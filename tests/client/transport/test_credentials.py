@@ -60,6 +60,12 @@ def renew(client: Client) -> list[str | None]:
     return [lease.last_error for lease in leases._renewers]
 
 
+def test_a_path_in_a_string_is_named_as_the_cause(team: Team) -> None:
+    with team.cluster.client(credential=str(team.file)) as client:
+        with pytest.raises(Unauthenticated, match="it names a file"):
+            client.keys.get("a/1")
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_rotation_keeps_lock_and_session(team: Team, encoding: str) -> None:
     with team.cluster.client(credential=team.file) as client:
