@@ -52,12 +52,12 @@ class FullDisks(Judge):
         if command[:1] != REGULAR or not self.leads(member, term):
             return
         core = self.world.hosts[member].node.core
+        if index == core.log.first_in_file:
+            self._rolled_at = time  # the leader learns only now that the next file has no space
         if core.settings.advance is not None and command[HEADER:] == core.settings.advance(term):
             return
         if core.settings.may_free_space(command[HEADER:]):
             return
-        if index == core.log.first_in_file:
-            self._rolled_at = time  # the leader learns only now that the next file has no space
         if core.log.full and time != self._rolled_at:
             text = f"the disk of {member} is full, and as leader it appends entry {index}"
             raise Violation(BOUNDS, text)
