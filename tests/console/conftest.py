@@ -12,6 +12,7 @@ from raftcoord.testing.plugin import raftcoord_cluster
 from tests.console.browser import Window, browser
 
 __all__ = ["raftcoord_cluster"]
+from tests.host_network import host_network
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +30,8 @@ def window(chromium: Browser) -> Iterator[Callable[..., Window]]:
         windows.append(Window(chromium, **options))
         return windows[-1]
 
-    yield opened
+    with host_network(changes=False):
+        yield opened
     for one in windows:
         one.context.close()
         assert one.errors == []

@@ -78,7 +78,7 @@ def receive(
             nodes. Pass a list to accept several secrets during a rotation.
         tolerance: seconds by which the timestamp may differ from this machine's clock.
         identities: accept only the transactions that one of these identities began. A message
-            without a `Message.identity` is rejected, unless the list contains None. By default,
+            without an identity is rejected, unless the list contains None. By default,
             every identity that may begin a transaction can send requests to this participant.
 
     Raises:

@@ -20,6 +20,7 @@ from raftcoord.local.data.layout import HOST, free_port
 from raftcoord.local.processes import birth
 from tests.chaos.running.runs import run, schedule, started
 from tests.cluster.harness import processes_of
+from tests.host_network import host_network
 
 
 def children_of(pid: int) -> dict[int, str]:
@@ -45,13 +46,12 @@ def test_secure_run_is_valid_and_saves_its_history_schedule_and_report(tmp_path:
 def test_partition_between_namespaces_stops_writes_and_leaves_no_link(tmp_path: Path) -> None:
     if reason := namespaces.unsupported_reason():
         pytest.skip(reason)
-    with started(
-        tmp_path, "--namespaces", *schedule(tmp_path, "isolate-leader", lasts=1)
-    ) as screen:
+    options = "--namespaces", *schedule(tmp_path, "isolate-leader", lasts=1)
+    with host_network(changes=True), started(tmp_path, *options) as screen:
         link = Path(f"/sys/class/net/chaos{screen.process.pid % 1_000_000:x}")
         wait_for(link.exists, "the link to the namespaces")
         assert screen.end() == VALID, screen.text
-    wait_for(lambda: not link.exists(), "the link's removal")
+        wait_for(lambda: not link.exists(), "the link's removal")
     recovery = history.load(tmp_path / "run" / "history.jsonl").faults[-1]
     assert recovery.seconds > 0.3
 
