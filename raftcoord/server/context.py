@@ -193,7 +193,7 @@ async def submit(
     if isinstance(command, Acquire):
         request.end_with_input()
     if gateway.is_open and gateway.first_level.is_expected and not command.priority:
-        await gateway.first_level.wait(timeout)
+        timeout = await gateway.first_level.wait(timeout)
     if gateway.machine.access.begun:
         await authorize(context, request, command)
     try:

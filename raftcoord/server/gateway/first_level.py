@@ -29,20 +29,21 @@ class FirstLevel:
         self._timer: asyncio.TimerHandle | None = None
         self.is_expected = machine.level == 1 < machine.levels.highest
 
-    async def wait(self, seconds: float) -> None:
-        """Wait until the level has risen, or is no longer expected to.
+    async def wait(self, seconds: float) -> float:
+        """Wait until the level has risen or is no longer expected to, and return the seconds left.
 
         Raises:
-            NoLeader: this node has known no leader for `seconds`.
+            NoLeader: the cluster was not ready within `seconds`.
         """
+        now = asyncio.get_running_loop().time
+        deadline = now() + seconds
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout_at(deadline):
                 await self._ended.wait()
         except TimeoutError:
-            if self._timer is None and self.is_expected:
-                text = "no leader was found in time; nothing was executed"
-                raise NoLeader(text, retry_after=1) from None
-            await self._ended.wait()
+            text = "no leader was ready in time; nothing was executed"
+            raise NoLeader(text, retry_after=1) from None
+        return max(deadline - now(), 0.0)
 
     def leader_known(self) -> None:
         """Start the period in which the leader can raise the level."""

@@ -9,6 +9,7 @@ from raftcoord.commands import BATCHED, LEVELS, BeginTransaction, OpenSession, l
 from raftcoord.consensus.raft.pending import TOO_NEW, Done, refused
 from raftcoord.errors import NoLeader, UpgradeUnfinished
 from raftcoord.server.gateway import first_level
+from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.operations.leader_duties import features
 from tests.server.harness import TIMEOUT, Harness, Reply, in_loop, raise_level, served, until
@@ -94,6 +95,24 @@ async def test_an_absent_member_delays_commands_only_after_the_first_election(
         assert (await server.acquire("a", "w")).status == 200
         server.gateway.leader_changed()
         assert (server.machine.level, server.gateway.first_level.is_expected) == (1, False)
+
+
+@in_loop
+async def test_the_wait_for_the_level_counts_towards_the_timeout(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(first_level, "MAX_WAIT", TIMEOUT)
+    async with served(server=server):
+        level, timeouts, send = server.gateway.first_level, [], server.gateway.send
+        with pytest.raises(NoLeader):  # although a leader is known
+            await level.wait(0.01)
+        monkeypatch.setattr(level, "wait", Mock(wraps=level.wait))
+        monkeypatch.setattr(server.gateway, "send", lambda *it: timeouts.append(it[4]) or send(*it))
+        pending = asyncio.create_task(server.acquire("a", "w"))
+        await until(lambda: level.wait.called)
+        raise_level(server)
+        assert (await pending).status == 200
+        assert timeouts[0] < SUBMIT_TIMEOUT
 
 
 @in_loop
