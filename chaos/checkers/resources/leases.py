@@ -203,10 +203,11 @@ def _inherited(lease: Expiring, failed: list[Operation]) -> list[float]:
     """Return the lease lengths that a grant may have inherited from its holder's failed acquires.
 
     A waiter can join the queue entry of an unacknowledged request, or of one that is rejected
-    later.
+    later. That waiter may itself be unacknowledged.
     """
     first = min(item.end for item, _ in lease.observations)
-    since = min(item.begin for item, _ in lease.observations)
+    observed = (item for item, _ in lease.observations)
+    since = min(item.begin for item in chain(observed, filter(may_have_held, failed)))
     return [
         float(item.arguments["ttl"])
         for item in failed

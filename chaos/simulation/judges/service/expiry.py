@@ -24,6 +24,8 @@ PER_TERM = 1_000
 """Extra ms per leader change, because the old leader's last entry may be lost."""
 CATCH_UP = 2.0
 """Virtual seconds allowed for catching up after a full disk."""
+CLOCK_ENTRY = 64
+"""Upper bound on the bytes of an entry that advances the clock."""
 
 
 class Expiry(Judge):
@@ -58,7 +60,7 @@ class Expiry(Judge):
         self._read_at, self._now = entry.time, entry.now
 
     def tick(self, time: float, world: Any) -> None:
-        if self._is_full():
+        if self._is_full() or _awaits_file(world):
             self._full_at = time
         settled_at, first = self._liveness.settled_at, self._deadlines.first()
         if first is None or settled_at is None or self._read_at < settled_at:
@@ -70,3 +72,9 @@ class Expiry(Judge):
 
     def _is_full(self) -> bool:
         return any(member.disk.capacity is not None for member in self.world.members.values())
+
+
+def _awaits_file(world: Any) -> bool:
+    """Return whether the leader can append nothing until its disk has allocated the next file."""
+    leader = world.leader()
+    return leader is not None and not world.members[leader].node.core.log.fitting((CLOCK_ENTRY,))

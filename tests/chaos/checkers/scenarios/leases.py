@@ -64,6 +64,12 @@ VALID = {
         acquire(1, 3, "a", 1, ttl=1.0, wait=5, got=60.0),
         seen(25),
     ],
+    "an unacknowledged waiter inherits the lease of a rejected request": [
+        *WRITES,
+        acquire(0, None, "a", ttl=1.0, wait=5),
+        refused(1, 2, "a", ttl=60.0, wait=1),
+        seen(25, left=40.0),
+    ],
     "a waiter inherits a shorter lease": [
         acquire(0, None, "a", ttl=1, wait=5),
         acquire(1, 2, "a", 1, got=1),
