@@ -17,8 +17,12 @@ def running() -> Iterator[Server]:
     made.close()
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def preparing() -> Iterator[Server]:
+    """Provide a server that ends with the module's databases and roles.
+
+    A worker that steals tests can return to a module, and then runs its fixtures again.
+    """
     made = Server()
     yield made
     made.close()
