@@ -13,8 +13,8 @@ from math import ceil
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
-from raftcoord.commands import BUDGETED
-from raftcoord.machine.budget import MEMORY
+from raftcoord.commands import BUDGETED, KeyBounds
+from raftcoord.machine.budget import HISTORY, MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.capacity import NEARLY_FULL
 
@@ -132,7 +132,7 @@ class MemoryLimit:
         self.limit = limit
         problems, warnings = self.problems(), self.warnings()
         # The figures in the texts drift, which is no news.
-        news = (str(limit), self._budget(), bool(problems), bool(warnings))
+        news = (str(limit), self._budget(), self._history_limit(), bool(problems), bool(warnings))
         if news != self._logged:
             self._logged = news
             for text in problems or warnings:
@@ -141,20 +141,27 @@ class MemoryLimit:
     def warnings(self) -> list[str]:
         """Return the warning about a budget that the limit cannot hold."""
         limit, budget = self.limit, self._budget()
-        if limit is None or budget is None or memory_needed(budget) <= limit.usable:
+        if limit is None or budget is None:
             return []
-        needed = ceil((memory_needed(budget) + limit.reserved) / MIB)
+        history = self._history_limit() or 0
+        excess = self._above_default_history(history)
+        if memory_needed(budget + excess) <= limit.usable:
+            return []
+        needed = ceil((memory_needed(budget + excess) + limit.reserved) / MIB)
+        also = f" (with --history {history // MIB}MiB)" if excess else ""
         text = (
             f"the memory limit of {self._node} is {limit}, but the budget of {budget // MIB} MiB"
-            f" needs {needed} MiB: {_ADVICE}"
+            f"{also} needs {needed} MiB: {_ADVICE}"
         )
         return [text]
 
     def problems(self) -> list[str]:
         """Return the problem of a state that nears the limit, with no budget to stop it in time."""
-        limit, used = self.limit, self._machine.budget.used
-        if limit is None or (self._budget() is not None and not self.warnings()):
+        limit, machine = self.limit, self._machine
+        is_bounded = self._budget() is not None and self._history_limit() is not None
+        if limit is None or (is_bounded and not self.warnings()):
             return []
+        used = machine.budget.used + self._above_default_history(machine.key_store.history.size)
         # The formula's fixed part provides for load. An idle node runs with less, so it leaves
         # some space even under a lower limit.
         space = max(limit.usable - memory_needed(0), limit.size // 4)
@@ -165,6 +172,13 @@ class MemoryLimit:
             f" {used // MIB} MiB: {_ADVICE}"
         )
         return [text]
+
+    def _history_limit(self) -> int | None:
+        return self._machine.budget.limit(HISTORY)
+
+    def _above_default_history(self, size: int) -> int:
+        """Return the bytes of a history of this size for which `memory_needed` does not provide."""
+        return max(size - self._machine.budget.buffer_size(KeyBounds.KEY_HISTORY_BYTES), 0)
 
     def _budget(self) -> int | None:
         return self._machine.budget.limit(MEMORY) if self._machine.level >= BUDGETED else None

@@ -79,6 +79,29 @@ async def test_a_small_limit_is_a_problem_only_when_the_state_nears_it(
 
 
 @in_loop
+async def test_a_history_above_its_default_counts_like_the_budget() -> None:
+    async with served() as server:
+        memory = checked(server, 512, 128, 1)
+        assert memory.warnings() == []
+        apply(server, SetBudget({"history": 116 * MIB}))
+        [warning] = memory.warnings()
+        assert "the budget of 128 MiB (with --history 116MiB) needs 812 MiB" in warning
+
+
+@in_loop
+async def test_an_unlimited_history_is_a_problem_when_it_nears_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with served() as server:
+        memory = checked(server, 512, 128, 1)
+        apply(server, SetBudget({"history": 0}))
+        assert memory.warnings() + memory.problems() == []
+        monkeypatch.setattr("raftcoord.machine.keys.history.History.size", 216 * MIB)
+        [problem] = memory.problems()
+        assert "the state has grown to 201 MiB" in problem
+
+
+@in_loop
 async def test_each_change_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async with served() as server:
         memory = checked(server, memory_needed(100 * MIB) // MIB + 1, 100, 1)
