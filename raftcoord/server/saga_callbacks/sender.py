@@ -24,6 +24,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from raftcoord.consensus.transport.resolver import Resolver, no_answer
+from raftcoord.server.saga_callbacks.urls import for_sending
 
 TIMEOUT = 10.0
 """Default seconds allowed for one whole attempt."""
@@ -168,7 +169,7 @@ class HttpSender:
             self._session = self._open()
         method, url, headers, body, _ = request
         async with self._session.request(
-            method, URL(url), headers=headers, data=body or None, allow_redirects=False
+            method, for_sending(url), headers=headers, data=body or None, allow_redirects=False
         ) as response:
             return HttpResponse(response.status, await _read_body(response), response.headers)
 

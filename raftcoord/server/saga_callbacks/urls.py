@@ -7,6 +7,7 @@ disagree about the destination.
 import re
 from collections.abc import Iterable
 from functools import lru_cache
+from urllib.parse import quote
 
 from yarl import URL
 
@@ -17,6 +18,7 @@ LOOPBACK_NETWORKS = ("127.0.0.1/32", "::1/128")
 CACHED_URLS = 1_024
 """URLs whose derived values are cached. Most transactions use the same few."""
 _AMBIGUOUS = re.compile(r"\.\.|%2e|%2f|%5c", re.IGNORECASE)
+_STRAY_PERCENT = re.compile(r"%(?![0-9a-f]{2})", re.IGNORECASE)
 _ANY_PORT = re.compile(r"^(\w+://(?:[\w.-]+|\[[\w:.]+\])):\*(?=/|$)")
 
 
@@ -96,6 +98,16 @@ def redirect_target(text: str, location: str) -> str:
     if origin != receiver(text):
         raise InvalidUrl(f"leads to another origin, {origin}")
     return target
+
+
+def for_sending(text: str) -> URL:
+    """Return the URL with the escapes of its query unchanged.
+
+    `URL` would turn `%2F` into `/`, which gives another URL (RFC 3986 §2.2).
+    """
+    base, mark, query = text.partition("?")
+    query = quote(_STRAY_PERCENT.sub("%25", query), safe="%!$&'()*+,;=:@/?")
+    return URL(f"{URL(base)}{mark}{query}", encoded=True)
 
 
 def endpoint(text: str) -> str:
