@@ -11,15 +11,22 @@ from typing import Any
 
 from raftcoord.cli.common import get, pages, warn
 from raftcoord.client import Client
+from raftcoord.commands import Verb
+from raftcoord.commands.access import VERBS
 from raftcoord.commands.transaction_access import DTM_KEY_PREFIX
 from raftcoord.errors import Forbidden
 
 _MAX_SHOWN = 5
 
 
-def readable_prefixes(client: Client, kind: str) -> list[str]:
-    """Return the sorted prefixes that the caller may read. None of them starts with another."""
-    rules = get(client, "/v1/access")["rules"]
+def readable_prefixes(client: Client, kind: str, verb: Verb = "read") -> list[str]:
+    """Return the sorted prefixes that the caller may read. None of them starts with another.
+
+    Args:
+        verb: only those for which the caller also has this verb.
+    """
+    verbs = VERBS[VERBS.index(verb) :]
+    rules = [rule for rule in get(client, "/v1/access")["rules"] if rule["verb"] in verbs]
     prefixes = [rule.get("prefix", "") for rule in rules if rule["kind"] in (kind, "*")]
     if kind == "transactions":  # a rule applies to dtm's gid, but a list selects by key
         prefixes += [DTM_KEY_PREFIX + prefix for prefix in prefixes]
@@ -30,19 +37,22 @@ def readable_prefixes(client: Client, kind: str) -> list[str]:
     return found
 
 
-def narrow(client: Client, kind: str, prefix: str) -> list[str]:
+def narrow(client: Client, kind: str, prefix: str, verb: Verb = "read") -> list[str]:
     """Return the prefixes to list in place of `prefix`, and warn if they cover less.
 
+    Args:
+        verb: what the caller will do with the entries.
+
     Raises:
-        Forbidden: the caller may only read other prefixes.
+        Forbidden: the caller has that verb only for other prefixes.
     """
-    readable = readable_prefixes(client, kind)
+    readable = readable_prefixes(client, kind, verb)
     if not readable or prefix.startswith(tuple(readable)):
         return [prefix]  # without any rule, the node's error names the missing one
     within = [one for one in readable if one.startswith(prefix)]
     if not within:
-        text = f"you may not read {kind} that start with {prefix!r}, only with {_either(readable)}"
-        raise Forbidden(text, reason="no-rule")
+        text = f"you may not {verb} {kind} that start with {prefix!r}"
+        raise Forbidden(f"{text}, only with {_either(readable)}", reason="no-rule")
     warn(f"your rules limit this list to {kind} that start with {_either(within)}")
     return within
 

@@ -9,6 +9,7 @@ import shutil
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import product
 from typing import Any
 
 import click
@@ -25,7 +26,7 @@ from raftcoord.cli.common import (
     with_client,
 )
 from raftcoord.cli.postgres import recover
-from raftcoord.cli.prefixes import readable_entries, readable_prefixes
+from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
 from raftcoord.errors import (
     Forgotten,
@@ -274,8 +275,9 @@ def _retry_matching(
         return bool(is_failing) and is_named and callback["url"].startswith(url or "")
 
     retried: set[int] = set()  # a retry can move a transaction to a state that is listed later
-    for wanted in (state,) if state else _UNFINISHED:
-        for page in each_page(client, "transactions", state=wanted, prefix=prefix):
+    prefixes = narrow(client, "transactions", prefix or "", "write")
+    for wanted, one in product((state,) if state else _UNFINISHED, prefixes):
+        for page in each_page(client, "transactions", state=wanted, prefix=one):
             numbers = [
                 record["id"]
                 for record in page

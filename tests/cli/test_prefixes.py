@@ -64,6 +64,18 @@ def test_transactions_of_dtm_are_listed_by_their_key(shop: str) -> None:
     assert run(shop, "tx ls --json dtm/shop/") == ("[]", "")
 
 
+def test_retry_selects_among_the_transactions_that_the_rules_allow(shop: str) -> None:
+    def retried(words: str) -> str:
+        output, message = run(shop, f"tx retry {words}")
+        assert output == "Retried 0 transactions."
+        return message
+
+    assert retried("--all").endswith(" dtm/shop/ or shop/")  # it may only read mall/
+    assert retried("--participant p --prefix sh").endswith(" start with shop/")
+    assert retried("--prefix shop/") == ""
+    assert "may not write" in run(shop, "tx retry --prefix mall/", code=77)[1]
+
+
 def test_names_of_keys_are_listed(shop: str) -> None:
     assert run(shop, "key ls --names")[0] == "mall/a\nshop/a"
 
