@@ -7,12 +7,12 @@
 # Recover a PostgreSQL database's transactions; the health check is only for nodes:
 #     docker run --no-healthcheck raftcoord tx recover --follow --nodes HOST:8080 --dsn URL
 
-FROM python:3.13-slim AS wheel
+FROM python:3.15-slim AS wheel
 COPY pyproject.toml README.md LICENSE /source/
 COPY raftcoord /source/raftcoord
 RUN pip wheel --no-deps --wheel-dir /wheel /source
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY --from=wheel /wheel /wheel
 # The base image has no libpq; psycopg's binary package brings its own.
 RUN pip install --no-cache-dir "$(echo /wheel/*.whl)[fast,otel,postgres]" "psycopg[binary]"

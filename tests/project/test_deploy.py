@@ -236,6 +236,12 @@ def test_compose_file_matches_the_image() -> None:
     assert all((ROOT / path).exists() for paths in copied for path in paths)
 
 
+def test_image_uses_the_newest_python_that_ci_tests() -> None:
+    tested = re.findall(r"\b3\.(\d+):(?:runtime|tests)\b", (ROOT / ".ci" / "install").read_text())
+    bases = {rest.split()[0] for word, rest in image() if word == "FROM"}
+    assert bases == {f"python:3.{max(map(int, tested))}-slim"}
+
+
 @pytest.mark.slow
 def test_dockerfile_steps_succeed(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "environment")
