@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import resource
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from bench.load.wire import Connection, post
+from bench.load.wire import Connection, allow_connections, post
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -113,12 +112,7 @@ class Arrivals:
 
     async def connect(self) -> None:
         """Open all connections. Raises OSError."""
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        needed = 2 * len(self._lines)  # the usual soft limit is 1,024
-        if 0 <= soft < needed:
-            resource.setrlimit(
-                resource.RLIMIT_NOFILE, (min(needed, hard) if hard > 0 else needed, hard)
-            )
+        allow_connections(len(self._lines))
         for at in range(0, len(self._lines), 100):
             await asyncio.gather(
                 *(

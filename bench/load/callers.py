@@ -23,7 +23,9 @@ class HttpCaller:
         self._name = f"{job.prefix}-{number}"
         self._renamed = 0
         ttl = 60 + int(job.seconds + job.warmup)
-        host = f"{job.host}:{job.port}"
+        ports = (job.port, *job.other_ports)
+        self._port = ports[number % len(ports)]
+        host = f"{job.host}:{self._port}"
         self._dialect = (
             PROTOCOLS[job.protocol](host, self._name, job.keys)
             if job.protocol
@@ -32,7 +34,7 @@ class HttpCaller:
         self._operation = self._dialect.operations[job.operation]
         self._connection: Connection | None = None
         self._began = 0.0
-        self._conversation: Conversation = self._dialect.setup()
+        self._conversation: Conversation = self._dialect.setup(job.operation)
         self.ready: asyncio.Future[None] = self._loop.create_future()
         self.done: asyncio.Future[None] = self._loop.create_future()
 
@@ -47,8 +49,12 @@ class HttpCaller:
             if not self.done.done():
                 self.done.set_result(None)
             return
+        self.start(perf_counter())
+
+    def start(self, began: float) -> None:
+        """Start one operation, whose latency counts from this time of `perf_counter`."""
         self._conversation = self._operation()
-        self._began = perf_counter()
+        self._began = began
         self._send(next(self._conversation))
 
     def close(self) -> None:
@@ -60,7 +66,7 @@ class HttpCaller:
         _, self._connection = await self._loop.create_connection(
             lambda: self._dialect.connection(self._on_response, self._on_lost),
             job.host,
-            job.port,
+            self._port,
             ssl=ssl.create_default_context(cafile=job.ca) if job.ca else None,
         )
 

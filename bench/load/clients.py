@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from functools import partial
 from importlib import import_module
 from time import perf_counter, sleep
 from typing import Any
@@ -18,22 +19,23 @@ from bench.load.jobs import DRAIN, PAUSE, Caller, Job, Tally
 from bench.load.participants import participants
 
 TTL = 60
-Cycle = Callable[[str], Awaitable[None]]
-"""Function that runs one operation, given the name of the caller's lock."""
+AsyncLock = Callable[[str], AbstractAsyncContextManager[object]]
+Lock = Callable[[str], AbstractContextManager[object]]
+"""Function that returns the lock with a name. One operation enters and leaves it."""
 
 
 class TaskCaller:
     """Caller that runs as an asyncio task."""
 
-    def __init__(self, cycle: Cycle, name: str, tally: Tally, errors: type[Exception]) -> None:
-        self._cycle = cycle
+    def __init__(self, lock: AsyncLock, name: str, tally: Tally, errors: type[Exception]) -> None:
+        self._lock = lock
         self._name = name
         self._tally = tally
         self._errors = errors
         self.done: asyncio.Future[None]
 
     async def connect(self) -> None:
-        await self._cycle(self._name)
+        await self._cycle(perf_counter())
         self._tally.total += 1
 
     def begin(self) -> None:
@@ -42,11 +44,15 @@ class TaskCaller:
     def close(self) -> None:
         self.done.cancel()
 
+    async def _cycle(self, began: float) -> None:
+        async with self._lock(self._name):
+            self._tally.grant(self, perf_counter() - began)
+
     async def _go(self) -> None:
         while not self._tally.over:
             began = perf_counter()
             try:
-                await self._cycle(self._name)
+                await self._cycle(began)
             except self._errors as error:
                 self._tally.errors[f"{type(error).__name__}: {error}"[:160]] += 1
                 await asyncio.sleep(PAUSE)
@@ -57,10 +63,8 @@ class TaskCaller:
 class ThreadCaller:
     """Caller that runs in a thread, for blocking clients."""
 
-    def __init__(
-        self, cycle: Callable[[str], None], name: str, tally: Tally, errors: type[Exception]
-    ) -> None:
-        self._cycle = cycle
+    def __init__(self, lock: Lock, name: str, tally: Tally, errors: type[Exception]) -> None:
+        self._lock = lock
         self._name = name
         self._tally = tally
         self._errors = errors
@@ -68,7 +72,7 @@ class ThreadCaller:
         self.done: asyncio.Future[None] = self._loop.create_future()
 
     async def connect(self) -> None:
-        await asyncio.to_thread(self._cycle, self._name)
+        await asyncio.to_thread(self._cycle, perf_counter())
         self._tally.total += 1
 
     def begin(self) -> None:
@@ -77,11 +81,15 @@ class ThreadCaller:
     def close(self) -> None:
         """Do nothing: the daemon thread ends with the generator's process."""
 
+    def _cycle(self, began: float) -> None:
+        with self._lock(self._name):
+            self._tally.grant(self, perf_counter() - began)
+
     def _go(self) -> None:
         while not self._tally.over:
             began = perf_counter()
             try:
-                self._cycle(self._name)
+                self._cycle(began)
             except self._errors as error:
                 self._tally.errors[f"{type(error).__name__}: {error}"[:160]] += 1
                 sleep(PAUSE)
@@ -108,13 +116,15 @@ async def _sagas(job: Job, names: list[str], tally: Tally) -> AsyncIterator[Sequ
 
     async with participants(job.host) as urls, AsyncClient(f"{job.host}:{job.port}") as client:
 
-        async def cycle(_name: str) -> None:
+        @asynccontextmanager
+        async def finished(_name: str) -> AsyncIterator[None]:
             saga = await client.saga(urls)
             decision = await saga.wait(DRAIN, until="finished")
             if decision != "commit":
                 raise RaftcoordError(f"a saga's decision after {DRAIN:g} s is {decision}")
+            yield
 
-        yield [TaskCaller(cycle, name, tally, RaftcoordError) for name in names]
+        yield [TaskCaller(finished, name, tally, RaftcoordError) for name in names]
 
 
 @asynccontextmanager
@@ -122,12 +132,8 @@ async def _raftcoord(job: Job, names: list[str], tally: Tally) -> AsyncIterator[
     from raftcoord.client import AsyncClient, RaftcoordError
 
     async with AsyncClient(f"{job.host}:{job.port}") as client:
-
-        async def cycle(name: str) -> None:
-            async with client.lock(name, ttl=TTL, wait=TTL):
-                pass
-
-        yield [TaskCaller(cycle, name, tally, RaftcoordError) for name in names]
+        lock = partial(client.lock, ttl=TTL, wait=TTL)
+        yield [TaskCaller(lock, name, tally, RaftcoordError) for name in names]
 
 
 @asynccontextmanager
@@ -137,12 +143,8 @@ async def _redis(job: Job, names: list[str], tally: Tally) -> AsyncIterator[Sequ
     # One connection per caller, so that the pool is not the bottleneck.
     client = redis.Redis(host=job.host, port=job.port, max_connections=job.callers + 1)
     try:
-
-        async def cycle(name: str) -> None:
-            async with client.lock(name, timeout=TTL, blocking_timeout=TTL):
-                pass
-
-        yield [TaskCaller(cycle, name, tally, redis.RedisError) for name in names]
+        lock = partial(client.lock, timeout=TTL, blocking_timeout=TTL)
+        yield [TaskCaller(lock, name, tally, redis.RedisError) for name in names]
     finally:
         await client.aclose()
 
@@ -154,11 +156,10 @@ async def _zookeeper(job: Job, names: list[str], tally: Tally) -> AsyncIterator[
     await asyncio.to_thread(client.start)
     try:
 
-        def cycle(name: str) -> None:
-            with client.Lock(f"/bench/{name}"):
-                pass
+        def lock(name: str) -> Any:
+            return client.Lock(f"/bench/{name}")
 
-        yield [ThreadCaller(cycle, name, tally, kazoo.KazooException) for name in names]
+        yield [ThreadCaller(lock, name, tally, kazoo.KazooException) for name in names]
     finally:
         await asyncio.to_thread(client.stop)
         client.close()
@@ -172,12 +173,8 @@ async def _raftcoord_threads(
 
     client = Client(f"{job.host}:{job.port}")
     try:
-
-        def cycle(name: str) -> None:
-            with client.lock(name, ttl=TTL, wait=TTL):
-                pass
-
-        yield [ThreadCaller(cycle, name, tally, RaftcoordError) for name in names]
+        lock = partial(client.lock, ttl=TTL, wait=TTL)
+        yield [ThreadCaller(lock, name, tally, RaftcoordError) for name in names]
     finally:
         await asyncio.to_thread(client.close)
 
@@ -189,12 +186,8 @@ async def _redis_threads(
     redis: Any = import_module("redis")
     client = redis.Redis(host=job.host, port=job.port, max_connections=job.callers + 1)
     try:
-
-        def cycle(name: str) -> None:
-            with client.lock(name, timeout=TTL, blocking_timeout=TTL):
-                pass
-
-        yield [ThreadCaller(cycle, name, tally, redis.RedisError) for name in names]
+        lock = partial(client.lock, timeout=TTL, blocking_timeout=TTL)
+        yield [ThreadCaller(lock, name, tally, redis.RedisError) for name in names]
     finally:
         client.close()
 

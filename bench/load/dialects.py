@@ -75,8 +75,8 @@ class Dialect:
         """Switch to another caller name and lock."""
         self.name = name
 
-    def setup(self) -> Conversation:
-        """Yield the requests that precede the first operation."""
+    def setup(self, operation: str = "") -> Conversation:
+        """Yield the requests that precede the first operation, whose name may be given."""
         yield from ()
 
     @property
@@ -90,6 +90,7 @@ class RaftcoordDialect(Dialect):
 
     _TOKEN = re.compile(rb'"token":\s*(\d+)')
     _ID = re.compile(rb'"id":\s*(\d+)')
+    _keepalive = b""
 
     @property
     def operations(self) -> dict[str, Callable[[], Conversation]]:
@@ -99,10 +100,16 @@ class RaftcoordDialect(Dialect):
             "transaction": self._transaction,
             "settled": self._settled,
             "session": self._session,
+            "keepalive": lambda: self._read("keepalive", self._keepalive),
             "lookup": lambda: self._read("lookup", self._lookup),
             "read": lambda: self._read("read", self._state),
             "stale": lambda: self._read("read", self._stale),
         }
+
+    def setup(self, operation: str = "") -> Conversation:
+        if operation == "keepalive":
+            session = int(extract("open", self._ID, (yield self._open)))
+            self._keepalive = post(self.host, f"/v1/sessions/{session}/keepalive", b"")
 
     def rename(self, name: str) -> None:
         super().rename(name)
@@ -169,6 +176,7 @@ class EtcdDialect(Dialect):
     _LEASE = re.compile(rb'"ID":\s*"(\d+)"')
     _KEY = re.compile(rb'"key":\s*"([A-Za-z0-9+/=]+)"')
     _HEADER = re.compile(rb'"(header)"')
+    _TTL = re.compile(rb'"TTL":\s*"(\d+)"')
     _lease = ""
 
     @property
@@ -178,9 +186,10 @@ class EtcdDialect(Dialect):
             "queue": lambda: self._cycle(self._crowded),
             "read": lambda: self._read(self._state),
             "stale": lambda: self._read(self._stale),
+            "keepalive": self._keepalive,
         }
 
-    def setup(self) -> Conversation:
+    def setup(self, operation: str = "") -> Conversation:
         response = yield self._post("/v3/lease/grant", {"TTL": str(self.ttl)})
         self._lease = extract("lease", self._LEASE, response).decode()
         self.rename(self.name)
@@ -207,6 +216,10 @@ class EtcdDialect(Dialect):
 
     def _read(self, request: bytes) -> Conversation:
         extract("read", self._HEADER, (yield request))
+
+    def _keepalive(self) -> Conversation:
+        response = yield self._post("/v3/lease/keepalive", {"ID": self._lease})
+        extract("keepalive", self._TTL, response)  # the response for an expired lease has none
 
 
 def encoded(name: str) -> str:

@@ -1,4 +1,4 @@
-"""Closed-loop load: each caller repeats one operation as fast as the system responds.
+"""The load generator. Unless a job has a rate, each caller repeats one operation without a pause.
 
 The generator runs in its own process, so that the runner's work and garbage collection do not add
 to latencies: `python3 -m bench.load.generator` reads the job from stdin and writes the outcome to
@@ -22,6 +22,8 @@ from typing import Any, TypeVar
 from bench.load.callers import HttpCaller
 from bench.load.clients import open_callers
 from bench.load.jobs import DRAIN, EMPTY_WINDOW, Caller, Job, Outcome, Tally
+from bench.load.paced import PacedCallers
+from bench.load.wire import allow_connections
 from bench.stats import percentile
 
 T = TypeVar("T")
@@ -30,6 +32,9 @@ T = TypeVar("T")
 async def run(job: Job) -> Outcome:
     """Run a job. Raise OSError or TimeoutError if the callers cannot connect."""
     tally = Tally()
+    allow_connections(job.callers)
+    if job.rate:
+        return await drive([PacedCallers(job, tally)], job, tally)
     if job.client:
         async with open_callers(job, tally) as callers:
             return await drive(callers, job, tally)
@@ -78,6 +83,8 @@ def _outcome(tally: Tally, seconds: float, processor: float) -> Outcome:
         processor=processor,
         refused=tally.refused,
         errors=dict(tally.errors),
+        handovers=tally.handovers,
+        longest_wait=tally.longest_wait * 1000,
     )
 
 

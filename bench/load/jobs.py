@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from array import array
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -35,6 +36,8 @@ class Job:
         authorization: Authorization header for production requests; "" for plain requests.
         protocol: for an operation on keys, one of `bench.load.keys.PROTOCOLS`; else "".
         keys: with `protocol`, the number of stored keys.
+        other_ports: ports of further nodes. The HTTP callers are spread evenly over all nodes.
+        rate: operations that arrive per second, see `bench.load.paced`; 0 for a closed loop.
     """
 
     system: str
@@ -51,6 +54,8 @@ class Job:
     authorization: str = ""
     protocol: str = ""
     keys: int = 0
+    other_ports: Sequence[int] = ()
+    rate: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -63,6 +68,7 @@ class Outcome:
         processor: share of one core that the generator used inside the window.
         refused: number of requests rejected as overloaded.
         errors: count for each reason.
+        handovers, longest_wait: see `Tally.grant`; only with `Job.client`.
     """
 
     operations: int
@@ -74,6 +80,8 @@ class Outcome:
     processor: float
     refused: int
     errors: dict[str, int]
+    handovers: int = 0
+    longest_wait: float = 0.0
 
     @property
     def per_second(self) -> float:
@@ -90,6 +98,21 @@ class Tally:
     refused: int = 0
     latencies: array[float] = field(default_factory=lambda: array("d"))
     errors: Counter[str] = field(default_factory=Counter)
+    holder: object = None
+    handovers: int = 0
+    longest_wait: float = 0.0
+
+    def grant(self, caller: object, waited: float) -> None:
+        """Count a grant of the lock for which all callers contend, after `waited` seconds.
+
+        A hand-over is a grant inside the window to another caller than the previous one. Waits also
+        count after the window, because a starved caller gets the lock only once the others stop.
+        """
+        if self.open and caller is not self.holder:
+            self.handovers += 1
+        if self.open or self.over:
+            self.longest_wait = max(self.longest_wait, waited)
+        self.holder = caller
 
     def add(self, seconds: float) -> None:
         """Count a completed operation."""

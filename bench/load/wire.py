@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import resource
 from collections.abc import Callable
 from typing import cast
 
@@ -132,3 +133,13 @@ class Connection(asyncio.Protocol):
             self._transport = None
         if report is not None:
             report(reason)
+
+
+def allow_connections(count: int) -> None:
+    """Raise this process's soft limit on open files, usually 1,024, for so many connections."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = 2 * count
+    if 0 <= soft < needed:
+        resource.setrlimit(
+            resource.RLIMIT_NOFILE, (min(needed, hard) if hard > 0 else needed, hard)
+        )

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from bench.report.manual import MISSING, Row, both, measured
 from bench.report.results import OURS, Results
-from bench.report.tables import UNCLEAR, Grid, compare, number, rounds
+from bench.report.tables import UNCLEAR, Grid, cell, compare, number, rounds
 
 BESIDE = "etcd"
 RATES = (
@@ -22,16 +22,17 @@ FAILURES = (
 
 
 def grid(results: Results) -> Grid:
-    """Return both medians and their ratio for each headline rate."""
+    """Return both medians, their ratio and the processor times for each headline rate."""
     rows = []
     for row in RATES:
-        cells = [MISSING, "", ""]
+        cells = [MISSING, "", "", "", ""]
         if figures := both(results, row, BESIDE):
             found = compare(*figures)
             ratio = f"{found.ratio} ({UNCLEAR})" if found.verdict == UNCLEAR else found.ratio
             cells = [*(number(figure.value) for figure in figures), ratio]
+            cells += [cell(figure.typical("cpu")) for figure in figures]
         rows.append([row.label, *cells])
-    return Grid(["per second", OURS, BESIDE, "ratio"], rows)
+    return Grid(["per second", OURS, BESIDE, "ratio", f"{OURS} CPU µs", f"{BESIDE} CPU µs"], rows)
 
 
 def sentences(results: Results) -> Iterator[str]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from msgspec import structs
+
 from bench.report.results import OURS, Figure, Results
-from bench.report.tables import UNCLEAR, Grid, compare, marked, number
+from bench.report.tables import UNCLEAR, Grid, cell, compare, marked, number
 
 
 class Row(NamedTuple):
@@ -17,11 +19,39 @@ class Row(NamedTuple):
     case: str
 
 
+class Column(NamedTuple):
+    """A column after the ratio. It appears once per side: 0 is raftcoord, 1 the other system."""
+
+    head: str
+    text: Callable[[Figure], str]
+    sides: tuple[int, ...] = (0, 1)
+
+
+def _rejected(figure: Figure) -> str:
+    share = figure.worst("refused")
+    return f"{number(100 * share)}%" if share else "none"
+
+
+P99 = Column("p99 ms", lambda figure: cell(figure.typical("p99")))
+CPU = Column("CPU µs", lambda figure: cell(figure.typical("cpu")))
+LONGEST = Column("longest", lambda figure: cell(figure.worst("value")))
+LONGEST_WAIT = Column("longest wait ms", lambda figure: cell(figure.worst("longest_wait")))
+REJECTED = Column("rejected", _rejected, sides=(0,))
+
+
 class Table(NamedTuple):
-    """A table with one row per case, and raftcoord beside one other system."""
+    """A table with one row per case, and raftcoord beside one other system.
+
+    Attributes:
+        unit: heading of the first column; "" for the unit of the figures.
+        compared: the field of the samples whose medians and ratio the table shows.
+    """
 
     other: str
     rows: tuple[Row, ...]
+    columns: tuple[Column, ...] = (CPU, P99)
+    unit: str = ""
+    compared: str = "value"
 
 
 _TASKS = Row("64 tasks", "clients", "64")
@@ -48,7 +78,22 @@ TABLES = {
             for where, theirs in (("leader", "gRPC"), ("leader", "JSON"), ("follower", "JSON"))
         ),
     ),
+    "etcd_latency": Table(
+        "etcd",
+        tuple(Row(case, "latency", case) for case in ("500 puts/s", "10 keepalives/s")),
+        unit="p50 ms",
+    ),
+    "etcd_connections": Table(
+        "etcd",
+        tuple(
+            Row(f"{where}, {count}", "connections", f"{where}, {count}")
+            for count in ("63", "255", "1,000")
+            for where in ("leader", "all nodes")
+        ),
+        (CPU, P99, REJECTED),
+    ),
     "redis": Table("redis", (_TASKS, Row("64 threads", "clients", "64 threads"), _CONTENDED)),
+    "redis_handovers": Table("redis", (_CONTENDED,), (LONGEST_WAIT,), "hand-overs/s", "handovers"),
     "zookeeper": Table("zookeeper", (_TASKS, _CONTENDED)),
     "etcd_failover": Table(
         "etcd",
@@ -56,6 +101,8 @@ TABLES = {
             Row("killed", "failover", "killed (SIGKILL)"),
             Row("silent", "failover", "silent (SIGSTOP)"),
         ),
+        (LONGEST,),
+        "seconds",
     ),
 }
 """Name of a section of the page → its table."""
@@ -91,31 +138,35 @@ def measured(results: Results, rows: Iterable[Row], other: str) -> list[Figure]:
 
 
 def grid(results: Results, table: Table) -> Grid:
-    """Return both medians of each case, their ratio, and each system's slow operations.
+    """Return both medians of each case, their ratio, and the table's further columns.
 
     Raises ValueError if the run has none of the cases.
     """
     first, *_ = measured(results, table.rows, table.other)
     systems = (OURS, table.other)
-    slow = "p99 ms" if first.more_is_better else "longest"
-    unit = "seconds" if first.unit == "s" else first.unit
-    heads = [unit, *systems, "ratio", "range", *(f"{one} {slow}" for one in systems)]
+    further = [(column, side) for column in table.columns for side in column.sides]
+    heads = [table.unit or first.unit, *systems, "ratio", "range"]
+    heads += [f"{systems[side]} {column.head}" for column, side in further]
     rows = []
     for row in table.rows:
+        cells = [MISSING]
         figures = both(results, row, table.other)
-        cells = _cells(*figures) if figures else [MISSING]
+        if figures and all(figure.typical(table.compared) is not None for figure in figures):
+            cells = _compared(*(_of_field(figure, table.compared) for figure in figures))
+            cells += [column.text(figures[side]) for column, side in further]
         rows.append([row.label, *cells, *[""] * (len(heads) - 1 - len(cells))])
     return Grid(heads, rows)
 
 
-def _cells(ours: Figure, theirs: Figure) -> list[str]:
+def _of_field(figure: Figure, field: str) -> Figure:
+    """Return the figure with a field of its samples as their value."""
+    samples = [structs.replace(one, value=getattr(one, field)) for one in figure.samples]
+    return structs.replace(figure, samples=samples)
+
+
+def _compared(ours: Figure, theirs: Figure) -> list[str]:
     found = compare(ours, theirs)
     ends = found.range
     if found.verdict == UNCLEAR:
         ends = f"{ends or 'one round'}: {UNCLEAR}"
-    return [marked(ours), marked(theirs), found.ratio, ends, _slow(ours), _slow(theirs)]
-
-
-def _slow(figure: Figure) -> str:
-    """Return the p99 latency of a rate, or the longest of the rounds' times."""
-    return number((figure.typical("p99") or 0.0) if figure.more_is_better else max(figure.values))
+    return [marked(ours), marked(theirs), found.ratio, ends]

@@ -26,6 +26,8 @@ class Sample(Struct, frozen=True, omit_defaults=True):
         generator: share of one core that the load generator used.
         refused: share of requests rejected as overloaded.
         of_capacity: the value as a share of the capacity, which was measured directly before.
+        handovers: grants of a contended lock per second that went to another caller than the last.
+        longest_wait: longest wait for that lock, in milliseconds.
         others: share of all processors that unrelated processes used.
         round: number of its round, from 0; None if the file does not record it.
     """
@@ -38,6 +40,8 @@ class Sample(Struct, frozen=True, omit_defaults=True):
     generator: float | None = None
     refused: float | None = None
     of_capacity: float | None = None
+    handovers: float | None = None
+    longest_wait: float | None = None
     others: float = 0.0
     round: int | None = None
     errors: dict[str, int] = field(default_factory=dict)
@@ -83,6 +87,11 @@ class Figure(Struct, frozen=True):
         """Return the median of a field of the samples, or None if a sample lacks it."""
         values = [getattr(sample, what) for sample in self.samples]
         return median(values) if None not in values else None
+
+    def worst(self, what: str) -> float | None:
+        """Return the largest value of a field of the samples, or None if a sample lacks it."""
+        values = [getattr(sample, what) for sample in self.samples]
+        return max(values) if None not in values else None
 
 
 class Results(Struct, kw_only=True):

@@ -26,6 +26,11 @@ def number(value: float) -> str:
     return f"{shown:,.0f}" if shown >= 100 else f"{shown:#.3g}"
 
 
+def cell(value: float | None) -> str:
+    """Format a number that a figure may lack."""
+    return "" if value is None else number(value)
+
+
 def marked(figure: Figure) -> str:
     """Return a figure's median, with the marks for noise and errors that `remarks` explains."""
     return number(figure.value) + ("~" if figure.noisy else "") + ("!" if figure.errors else "")
@@ -66,6 +71,7 @@ def grid(results: Results, scenario: str) -> Grid:
     """Return a table with one row per case and system, without empty columns."""
     found = [figure for _, figures in results.cases(scenario) for figure in figures]
     heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "CPU µs"]
+    heads += ["hand-overs/s", "longest wait ms"]
     heads += ["refused", "of capacity", "rounds", "ratio", "range", f"for {OURS}"]
     rows = [_row(figure, results.find(scenario, figure.case, OURS)) for figure in found]
     kept = [column for column in range(len(heads)) if any(row[column] for row in rows)]
@@ -77,13 +83,13 @@ def grid(results: Results, scenario: str) -> Grid:
 def _row(figure: Figure, ours: Figure | None) -> list[str]:
     shares = [figure.typical(what) for what in ("refused", "of_capacity")]
     several = len(figure.samples) > 1
-    cells = [figure.typical(what) for what in ("p50", "p99", "cpu")]
+    cells = [figure.typical(what) for what in ("p50", "p99", "cpu", "handovers")]
     return [
         figure.case,
         figure.system,
         marked(figure),
         f"{figure.spread / 2:.0%}" if several else "",
-        *("" if cell is None else number(cell) for cell in cells),
+        *map(cell, [*cells, figure.worst("longest_wait")]),
         *(f"{share:.0%}" if share else "" for share in shares),
         str(len(figure.samples)),
         *(Comparison() if ours is None or figure is ours else compare(ours, figure)),

@@ -20,7 +20,7 @@ from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import HOST, System, fetch_json, running
 
-Where = Literal["leader", "follower"]
+Where = Literal["leader", "follower", "all nodes"]
 CALLERS = (1, 16, 64, 256)
 MEMBERS = 16
 LEADER_CHANGED = "the leader changed during the run"
@@ -32,7 +32,7 @@ class Operation:
 
     Attributes:
         production: send production requests, as a new identity. This enables access control.
-        protocol, keys: see `Job`.
+        protocol, keys, rate: see `Job`.
     """
 
     name: str
@@ -43,11 +43,12 @@ class Operation:
     production: bool = False
     protocol: str = ""
     keys: int = 0
+    rate: float = 0.0
 
     def measure(self, plan: Plan, system: System, number: int) -> Sample:
         """Run the generator once. The sample records errors and leader changes."""
         leader, others = system.roles()
-        node = leader if self.where == "leader" or not others else others[0]
+        node = others[0] if self.where == "follower" and others else leader
         if self.name == "lookup":
             _fill_ring(node.port)
         way = "threads" if self.threads else "client" if self.client else "http"
@@ -66,6 +67,8 @@ class Operation:
             authorization=system.add_identity(f"client-{number}") if self.production else "",
             protocol=self.protocol,
             keys=self.keys,
+            other_ports=[other.port for other in others] if self.where == "all nodes" else (),
+            rate=self.rate,
         )
         before, begun = system.cpu_seconds(), monotonic()
         outcome = generate(job, system.source)
@@ -74,6 +77,7 @@ class Operation:
         errors = dict(outcome.errors)
         if system.roles()[0] is not leader:
             errors[LEADER_CHANGED] = 1
+        has_handovers = self.client and self.name == "queue"
         return Sample(
             value=outcome.per_second,
             p50=outcome.p50,
@@ -82,6 +86,8 @@ class Operation:
             cpu=max(0.0, spent) * 1e6 / outcome.total if outcome.total else None,
             generator=outcome.processor,
             refused=outcome.refused / max(1, outcome.refused + outcome.total),
+            handovers=outcome.handovers / outcome.seconds if has_handovers else None,
+            longest_wait=outcome.longest_wait if has_handovers else None,
             errors=errors,
         )
 

@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
+from time import perf_counter
 
 import pytest
 
 from bench.errors import BenchError
 from bench.load import generator
 from bench.load.dialects import Conversation, EtcdDialect, RaftcoordDialect, UnexpectedResponse
-from bench.load.jobs import Job, Outcome
+from bench.load.jobs import Job, Outcome, Tally
+from bench.load.paced import PacedCallers
 from bench.load.process import generate
 from bench.load.wire import Connection
 from raftcoord.local.data.layout import free_port
@@ -55,6 +58,45 @@ def test_warmup_is_not_counted() -> None:
 def test_each_connection_has_a_lock_of_its_own() -> None:
     _, server = load(connections=7)
     assert server.names == {f"try-{number}" for number in range(7)}
+
+
+def test_connections_are_spread_evenly_over_the_nodes() -> None:
+    async def names() -> list[set[str]]:
+        async with LockServer() as first, LockServer() as second:
+            await generator.run(replace(job(first.port), other_ports=[second.port]))
+            return [first.names, second.names]
+
+    assert asyncio.run(names()) == [{"try-0", "try-2"}, {"try-1", "try-3"}]
+
+
+def test_an_open_loop_starts_operations_only_on_arrival_and_counts_their_wait() -> None:
+    tally, age = Tally(open=True), 100.0
+
+    async def arrive() -> LockServer:
+        async with LockServer() as server:
+            pool = PacedCallers(job(server.port, connections=2), tally)
+            await pool.connect()
+            for _ in range(5):
+                pool.arrive(perf_counter() - age)
+            tally.over = True
+            pool.arrive(perf_counter())
+            await asyncio.wait_for(pool.done, 60)
+            pool.close()
+            return server
+
+    assert asyncio.run(arrive()).requests == {"acquire": 5, "release": 5}
+    assert [latency >= age for latency in tally.latencies] == [True] * 5
+
+
+def test_a_grant_to_the_last_holder_is_no_handover_and_a_starved_caller_counts() -> None:
+    tally, first, second, starved = Tally(), object(), object(), object()
+    tally.grant(first, 9.0)
+    tally.open = True
+    for caller in (first, first, second, second, first):
+        tally.grant(caller, 1.0)
+    tally.open, tally.over = False, True
+    tally.grant(starved, 3.0)
+    assert (tally.handovers, tally.longest_wait) == (2, 3.0)
 
 
 def every_fifth(response: bytes, only: str) -> Misbehave:

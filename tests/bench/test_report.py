@@ -84,7 +84,10 @@ def manual_run() -> Results:
         if scenario := ALL.get(name):
             for case in Selected(scenario, labels).cases(MANUAL):
                 for system in case.measures:
-                    samples = figure(system, *values.get(system, (100, 110, 100))).samples
+                    samples = [
+                        structs.replace(one, handovers=one.value, longest_wait=one.value)
+                        for one in figure(system, *values.get(system, (100, 110, 100))).samples
+                    ]
                     kind = (scenario.unit, scenario.more_is_better)
                     figures.append(Figure(name, case.label, system, *kind, samples))
     return results(*figures)
@@ -102,10 +105,48 @@ def test_a_manual_run_fills_the_performance_page(tmp_path: Path) -> None:
     text = report(page, manual_run())
     assert manual.MISSING not in text
     assert "3 rounds" in text
-    beside = [row for table in manual.TABLES.values() for row in table.rows]
+    tables = [table for name, table in manual.TABLES.items() if f"bench: {name} " in text]
+    beside = [table.other for table in tables for _ in table.rows]
     unclear = text.count(f"| 310 | 200~ | 1.55 | 0.825 to 3.00: {UNCLEAR} |")
-    assert unclear == len(manual.TABLES["redis"].rows)
+    assert unclear == beside.count("redis")
     assert text.count("| 310 | 100 | 3.10 | 3.00 to 3.10 |") == len(beside) - unclear
+
+
+def first_row(run: Results, table: str) -> dict[str, str]:
+    shown = manual.grid(run, manual.TABLES[table])
+    return dict(zip(shown.heads, shown.rows[0], strict=True))
+
+
+@pytest.mark.parametrize("table", manual.TABLES)
+def test_a_manual_run_has_every_row(table: str) -> None:
+    rows = manual.grid(manual_run(), manual.TABLES[table]).rows
+    assert [row for row in rows if manual.MISSING in row] == []
+
+
+def test_a_table_shows_processor_time_and_a_rejection_in_any_round() -> None:
+    ours, theirs = (
+        figure(system, 9, 9, 9, scenario="connections", case="leader, 63", cpu=cpu)
+        for system, cpu in ((OURS, 200), ("etcd", 600))
+    )
+    for refused, shown in (((0, 0, 0), "none"), ((0, 0.0001, 0), "0.0100%")):
+        pairs = zip(ours.samples, refused, strict=True)
+        ours.samples[:] = [structs.replace(one, refused=share) for one, share in pairs]
+        row = first_row(results(ours, theirs), "etcd_connections")
+        assert (row["raftcoord CPU µs"], row["etcd CPU µs"]) == ("200", "600")
+        assert row["raftcoord rejected"] == shown
+
+
+def test_a_contended_lock_is_compared_by_handovers_and_the_longest_wait() -> None:
+    ours, theirs = (
+        figure(system, 500, scenario="contended", case="Python clients")
+        for system in (OURS, "redis")
+    )
+    assert first_row(results(ours, theirs), "redis_handovers")[OURS] == manual.MISSING
+    ours.samples[:] = [Sample(200, handovers=200, longest_wait=wait) for wait in (300, 300, 400)]
+    theirs.samples[:] = [Sample(500, handovers=100, longest_wait=900)] * 3
+    row = first_row(results(ours, theirs), "redis_handovers")
+    assert (row[OURS], row["redis"], row["ratio"]) == ("200", "100", "2.00")
+    assert (row["raftcoord longest wait ms"], row["redis longest wait ms"]) == ("400", "900")
 
 
 def test_the_readme_shows_rates_both_failovers_and_the_rounds(tmp_path: Path) -> None:
@@ -113,7 +154,7 @@ def test_the_readme_shows_rates_both_failovers_and_the_rounds(tmp_path: Path) ->
     page.write_text("kept\n<!-- bench: brief -->\nold\n<!-- /bench -->\n", encoding="ascii")
     run = manual_run()
     text = report(page, run)
-    assert text.count("| 310 | 100 | 3.10 |") == 4
+    assert text.count("| 310 | 100 | 3.10 | 500 | 500 |") == 4
     assert text.count("310 s") == text.count("100 s") == 2
     assert "3 rounds" in text
     assert text.startswith("kept\n")

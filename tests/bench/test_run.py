@@ -192,6 +192,7 @@ def test_every_scenario_runs_against_real_nodes(tmp_path: Path) -> None:
             "etcd",
             "production,contended,reads,keys,watchers,sessions,failover,restart,download,backup",
         ),
+        ("etcd", "latency"),
         ("redis", "clients,contended"),
         ("zookeeper", "clients,contended"),
     ],
