@@ -119,6 +119,23 @@ class KeyStore(Resource):
         keys = self._store.keys_between(self.table, span.start, span.end, limit)
         return {key: rows[key] for key in keys}
 
+    def count(self, span: Span) -> int:
+        """Return the number of keys in a span, without the changes of the current entry."""
+        return len(self._ranks(span))
+
+    def split(self, span: Span, count: int, *, from_end: bool) -> tuple[Span, Span | None]:
+        """Return the part of a span with its first or last `count` keys, and the rest, if any."""
+        if span.is_one_key or len(ranks := self._ranks(span)) <= count:
+            return span, None
+        assert self.table.order is not None
+        cut = self.table.order.at_rank(ranks[-count if from_end else count])
+        lower, upper = Span(span.start, cut), Span(cut, span.end)
+        return (upper, lower) if from_end else (lower, upper)
+
+    def _ranks(self, span: Span) -> range:
+        assert self.table.order is not None
+        return range(self.table.order.rank(span.start), self.table.order.rank(span.end))
+
     def held_by(self, session: int) -> list[bytes]:
         """Return the sorted keys of a live session."""
         return sorted(key for (key,) in self._sessions.held_by(session).get(HOLDING, ()))
@@ -196,6 +213,10 @@ class KeyStore(Resource):
 
     def _delete(self, delete: DeleteKeys, plan: Plan) -> Incremental[tuple[int, bool]]:
         """Return the number of deleted keys, and whether further ones remain."""
+        if not delete.span.is_one_key:
+            # Finding 4,096 keys takes about 10 ms. In the first step of an entry, that would count
+            # as the cost of resuming it, and double its slice; see `consensus.timing.slice_timer`.
+            yield
         found = self.rows(delete.span, min(delete.limit or plan.keys_left, plan.keys_left) + 1)
         keys: list[bytes] = []
         for key, packed in found.items():

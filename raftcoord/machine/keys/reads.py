@@ -60,6 +60,39 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
     return Found(sorted(rows), rows, rest)
 
 
+def read_at_least(
+    machine: HasKeys, span: Span, position: int, count: int, *, from_end: bool
+) -> Incremental[Found]:
+    """Return at least the first or last `count` keys of a span at a position, or all that it had.
+
+    Raises:
+        RevisionForgotten: as `read_span`.
+    """
+    present = count
+    while True:
+        part, rest = machine.key_store.split(span, present, from_end=from_end)
+        found = yield from read_span(machine, part, position)
+        if rest is None or len(found.keys) >= count:
+            return found._replace(rest=rest)
+        present *= 4  # some of the keys were created after the position
+        yield
+
+
+def count_span(machine: HasKeys, span: Span, position: int) -> Incremental[int]:
+    """Return the number of keys that a span had at a position of the history, without reading them.
+
+    Raises:
+        RevisionForgotten: the history lacks changes after the position. Stubs are enough.
+    """
+    count, end = machine.key_store.count(span), machine.key_store.history.end
+    for start in range(position, end, ROWS_PER_YIELD):
+        yield
+        for change in machine.key_store.history.changes(start, min(ROWS_PER_YIELD, end - start)):
+            if change.key in span:
+                count += (change.new == NO_ENTRY) - (change.old == NO_ENTRY)
+    return count
+
+
 def _undo(
     machine: HasKeys, rows: dict[bytes, Packed], span: Span, position: int
 ) -> Incremental[None]:

@@ -10,7 +10,7 @@ the order is read or the buffer is full.
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Container, Iterable, Iterator
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Any, Generic, TypeVar
 
 K = TypeVar("K")
@@ -106,6 +106,21 @@ class SortedKeys(Generic[K]):
             chunk = self._chunks[number]
             start = bisect_right(chunk, key) if number == at and key is not None else 0
             yield from chunk[start:]
+
+    def rank(self, key: Any) -> int:
+        """Return the number of keys less than `key`. This adds up one length per chunk."""
+        self._flush()
+        at = bisect_left(self._lasts, key)
+        inside = bisect_left(self._chunks[at], key) if at < len(self._chunks) else 0
+        return sum(map(len, self._chunks[:at])) + inside
+
+    def at_rank(self, rank: int) -> K:
+        """Return the key that has `rank` smaller keys. Raises IndexError if there is none."""
+        self._flush()
+        starts = list(accumulate(map(len, self._chunks), initial=0))
+        at = bisect_right(starts, rank) - 1
+        key: K = self._chunks[at][rank - starts[at]]
+        return key
 
     def __len__(self) -> int:
         self._flush()

@@ -83,6 +83,7 @@ def test_only_a_discarded_entry_that_is_needed_fails(keys):
     keys.flood()
     assert [change.new for change in keys.watch(JOBS, written)] == [NO_ENTRY]
     assert keys.read(JOBS, empty) == {}
+    assert finish(reads.count_span(keys.machine, JOBS, keys.history.position_after(written))) == 1
     for needs_it in (
         lambda: keys.watch(JOBS, empty),
         lambda: keys.watch(JOBS, written, needs_old=True),

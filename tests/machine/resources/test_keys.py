@@ -1,6 +1,7 @@
 """Keys: commits, lifetimes, the history, limits and restores."""
 
 from itertools import pairwise
+from random import Random
 
 import pytest
 
@@ -265,6 +266,53 @@ def test_a_read_in_steps_ignores_writes_and_snapshots_in_between(keys, monkeypat
         keys.commit(delete(b"%d" % (9 - number)), c.PutKey(b"7", b"new"), c.PutKey(b"6x", b"new"))
         list(keys.machine.become(copy_of(keys.machine)))
     assert decoded(finish(steps)) == before
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_counts_and_partial_reads_show_their_version_despite_writes(keys, monkeypatch, seed):
+    monkeypatch.setattr(reads, "ROWS_PER_YIELD", 7)
+    random, machine = Random(seed), keys.machine
+
+    def any_key():
+        return b"%02d" % random.randrange(40)
+
+    def write():
+        key = any_key()
+        keys.commit(random.choice([c.PutKey(key, any_key())] * 3 + [delete(key), delete(key, 1)]))
+
+    def between_writes(steps):
+        try:
+            while True:
+                next(steps)
+                write()
+        except StopIteration as end:
+            return end.value
+
+    states = {}
+    for _ in range(40):
+        write()
+        states[machine.key_store.version] = keys.values()
+    for version, state in states.items():
+        position = machine.key_store.history.position_after(version)
+        span, count, from_end = Span(any_key(), any_key()), random.randint(1, 4), version % 2 == 0
+        wanted = sorted(((key, state[key]) for key in state if key in span), reverse=from_end)
+        assert between_writes(reads.count_span(machine, span, position)) == len(wanted)
+        steps = reads.read_at_least(machine, span, position, count, from_end=from_end)
+        found = between_writes(steps)
+        assert len(found.keys) >= min(count, len(wanted))
+        read = sorted(decoded(found).items(), reverse=from_end)
+        assert read == [one for one in wanted if found.rest is None or one[0] not in found.rest]
+        assert read == wanted[: len(read)]
+
+
+def test_a_deletion_does_not_search_in_the_first_step_of_its_entry(keys, monkeypatch):
+    keys.put(b"a/1")
+    store, searches = keys.machine.key_store, []
+    rows = store.rows
+    monkeypatch.setattr(store, "rows", lambda *given: searches.append(given) or rows(*given))
+    entry = entry_of(keys.machine, c.CommitKeys((delete(b"a/"),)))
+    assert [len(searches) for _ in pauses(keys.machine, entry)][:1] == [0]
+    assert len(searches) == 1
 
 
 def test_a_paused_commit_is_invisible(keys):

@@ -59,6 +59,8 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
             assert list(keys.after(None)) == sorted(reference)
             assert list(keys.after(key)) == sorted(item for item in reference if item > key)
             assert len(keys) == len(reference)
+            assert keys.rank(key) == sum(item < key for item in reference)
+            assert list(map(keys.at_rank, range(len(reference)))) == sorted(reference)
             assert 0 not in chunk_sizes(keys)
     assert list(SortedKeys(reference).after(None)) == sorted(reference)
 

@@ -240,6 +240,37 @@ async def test_the_public_member_list_has_no_peer_addresses():
         assert {field for member in members for field in member} == {"ID", "name", "clientURLs"}
 
 
+@pytest.mark.parametrize(
+    ("options", "wanted"),
+    [
+        ({"limit": 2}, [b"00", b"01"]),
+        ({"limit": 2, "keys_only": True}, [b"00", b"01"]),
+        ({"limit": 2, "sort_order": "DESCEND"}, [b"99", b"98"]),
+        ({"count_only": True}, []),
+    ],
+)
+@in_loop
+async def test_a_range_counts_all_keys_but_reads_only_its_page(monkeypatch, options, wanted):
+    async with served() as server:
+        etcd = Etcd(server)
+        filled = await etcd("kv/txn", success=[put(b"%02d" % number) for number in range(100)])
+        await etcd("kv/deleterange", key=b"5", range_end=b"6")
+        store, read = server.context.machine.key_store, []
+        rows = store.rows
+
+        def recorded(span, limit):
+            read.extend(found := rows(span, limit))
+            return found
+
+        monkeypatch.setattr(store, "rows", recorded)
+        for revision, count in ((0, "90"), (filled["header"]["revision"], "100")):
+            read.clear()
+            found = await etcd("kv/range", **ALL, **options, revision=revision)
+            assert (keys_of(found), found["count"]) == (wanted, count)
+            assert found.get("more", False) == bool(wanted)
+            assert len(read) <= len(wanted) + 1
+
+
 @in_loop
 async def test_a_large_range_is_rejected_instead_of_cut(monkeypatch):
     monkeypatch.setattr(results, "MAX_KEYS", 2)

@@ -14,7 +14,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, RevisionForgotten, UnknownVersion
 from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
-from raftcoord.machine.keys.reads import Found, read_span
+from raftcoord.machine.keys.reads import ALL, Found, count_span, read_at_least
 from raftcoord.machine.keys.records import NO_ENTRY, Packed, unpack
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
@@ -85,14 +85,17 @@ class Results:
     def _range(self, read: Range) -> Incremental[Body]:
         next(self._counts)
         position = self._position_at(read.revision) if read.revision else self._position()
-        found = yield from read_span(self._machine, read.operation.span, position)
-        if not found.keys:
-            return {}
-        body: Body = {"count": str(len(found.keys))}
+        machine, span = self._machine, read.operation.span
         if read.count_only:
-            return body
+            return _count((yield from count_span(machine, span, position)))
+        must_see_all = bool(read.filters or read.sort_by)
+        # One further key shows that there are `more`, or that the response would be too large.
+        needed = ALL if must_see_all else min(read.limit or MAX_KEYS, MAX_KEYS) + 1
+        found = yield from read_at_least(machine, span, position, needed, from_end=read.descending)
+        unread = 0 if found.rest is None else (yield from count_span(machine, found.rest, position))
         keys = found.keys
-        if read.filters or read.sort_by:
+        body = _count(len(keys) + unread)
+        if must_see_all:
             keys = yield from self._select(read, found)
         elif read.descending:
             keys.reverse()
@@ -143,6 +146,10 @@ class Results:
         if version < keys.compacted:
             raise refuse(RevisionForgotten, revision=version, oldest=keys.compacted, reason="keys")
         return keys.history.position_after(version)
+
+
+def _count(count: int) -> Body:
+    return {"count": str(count)} if count else {}
 
 
 def _response_name(part: Part) -> str:
