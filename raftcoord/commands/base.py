@@ -47,7 +47,6 @@ class Command(
             request sent in time does not fail because another one was read first.
         essential: the command frees space, finishes begun work or administers the cluster, so the
             memory budget never rejects it. Priority commands are essential too.
-        gather: the leader may merge several such commands into one entry (`merge_keepalives`).
         internal: only nodes send the command, so permissions are not checked.
         batch_places: its share of a batch of `bounds.BATCH`; more than 1 if it can change thousands
             of records. An entry is applied in slices, but committing it and waking its waiters
@@ -56,7 +55,6 @@ class Command(
 
     priority: ClassVar[bool] = False
     essential: ClassVar[bool] = False
-    gather: ClassVar[bool] = False
     internal: ClassVar[bool] = False
     batch_places: ClassVar[int] = 1
 

@@ -39,7 +39,6 @@ class KeepAlive(Command, frozen=True, tag="session.keepalive"):
     """Command to renew many sessions in one entry. The reply marks unknown and expired ids."""
 
     priority: ClassVar[bool] = True
-    gather: ClassVar[bool] = True
     ids: tuple[int | str, ...]
 
     def needs(self) -> Iterable[Need]:
@@ -78,7 +77,7 @@ class KeptAlive(Reply, frozen=True, tag="session.kept-alive"):
 
     Args:
         expires_in: remaining milliseconds per session; None if the session has ended.
-        ids: the sessions, in the same order. A merged entry includes those of other callers.
+        ids: the sessions, in the same order.
     """
 
     expires_in: tuple[int | None, ...]

@@ -145,12 +145,14 @@ class TimeoutNow(Message, frozen=True, tag="timeout-now"):
 
 
 class Forward(Message, frozen=True, tag="forward", omit_defaults=True):
-    """Proposal that a follower forwards to the leader. See `Node.propose` for the fields."""
+    """Proposal that a follower forwards to the leader. See `Node.propose` for the fields.
+
+    Older builds also send the field `gather`, which is ignored.
+    """
 
     id: Id
     payload: bytes
     priority: bool
-    gather: bool = False
     mark: Annotated[str, msgspec.Meta(max_length=MAX_MARK)] = ""
 
 

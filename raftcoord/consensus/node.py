@@ -258,7 +258,6 @@ class Node:
         done: Done,
         *,
         priority: bool = False,
-        gather: bool = False,
         mark: str = "",
     ) -> None:
         """Submit a command to the log.
@@ -267,11 +266,9 @@ class Node:
             done: called exactly once, on the loop, with the outcome.
             priority: for commands that renew a lease or release a resource. They have their own
                 queue.
-            gather: the leader may delay the command briefly to merge it with others into one entry
-                (`CoreSettings.merge`).
             mark: label for logs and traces, at most `messages.MAX_MARK` characters.
         """
-        self.raft.proposals.propose(payload, done, priority=priority, gather=gather, mark=mark)
+        self.raft.proposals.propose(payload, done, priority=priority, mark=mark)
         self.wake()
 
     def read_barrier(self, done: ReadDone) -> None:

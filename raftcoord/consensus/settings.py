@@ -42,7 +42,6 @@ class CoreSettings:
         advance: builds the command that only advances the clock, given the leader's term.
         features: the feature levels of commands; None disables level checks.
         founding: builds a cluster's first command, given a random number below 2^48.
-        merge: combines several commands proposed with `gather` into one.
         may_free_space: returns whether a payload is accepted although the disks are full.
         slow: duration at which an operation is logged as slow; 0 disables this.
         name: returns the request name of a payload, for log lines.
@@ -67,7 +66,6 @@ class CoreSettings:
     advance: Callable[[int], bytes] | None = None
     features: Features | None = None
     founding: Callable[[int], bytes] | None = None
-    merge: Callable[[list[bytes]], bytes | None] | None = None
     may_free_space: Callable[[bytes], bool] = lambda _: False
     slow: float = 0.0
     name: Callable[[bytes], str] | None = None

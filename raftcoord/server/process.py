@@ -39,7 +39,6 @@ from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
     founding_payload,
-    merge_keepalives,
     request_of,
 )
 from raftcoord.server.operations.members import Members
@@ -156,7 +155,6 @@ def node_settings(
             advance=advance_payload,
             features=features(levels),
             founding=partial(founding_payload, first_token=config.first_token),
-            merge=partial(merge_keepalives, levels=levels),
             slow=config.log.slow,
             may_free_space=partial(may_free_space, levels=levels),
             name=partial(request_of, levels=levels),

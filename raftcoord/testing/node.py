@@ -76,7 +76,6 @@ class LocalNode:
         done: Done,
         *,
         priority: bool = False,
-        gather: bool = False,
         mark: str = "",
     ) -> None:
         self.proposed += 1

@@ -105,14 +105,13 @@ class Probe:
             done: Done,
             *,
             priority: bool = False,
-            gather: bool = False,
             mark: str = "",
         ) -> None:
             def on_done(outcome: Outcome) -> None:
                 self._observers.resolved(time(), member, payload, outcome.kind, outcome.index)
                 done(outcome)
 
-            propose(payload, on_done, priority=priority, gather=gather, mark=mark)
+            propose(payload, on_done, priority=priority, mark=mark)
 
         def probed_read(done: ReadDone) -> None:
             asked = time()

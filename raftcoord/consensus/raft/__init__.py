@@ -4,7 +4,7 @@
 - `elections`: campaigns and votes.
 - `replication`: appends and commits, with `deferral`, and one `progress` record per follower.
 - `reads`: linearizable reads.
-- `proposals`: commands from submission to outcome, with `pending` and `keepalive_batcher`.
+- `proposals`: commands from submission to outcome, with `pending`.
 - `snapshotter`: snapshots and log compaction, with `snapshot_transfer` and `retention`.
 - `surveys`: questions about the other members' connections.
 

@@ -113,8 +113,6 @@ class Proposal(msgspec.Struct, frozen=True):
     Attributes:
         done: callback of a local proposer.
         origin: sender of a forwarded proposal.
-        gather: whether it may wait to be merged with others.
-        parts: the proposals that were merged into this one.
         mark: the proposer's label, if any.
     """
 
@@ -122,8 +120,6 @@ class Proposal(msgspec.Struct, frozen=True):
     priority: bool
     done: Done | None = None
     origin: Origin | None = None
-    gather: bool = False
-    parts: "tuple[Proposal, ...]" = ()
     mark: Mark | None = None
 
 

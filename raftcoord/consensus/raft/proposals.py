@@ -6,9 +6,7 @@ commands.
 """
 
 import logging
-from collections.abc import Iterator
 from functools import partial
-from itertools import chain
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import (
@@ -22,7 +20,6 @@ from raftcoord.consensus.raft.core import (
     time_of,
 )
 from raftcoord.consensus.raft.elections import Elections
-from raftcoord.consensus.raft.keepalive_batcher import KeepaliveBatcher
 from raftcoord.consensus.raft.pending import (
     NO_DISK,
     NO_LEADER,
@@ -86,7 +83,6 @@ class Proposals:
         self._applied_term = 0
         self._applied_time = 0
         self._inherited = 0
-        self.keepalives = KeepaliveBatcher(core.settings.merge)
         self._forwarded = ForwardedProposals(core.run_id, core.settings.forward_timeout)
         self.marked: dict[int, tuple[Mark, float]] = {}
         """Mark and append time of this leader's marked entries, by index."""
@@ -100,7 +96,6 @@ class Proposals:
         done: Done,
         *,
         priority: bool = False,
-        gather: bool = False,
         mark: str = "",
     ) -> None:
         """Queue a command to be appended or forwarded; see `Node.propose`."""
@@ -108,7 +103,7 @@ class Proposals:
         marked = Mark(mark, core.now()) if mark else None
         if len(payload) > MAX_PAYLOAD:
             core.notify(done, refused(TOO_LARGE))
-        elif not self._put(Proposal(payload, priority, done, gather=gather, mark=marked)):
+        elif not self.queue.put(Proposal(payload, priority, done, mark=marked)):
             core.notify(done, refused(OVERLOADED))
 
     def _level_allows(self, payload: bytes) -> bool:
@@ -127,11 +122,6 @@ class Proposals:
         """
         index, level = self.raised
         return level if index <= self._core.commit else 0
-
-    def _put(self, proposal: Proposal) -> bool:
-        if proposal.gather and self._level_allows(proposal.payload):
-            return self.keepalives.put(proposal, self._core.now())
-        return self.queue.put(proposal)
 
     def cluster_time(self) -> int:
         """Return the cluster time in ms. For display only: no decision depends on it.
@@ -154,7 +144,7 @@ class Proposals:
     def backlog(self) -> dict[str, int]:
         """Return the number of pending items by stage."""
         return {
-            "queued": len(self.queue) + len(self.keepalives),
+            "queued": len(self.queue),
             "appended": len(self.waiting),
             "forwarded": len(self._forwarded),
             "held": len(self._core.held),
@@ -205,13 +195,12 @@ class Proposals:
                 self._append_queued()
             elif not self.writable and not self._replication.has_space():
                 # The no-op cannot commit until disk space is available.
-                for proposal in (*self.keepalives.drain(), *self.queue.take(APPEND_SLICE)):
+                for proposal in self.queue.take(APPEND_SLICE):
                     self._refuse(proposal, STORAGE_FULL)
             return
         for done in self._forwarded.expired(core.now()):
             core.notify(done, unknown("the leader did not answer in time"))
-        queued = self.queue.take(APPEND_SLICE, self._may_forward)
-        for proposal in chain(self.keepalives.drain(), queued):
+        for proposal in self.queue.take(APPEND_SLICE, self._may_forward):
             if proposal.done is not None and (
                 core.disk_hangs or self._replication.is_left_behind()
             ):
@@ -226,7 +215,6 @@ class Proposals:
                 id=request,
                 payload=proposal.payload,
                 priority=proposal.priority,
-                gather=proposal.gather,
                 mark="" if proposal.mark is None else proposal.mark.text,
             )
             core.send(core.leader, forward)
@@ -246,7 +234,7 @@ class Proposals:
         core = self._core
         now = self._clock.read(core.now())
         due = core.machine.next_deadline()
-        if (len(self.queue) or len(self.keepalives)) and not self._append_proposals(now, due):
+        if len(self.queue) and not self._append_proposals(now):
             return
         features = core.settings.features
         if (
@@ -260,12 +248,8 @@ class Proposals:
         if due is not None and due <= now:
             self._advance_clock(now)
 
-    def _append_proposals(self, now: int, due: int | None) -> bool:
-        """Append client proposals. Return False if all must wait for the next journal file.
-
-        Args:
-            due: cluster time of the machine's next timer.
-        """
+    def _append_proposals(self, now: int) -> bool:
+        """Append client proposals. Return False if all must wait for the next journal file."""
         core = self._core
         index = core.last_index()
         has_space, is_crowded = self._replication.has_space(), self._replication.is_crowded()
@@ -273,11 +257,8 @@ class Proposals:
         is_tight = has_space and core.log.free_bytes < self.queue.size + 2 * MAX_PAYLOAD
         if is_tight and not self._fits(0):
             return False
-        queued = self.queue.take(APPEND_SLICE, self._fits if is_tight else None)
-        if self.keepalives.due_at is not None:
-            queued = chain(self._due_keepalives(now, due, is_tight=is_tight), queued)
         self._uncommitted.commit(core.commit)
-        for proposal in queued:
+        for proposal in self.queue.take(APPEND_SLICE, self._fits if is_tight else None):
             if not has_space and not self._may_free_space(proposal.payload):
                 self._refuse(proposal, STORAGE_FULL)
                 continue
@@ -296,8 +277,7 @@ class Proposals:
             self._uncommitted.add(index, len(proposal.payload))
             self._tail_time = max(self._tail_time, now)
             core.add_entry(stamp(REGULAR, self._tail_time, proposal.payload), index, core.term)
-            for part in proposal.parts or (proposal,):
-                self._appended(part, index)
+            self._appended(proposal, index)
         return True
 
     def _may_free_space(self, payload: bytes) -> bool:
@@ -315,15 +295,6 @@ class Proposals:
         self._tail_time = max(self._tail_time, now)
         core.add_entry(stamp(REGULAR, self._tail_time, command), index, core.term)
         return index
-
-    def _due_keepalives(self, now: int, due: int | None, *, is_tight: bool) -> Iterator[Proposal]:
-        """Yield the batched keepalives if their delay is over or a due timer could expire them."""
-        if self.keepalives.is_due(self._core.now()) or (due is not None and due <= now):
-            for bundle in self.keepalives.drain_merged():
-                if is_tight and not self._fits(len(bundle.payload)):
-                    self._refuse(bundle, OVERLOADED)
-                else:
-                    yield bundle
 
     def _appended(self, proposal: Proposal, index: int) -> None:
         if proposal.mark is not None:
@@ -344,14 +315,7 @@ class Proposals:
         self._advance_index = self._append_own(now, core.settings.advance(core.term))
 
     def wake_for_deadline(self) -> float | None:
-        """Return the seconds until the next timer or keepalive batch is due, or None."""
-        batch_due, due = self.keepalives.due_at, self._seconds_to_deadline()
-        if batch_due is None or not self.writable or self.paused:
-            return due
-        wait = max(batch_due - self._core.now(), 0.0)
-        return wait if due is None else min(wait, due)
-
-    def _seconds_to_deadline(self) -> float | None:
+        """Return the seconds until the next timer is due, or None."""
         core = self._core
         due = core.machine.next_deadline()
         waits = core.settings.advance is None or self._advance_index > core.applied
@@ -364,8 +328,6 @@ class Proposals:
 
     def _refuse(self, proposal: Proposal, reason: str) -> None:
         core = self._core
-        for part in proposal.parts:
-            self._refuse(part, reason)
         if core.role == LEADER and self._refusals.passes(core.now()):
             fields = {"request": self.name_of(proposal.payload, proposal.mark), "reason": reason}
             self._refusals.say(logging.WARNING, "the leader rejected a proposal", fields)
@@ -398,8 +360,8 @@ class Proposals:
             self._answer_forward(origin, reason=TOO_LARGE)
         else:
             mark = Mark(m.mark, self._core.now()) if m.mark else None
-            proposal = Proposal(m.payload, m.priority, None, origin, m.gather, mark=mark)
-            if not self._put(proposal):
+            proposal = Proposal(m.payload, m.priority, None, origin, mark=mark)
+            if not self.queue.put(proposal):
                 self._refuse(proposal, OVERLOADED)
 
     def on_forward_answer(self, node: PeerNode, m: msg.ForwardAnswer) -> None:

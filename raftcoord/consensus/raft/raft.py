@@ -169,7 +169,7 @@ class Raft:
                 return False
         if core.role == CANDIDATE or core.applied != core.commit:
             return False
-        return not len(self.proposals.queue) and not len(self.proposals.keepalives)
+        return not len(self.proposals.queue)
 
     def wake_at(self) -> float:
         """Return the monotonic time at which `tick` is due even without input."""

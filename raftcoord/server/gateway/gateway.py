@@ -109,7 +109,7 @@ class Gateway:
         self.ages = TransactionAges(self.machine, self.loop.time, self.clock_lag)
         self.handoff_ages = HandoffAges(self.machine, self.loop.time)
         self._keepalives = Keepalives(self.submissions, SUBMIT_TIMEOUT)
-        self.submissions.before_batch = self._keepalives.join_batch
+        self.submissions.before_batch = self._keepalives.send
         self.first_level = FirstLevel(self.machine)
         if node.has_leader:
             self.first_level.leader_known()

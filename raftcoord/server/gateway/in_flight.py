@@ -38,7 +38,6 @@ class Proposer(Protocol):
         done: Done,
         *,
         priority: bool = False,
-        gather: bool = False,
         mark: str = "",
     ) -> None:
         """Propose a log entry; `done` is called once with the outcome."""
@@ -69,7 +68,6 @@ class Submission(Struct, eq=False):
         seq: sequence number of the request.
         encoded: the command, encoded as part of a batch or (bytes) as an entry of its own.
         on_done: called once with the outcome, unless `PendingCommands.drop` is called first.
-        gather: whether the leader may merge the command with those of other nodes.
         deadline: event-loop time at which the command times out.
         key: idempotency key of the request.
         mark: the client's request id and trace context, or ""; see `request_ids`.
@@ -83,7 +81,6 @@ class Submission(Struct, eq=False):
     encoded: EncodedPart | bytes
     on_done: OnDone
     priority: bool
-    gather: bool
     deadline: float
     key: str | None
     mark: str
@@ -139,12 +136,10 @@ class SentEntry:
     def propose(self) -> None:
         """Make one attempt to commit the entry."""
         self.in_flight = True
-        last = self.submissions[-1]
         self._owner.proposer.propose(
             self._payload,
             self._outcome,
-            priority=last.priority,
-            gather=last.gather and isinstance(last.encoded, bytes),
+            priority=self.submissions[-1].priority,
             mark=joined_marks([submission.mark for submission in self.submissions]),
         )
 

@@ -1,5 +1,9 @@
 """Keepalives of many sessions, merged into one command.
 
+A keepalive on an idle node is sent at once. It is collected if another one is pending, or if the
+last command has just merged several. Without the second condition, a node with many sessions would
+write an entry as often as one commits, hundreds of times a second.
+
 The merged command has no caller, so the request's handler must authorize its own keepalive.
 """
 
@@ -26,31 +30,35 @@ class Keepalives:
     def __init__(self, submissions: PendingCommands, timeout: float) -> None:
         self._timeout = timeout
         self._submissions = submissions
+        self._loop = asyncio.get_running_loop()
         self._collected: list[tuple[int, OnDone]] = []
+        self._in_flight = 0  # commands without an outcome
+        self._busy_until = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, session: int, on_done: OnDone) -> None:
-        """Collect a keepalive. `on_done` gets the outcome that it would have by itself."""
+        """Send or collect a keepalive. `on_done` gets the outcome that it would have by itself."""
         self._collected.append((session, on_done))
-        if len(self._collected) >= MAX_MERGED:
+        is_busy = self._timer or self._in_flight or self._loop.time() < self._busy_until
+        if not is_busy or len(self._collected) >= MAX_MERGED:
             self.send()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(DELAY, self.send)
+            self._timer = self._loop.call_later(DELAY, self.send)
 
-    def join_batch(self) -> None:
-        """Add the collected keepalives to the batch that is about to be sent."""
-        self.send(alone=False)
-
-    def send(self, *, alone: bool = True) -> None:
-        """Send the collected keepalives, if there are any."""
+    def send(self) -> None:
+        """Add the collected keepalives to the next batch, if there are any."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         collected, self._collected = self._collected, []
         if not collected:
             return
+        self._in_flight += 1
+        if len(collected) > 1:
+            self._busy_until = self._loop.time() + DELAY
 
         def on_merged(outcome: CommandOutcome) -> None:
+            self._in_flight -= 1
             reply = outcome.reply if isinstance(outcome, CommandResult) else outcome
             if isinstance(reply, RaftcoordError):
                 for _, on_done in collected:
@@ -63,7 +71,7 @@ class Keepalives:
 
         command = KeepAlive(tuple([session for session, _ in collected]))
         try:
-            submission = self._submissions.prepare(command, on_merged, self._timeout, alone=alone)
+            submission = self._submissions.prepare(command, on_merged, self._timeout)
         except RaftcoordError as error:
             on_merged(error)
         else:

@@ -178,8 +178,6 @@ class PendingCommands:
         key: str | None = None,
         caller: Caller = NOBODY,
         mark: str = "",
-        *,
-        alone: bool = False,
     ) -> Submission:
         """Assign a request id and encode the command. Pass the result to `send`.
 
@@ -188,7 +186,6 @@ class PendingCommands:
             key: idempotency key.
             caller: identity and credential under which the command runs.
             mark: see `Submission`.
-            alone: send the command as its own entry instead of in a batch.
 
         Raises:
             Overloaded: too many commands are pending.
@@ -204,9 +201,9 @@ class PendingCommands:
         named = None if key is None else keyed(key, command)
         identity, credential = caller
         encoded: EncodedPart | bytes
-        if level < levels.highest and levels.since(command, version) > level:
-            alone = True  # the leader would reject the whole batch
-        if level >= BATCHED and not alone:
+        # The leader would reject a whole batch for one command above the cluster's level.
+        is_too_new = level < levels.highest and levels.since(command, version) > level
+        if level >= BATCHED and not is_too_new:
             encoded = encode_part(Part(seq, command, identity, version, named, credential), levels)
         else:
             envelope = Envelope(
@@ -214,7 +211,6 @@ class PendingCommands:
             )
             encoded = encode(envelope, levels)
         self._next = seq + 1
-        gather = command.gather and key is None  # a merged entry would lose the idempotency key
         weight = command.batch_places
         submission = self._open[seq] = Submission(
             self,
@@ -222,7 +218,6 @@ class PendingCommands:
             encoded,
             on_done,
             priority,
-            gather,
             now + timeout,
             key,
             mark,

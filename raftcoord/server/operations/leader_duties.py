@@ -1,9 +1,9 @@
 """Payloads of the entries that the leader appends on its own initiative.
 
 Consensus appends an entry to advance the clock if a deadline has passed and no other entry carries
-the time. It also raises the feature level once all members support a higher one, and merges
-keepalives. These commands have no request id, because executing them twice is harmless. A cluster's
-first command has none either: the leader appends it only to a log without commands.
+the time. It also raises the feature level once all members support a higher one. These commands
+have no request id, because executing them twice is harmless. A cluster's first command has none
+either: the leader appends it only to a log without commands.
 """
 
 from raftcoord.commands import (
@@ -12,7 +12,6 @@ from raftcoord.commands import (
     Batch,
     Envelope,
     FoundCluster,
-    KeepAlive,
     Levels,
     RaiseLevel,
     decode,
@@ -40,27 +39,6 @@ def features(levels: Levels) -> Features:
         needed=level_of,
         raising=lambda level: encode(Envelope("", 0, 0, 0, "", RaiseLevel(level))),
     )
-
-
-def merge_keepalives(payloads: list[bytes], levels: Levels = LEVELS) -> bytes | None:
-    """Merge keepalive commands into one.
-
-    The result has no request id: a gateway that misses the reply retries, which renews the session
-    again. Returns None if a payload is not a keepalive, since newer builds may merge other
-    commands.
-    """
-    ids: list[int | str] = []
-    version = 1
-    for payload in payloads:
-        try:
-            envelope = decode(payload, levels)
-        except CannotApply:
-            return None
-        command, version = envelope.command, max(version, envelope.v)
-        if not isinstance(command, KeepAlive):
-            return None
-        ids += command.ids
-    return encode(Envelope("", 0, 0, 0, "", KeepAlive(tuple(ids)), version), levels)
 
 
 def request_of(payload: bytes, levels: Levels = LEVELS) -> str:

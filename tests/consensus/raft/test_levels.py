@@ -12,7 +12,7 @@ from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.levels import common_level
 from raftcoord.errors import NodeTooOld, UpgradeUnfinished
 from raftcoord.machine import Machine
-from raftcoord.server.operations.leader_duties import features, merge_keepalives
+from raftcoord.server.operations.leader_duties import features
 from tests.consensus.harness.lockstep import RunningMember, Stopped, World, kinds
 
 OLD = OLD_BUILDS[1]
@@ -99,18 +99,15 @@ def test_nothing_above_the_level_is_in_any_log_and_one_entry_raises_it() -> None
         assert needed.count(NEW_LEVEL) == 2, "the entry that raises it, and the last session"
 
 
-def test_keepalives_of_a_newer_build_do_not_stop_an_old_leader() -> None:
-    """The leader has to decode keepalives in order to merge them."""
-    world = World(
-        "ABC", machine=lambda: Machine(OLD), features=features(OLD), merge=merge_keepalives
-    )
+def test_an_old_leader_rejects_a_newer_version_of_a_command() -> None:
+    world = World("ABC", machine=lambda: Machine(OLD), features=features(OLD))
     world.elect("A")
     upgrade(world, "B")
     world.pump()
     results: dict[int, list[Outcome]] = {1: [], 2: []}
     for version, heard in results.items():
         payload = encode(Envelope("B", 1, 0, 0, "", KeepAlive((1,)), version), OLD)
-        world["B"].proposals.propose(payload, heard.append, priority=True, gather=True)
+        world["B"].proposals.propose(payload, heard.append, priority=True)
     world.pump()
     assert kinds(results[1]) == ["applied"]
     assert isinstance(results[2][0].error, UpgradeUnfinished)

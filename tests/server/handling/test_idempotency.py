@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bench.stream_client import StreamClient
-from raftcoord.commands import AcquireLock, Granted, KeepAlive, OpenSession, bounds
+from raftcoord.commands import AcquireLock, Granted, OpenSession, bounds
 from raftcoord.errors import OutcomeUnknown
 from raftcoord.machine.machine import Applied
 from raftcoord.server.gateway.gateway import Gateway
@@ -138,15 +138,6 @@ async def test_a_retry_is_not_rejected_by_its_own_grant() -> None:
         await server.post("/v1/locks/a/release", {"owner": "x", "token": 1})
         over = await keyed(server, "k", "POST", ACQUIRE, body)
         assert assert_problem(over, 409, "grant-over")["token"] == 1
-
-
-@in_loop
-async def test_a_keepalive_under_a_key_is_an_entry_of_its_own() -> None:
-    async with served() as server:
-        command = KeepAlive((1,))
-        submissions = server.gateway.submissions
-        assert submissions.prepare(command, lambda ended: None, 1.0).gather
-        assert not submissions.prepare(command, lambda ended: None, 1.0, "k").gather
 
 
 @in_loop

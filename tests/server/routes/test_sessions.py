@@ -2,7 +2,6 @@
 
 import asyncio
 
-from raftcoord.commands import KeepAlive, decode
 from tests.server.handling.test_access import locked_down
 from tests.server.harness import in_loop, served
 
@@ -58,18 +57,13 @@ async def test_sessions_are_listed_by_pages() -> None:
 
 
 @in_loop
-async def test_keepalives_that_come_together_are_one_entry() -> None:
+async def test_concurrent_keepalives_get_their_own_responses() -> None:
     async with served() as server:
         for _ in range(3):
             await server.post("/v1/sessions", {"ttl": 10})
-        before = server.node.applied
         replies = await asyncio.gather(
             *(server.post(f"/v1/sessions/{number}/keepalive") for number in (3, 1, 99, 2, 1))
         )
-        assert server.node.applied == before + 1
-        command = decode(server.node.entries[-1]).command
-        assert isinstance(command, KeepAlive)
-        assert sorted(command.ids) == [1, 1, 2, 3, 99]
         assert [reply.status for reply in replies] == [200, 200, 404, 200, 200]
         assert replies[2].json()["id"] == 99
 

@@ -13,7 +13,6 @@ from zlib import crc32
 from chaos.simulation.judges.base import ANSWERS, DURABILITY, ONCE, SAFETY, Judge
 from chaos.simulation.judges.models.log import Models
 from chaos.simulation.violation import Violation
-from raftcoord.commands import KeepAlive, decode
 from raftcoord.machine.machine import Applied, Machine
 
 
@@ -55,7 +54,6 @@ class AppliedLog(Judge):
         self._at: dict[str, int] = {}
         self._lives: dict[str, int] = {}
         self._acknowledged = 0
-        self._keepalives: dict[int, frozenset[int | str]] = {}
         self._proposals = defaultdict[bytes, _Proposal](_Proposal)
 
     def started(self, time: float, member: str, life: int) -> None:
@@ -97,8 +95,6 @@ class AppliedLog(Judge):
             if proposal.copies > proposal.unknown + 1:  # a refused attempt never commits
                 text = f"entry {index} is copy {proposal.copies} of a request of {envelope.gateway}"
                 raise Violation(ONCE, f"{text}, after {proposal.unknown} unknown outcomes")
-        elif envelope is not None and type(envelope.command) is KeepAlive:
-            self._keepalives[index] = frozenset(envelope.command.ids)
         self._models.check(index, term, stamp, payload, applied, machine, time, member)
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
@@ -117,23 +113,16 @@ class AppliedLog(Judge):
     def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         proposal, text = self._proposals[payload], f"{member} reports a proposal as {kind}"
         if kind == "applied":
-            if index > self._at.get(member, 0) or not self._holds(index, payload):
+            if index > self._at.get(member, 0) or crc32(payload) != self._seen[index].payload:
                 raise Violation(SAFETY, f"{text} in entry {index}, but did not apply it there")
             self._acknowledged = max(self._acknowledged, index)
         if proposal.is_acknowledged:
             raise Violation(ANSWERS, f"{text}, after reporting it as applied")
-        if kind == "applied" and not proposal.copies and not decode(payload).command.gather:
+        if kind == "applied" and not proposal.copies:
             raise Violation(ONCE, f"{text} in entry {index}, but it has no request id")
         proposal.process = (member, self._lives.get(member, 0))
         proposal.is_acknowledged = kind == "applied"
         proposal.unknown += kind == "unknown"
-
-    def _holds(self, index: int, payload: bytes) -> bool:
-        """Return whether the entry holds this command, possibly merged with other keepalives."""
-        if crc32(payload) == self._seen[index].payload:
-            return True
-        command = decode(payload).command if index in self._keepalives else None
-        return isinstance(command, KeepAlive) and self._keepalives[index].issuperset(command.ids)
 
     def ended(self, time: float, world: Any) -> None:
         """Check that every member has all acknowledged entries, and no refused attempt."""
