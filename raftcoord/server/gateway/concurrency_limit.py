@@ -6,6 +6,11 @@ queue is building up. The limit then drops to the number of requests that comple
 current throughput. Further requests are rejected immediately, which is cheapest for the node and
 most useful for the client.
 
+Latency alone does not prove overload. Clients that each wait for their response form a queue that
+cannot grow, and rejecting them only adds work. So the limit stays at `STEADY_QUEUE` until a request
+finds even that queue full, or has waited for `MAX_QUEUE_DELAY`. While a node rejects requests, it
+cannot see how long the queue would be, so it tries `STEADY_QUEUE` again after `OVERLOAD_TTL`.
+
 If no request completes, the disk has stalled or there is no leader. The limit stays unchanged,
 because waiting then serves clients better than retrying.
 
@@ -27,7 +32,14 @@ LIGHT_LOAD: Final = 8
 MAX_SLOWDOWN: Final = 3
 """A request may take this multiple of the baseline latency."""
 MIN_LIMIT: Final = 64
-"""Lowest limit. It shrinks proportionally if the target latency is below the default."""
+"""Lowest limit under overload. It shrinks in proportion to a target latency below the default."""
+STEADY_QUEUE: Final = 1_024
+"""Lowest limit without overload. It shrinks like `MIN_LIMIT`."""
+MAX_QUEUE_DELAY: Final = 2.0
+"""Seconds in the queue that prove overload. Slow requests would time out before it is full."""
+OVERLOAD_TTL: Final = 60.0
+"""Seconds for which a proof of overload holds. Refilling the queue delays 1,024 requests, which
+is below 1 % of those that a node serves in this time."""
 MEASUREMENT_TTL: Final = 1.0
 """Seconds after which a measurement is stale and the limit is reset."""
 
@@ -55,6 +67,8 @@ class ConcurrencyLimiter:
         "_max_limit",
         "_measured_at",
         "_min_limit",
+        "_overloaded_until",
+        "_steady_queue",
         "_target_latency",
         "baseline",
         "limit",
@@ -66,8 +80,10 @@ class ConcurrencyLimiter:
     def __init__(self, max_limit: int, target_latency: float) -> None:
         self._max_limit = max_limit
         self._target_latency = target_latency
-        self._min_limit = max(LIGHT_LOAD, int(MIN_LIMIT * min(target_latency / TARGET_LATENCY, 1)))
-        self._began = self._measured_at = 0.0
+        scale = min(target_latency / TARGET_LATENCY, 1)
+        self._min_limit = max(LIGHT_LOAD, int(MIN_LIMIT * scale))
+        self._steady_queue = int(STEADY_QUEUE * scale)
+        self._began = self._measured_at = self._overloaded_until = 0.0
         self._done = 0
         self._light_load = self._late = False
         self.baseline = 0.0
@@ -88,8 +104,11 @@ class ConcurrencyLimiter:
             done: total number of completed requests.
         """
         if self.sampled is None:
-            if now - self._measured_at > MEASUREMENT_TTL:
+            # No request is sampled either while a long queue drains to a new limit.
+            if now - self._measured_at > MEASUREMENT_TTL and load < LIGHT_LOAD:
                 self.limit = self._max_limit
+            if self.limit > self._steady_queue:
+                self._overloaded_until = 0.0
             self.sampled, self._light_load = request, load <= LIGHT_LOAD
             self._began = self._measured_at = now
             self._done = done
@@ -121,7 +140,11 @@ class ConcurrencyLimiter:
         if elapsed < allowed / 4:
             return
         if self._late and completed:
-            self.limit = min(self.limit, max(self._min_limit, int(completed / elapsed * allowed)))
+            if now - self._began > MAX_QUEUE_DELAY:
+                self._overloaded_until = now + OVERLOAD_TTL
+            lowest = self._min_limit if now < self._overloaded_until else self._steady_queue
+            in_time = min(self.limit, int(completed / elapsed * allowed))
+            self.limit = min(max(lowest, in_time), self._max_limit)
         self._late = True
         self._measured_at, self._done = now, done
         self.sample_at = now + allowed / 2
@@ -131,4 +154,6 @@ class ConcurrencyLimiter:
         if load < self.limit:
             return False
         self.refused += 1
+        if load >= self._steady_queue:
+            self._overloaded_until = self._measured_at + OVERLOAD_TTL
         return True

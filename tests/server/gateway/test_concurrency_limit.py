@@ -7,7 +7,13 @@ from typing import NamedTuple
 
 import pytest
 
-from raftcoord.server.gateway.concurrency_limit import MIN_LIMIT, TARGET_LATENCY, ConcurrencyLimiter
+from raftcoord.server.gateway.concurrency_limit import (
+    MAX_QUEUE_DELAY,
+    MIN_LIMIT,
+    OVERLOAD_TTL,
+    TARGET_LATENCY,
+    ConcurrencyLimiter,
+)
 
 MAX_LIMIT = 8_192
 
@@ -54,8 +60,8 @@ class Server:
         self._queue: deque[tuple[float, float]] = deque()
         self._times: list[float] = []
 
-    def run(self, seconds: float, arrivals: float) -> Result:
-        """Send `arrivals` requests per second at random times, then drain the queue."""
+    def run(self, seconds: float, arrivals: float, *, drain: bool = True) -> Result:
+        """Send `arrivals` requests per second at random times."""
         until, refused, self._times = self._now + seconds, 0, []
         while self._now < until:
             self._now += self._random.expovariate(arrivals)
@@ -65,8 +71,21 @@ class Server:
                 refused += 1
             else:
                 self._take(load + 1)
-        self._now = max(self._now, self._free_at + self._delay)
+        if drain:
+            self._now = max(self._now, self._free_at + self._delay)
         self._end(self._now)
+        return Result(self._times, refused)
+
+    def serve(self, seconds: float, clients: int) -> Result:
+        """Serve clients that each wait for their response, and retry a rejection at once."""
+        until, refused, self._times = self._now + seconds, 0, []
+        while self._now < until:
+            while (load := len(self._queue)) < clients and not self.limiter.is_full(load):
+                self._now += 1e-9  # the time identifies a request
+                self._take(load + 1)
+            refused += load < clients
+            self._now = self._queue[0][0]
+            self._end(self._now)
         return Result(self._times, refused)
 
     def _take(self, load: int) -> None:
@@ -90,7 +109,7 @@ def loaded(
     """Run a server at `factor` times its capacity; return it and the steady-state result."""
     server = Server(cost, target_latency=target_latency)
     assert server.run(2, 0.3 / cost).refused == 0
-    server.run(1, factor / cost)
+    server.run(1.5 * MAX_QUEUE_DELAY * factor / (factor - 1) + 1, factor / cost, drain=False)
     return server, server.run(3, factor / cost)
 
 
@@ -101,6 +120,30 @@ def test_too_many_are_refused_and_the_others_served_in_time(cost: float, factor:
     assert found.served > 0.95 * 3 / cost  # throughput stays at capacity
     assert found.refused > 0.7 * (factor - 1) * 3 / cost
     assert found.quantile(0.99) < 1.5 * max(TARGET_LATENCY, MIN_LIMIT * cost)
+
+
+@pytest.mark.parametrize("clients", [255, 1_000])
+@pytest.mark.parametrize("cost", [0.0001, 0.001])
+def test_clients_that_wait_for_their_responses_are_not_rejected(cost: float, clients: int) -> None:
+    server = Server(cost)
+    server.run(1, 100)
+    found = server.serve(10, clients)
+    assert found.refused == 0
+    assert found.quantile(0.5) > TARGET_LATENCY
+
+
+def test_waiting_clients_are_served_again_after_overload() -> None:
+    server, _ = loaded(0.001, 3)
+    assert server.serve(OVERLOAD_TTL, 1_000).refused
+    assert server.serve(10, 1_000).refused == 0
+
+
+def test_slow_requests_are_rejected_before_they_time_out() -> None:
+    server = Server(0.02)
+    server.run(2, 5)
+    found = server.run(20, 75)
+    assert found.refused
+    assert max(found.times) < 2 * MAX_QUEUE_DELAY
 
 
 def test_a_lower_target_latency_serves_admitted_requests_faster() -> None:
