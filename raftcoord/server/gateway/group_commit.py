@@ -8,7 +8,8 @@ An entry has a fixed cost of about 20 commands, so a busy node proposes few larg
 
 Both waits have a time limit. The clients are not of that kind if commands are still missing after
 lingering, or if the batches keep growing. The following batches then do not linger. With few
-pending commands nothing waits.
+pending commands nothing waits, except after the hand-over of a lock: the new holder's release and
+the former holder's next acquire then wait for each other, which saves one entry of two.
 """
 
 import asyncio
@@ -96,13 +97,21 @@ class GroupCommit:
         has_waiters = self._timer is not None
         self.reset()
         if pending >= BUSY and not self._batches_to_skip:
-            self._expected = pending
-            limit = min(LINGER + pending * LINGER_PER_COMMAND, MAX_LINGER)
-            self._timer = self._loop.call_later(limit, self._stop_waiting)
+            self._linger(pending)
             return
         self._batches_to_skip = max(self._batches_to_skip - 1, 0)
         if has_waiters:
             self._loop.call_soon(self._wake)
+
+    def handed_over(self) -> None:
+        """Record that a queued acquire has got its lock, while no command is pending."""
+        if self._timer is None and not self._batches_to_skip:
+            self._linger(2)
+
+    def _linger(self, expected: int) -> None:
+        self._expected = expected
+        limit = min(LINGER + expected * LINGER_PER_COMMAND, MAX_LINGER)
+        self._timer = self._loop.call_later(limit, self._stop_waiting)
 
     def reset(self) -> None:
         """Stop waiting, without calling `wake`."""

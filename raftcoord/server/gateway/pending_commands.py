@@ -251,6 +251,11 @@ class PendingCommands:
         """Record that a proposal has its outcome, before its commands get theirs."""
         self._group_commit.completed(entry, len(self))
 
+    def handed_over(self) -> None:
+        """Record that a queued acquire has got its lock; see `group_commit`."""
+        if not self._open:
+            self._group_commit.handed_over()
+
     def send_gathered(self) -> None:
         """Propose the collected commands, priority commands first."""
         if not any(self._gathered) or self._delays():

@@ -394,6 +394,8 @@ class LockWaiters:
                 wait = self._waits.get(request.seq)
                 if wait is not None and not wait.cancelling:
                     self.finish(wait, CommandResult(reply, applied.revision_of(number)))
+                    if wait.queued and not isinstance(reply, RaftcoordError):
+                        self.submissions.handed_over()
 
     def resync(self, revision: int) -> None:
         """Finish the waits that ended in entries skipped by a snapshot."""

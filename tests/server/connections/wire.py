@@ -102,7 +102,8 @@ async def run_until_idle(server: Harness, wire: Wire) -> None:
     while still < _QUIET:
         await asyncio.sleep(0)
         now = (len(wire.written), wire.closing, server.node.applied, server.node.proposed)
-        still = still + 1 if now == last else 0
+        is_lingering = any(server.gateway.submissions._gathered)
+        still = still + 1 if now == last and not is_lingering else 0
         last = now
     assert not wire.failures, wire.failures
 

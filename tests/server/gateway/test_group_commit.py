@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from chaos.simulation.runtime.loop import VirtualLoop
-from raftcoord.commands import AcquireLock, KeepAlive, OpenSession
+from raftcoord.commands import AcquireLock, KeepAlive, OpenSession, ReleaseLock
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.group_commit import BUSY, MAX_LINGER, MAX_WAIT, GroupCommit
@@ -95,6 +95,39 @@ async def test_few_clients_never_wait() -> None:
     for _ in range(5):
         took = await asyncio.gather(*(latency(gateway, n * 0.000_2) for n in range(BUSY - 1)))
         assert max(took) == pytest.approx(COMMIT)
+
+
+async def contend(gateway: Gateway, hold: float) -> tuple[list[int], list[float]]:
+    """Let five clients take one lock in turns. Return the holders, and each release's latency."""
+    holders, releases = [], []
+
+    async def client(number: int) -> None:
+        for _ in range(40):
+            result = await gateway.submit(AcquireLock("a", str(number), ttl=60_000, wait=60_000))
+            holders.append(number)
+            await asyncio.sleep(hold)
+            began = gateway.loop.time()
+            await gateway.submit(ReleaseLock("a", str(number), result.reply.token))
+            releases.append(gateway.loop.time() - began)
+            await asyncio.sleep(0.000_1)
+
+    await asyncio.gather(*map(client, range(5)))
+    return holders, releases
+
+
+@in_virtual_time
+async def test_a_hand_over_takes_one_entry_and_waiters_keep_their_places() -> None:
+    gateway, node = committing_in(COMMIT)
+    holders, _ = await contend(gateway, 0.000_3)
+    assert holders == [0, 1, 2, 3, 4] * 40
+    assert len(node.entries) < 1.2 * len(holders)
+
+
+@in_virtual_time
+async def test_holders_that_work_for_long_release_without_delay() -> None:
+    gateway, _ = committing_in(COMMIT)
+    _, releases = await contend(gateway, 0.1)
+    assert max(releases) == pytest.approx(COMMIT)
 
 
 @in_virtual_time
