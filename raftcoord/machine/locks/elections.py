@@ -40,6 +40,7 @@ FORGOTTEN = "forgotten"
 """Counter that holds the number of the last evicted vacancy that had no payer."""
 _ALL_PAYERS = ""
 _LOCK_CHANGES = ("lock.granted", "lock.released")
+_NO_PAYLOAD = (None, None)
 
 
 class Term(Record, frozen=True):
@@ -67,6 +68,12 @@ class Election(Record, frozen=True):
     term: Term
     value: Value | None
     vacancy: int
+
+
+def _payload(election: Election) -> tuple[Any, Any]:
+    """Return the caller's data. The store counts its objects again unless it is the same object."""
+    meta, value = election.term.meta, election.value
+    return _NO_PAYLOAD if meta is None and value is None else (meta, value and value.value)
 
 
 class TermView(Struct, frozen=True, gc=False):
@@ -120,12 +127,7 @@ class Elections(Resource):
             Election,
             survives_restore=True,
             ordered=True,
-            cost=Cost(
-                "locks",
-                270,
-                payload=lambda it: (it.term.meta, it.value and it.value.value),
-                identity=self._payers.of,
-            ),
+            cost=Cost("locks", 270, payload=_payload, identity=self._payers.of),
         )
         self.vacancies: Table[int, str] = Table(
             store,

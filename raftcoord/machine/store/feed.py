@@ -52,24 +52,14 @@ class Feed:
             revision: the entry's first revision.
             ends: for a batch, the cumulative event count after each command.
         """
-        # The condition is that of `path`, without a call for each event.
-        shown = [
-            _encode(event)
-            for event in events
-            if SHOWN.get(event.kind) and event.key >= FIRST_PUBLIC_KEY
-        ]
-        if len(ends) < 2:
-            self._revisions += [revision] * len(shown)
-        elif len(shown) == len(events) and ends == tuple(range(1, len(events) + 1)):
-            self._revisions += range(revision, revision + len(ends))  # one event for each command
-        else:
-            self._revisions += [
-                revision + bisect_right(ends, number, hi=len(ends) - 1)
-                for number, event in enumerate(events)
-                if path(event) is not None
-            ]
-        self._events += shown
-        self._bytes += sum(map(len, shown))
+        last = max(len(ends) - 1, 0)
+        for number, event in enumerate(events):
+            # The condition is that of `path`, without a call for each event.
+            if SHOWN.get(event.kind) and event.key >= FIRST_PUBLIC_KEY:
+                data = _encode(event)
+                self._revisions.append(revision + bisect_right(ends, number, 0, last))
+                self._events.append(data)
+                self._bytes += len(data)
         self.compact(bounds.FEED_BYTES)
 
     def compact(self, size: int) -> None:
