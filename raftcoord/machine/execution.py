@@ -73,7 +73,8 @@ class Executor:
         self, index: int, envelope: Envelope | None, revision: int
     ) -> Incremental[tuple[_Outcome, tuple[int, ...]]]:
         """Execute an entry, which may have no command. The result is that of `execute_batch`."""
-        yield from self.run_due(index)
+        if self._deadlines.not_before <= self._store.clock:
+            yield from self.run_due(index)
         if envelope is None:
             return None, ()
         if not isinstance(envelope.command, Batch):

@@ -306,7 +306,7 @@ class Machine:
 
     def next_deadline(self) -> int | None:
         """Return the earliest deadline in cluster time (ms). It may already have passed."""
-        return self._slices.next_deadline()
+        return self._slices.next_deadline
 
     def digest(self) -> int:
         """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
@@ -383,6 +383,7 @@ class Machine:
         for table in self._tables():
             yield from table.load_incrementally(contents.rows[table.name])
         yield from self._deadlines.load_incrementally(contents.armed)
+        self._slices.find_next_deadline()
         yield from self.feed.load_incrementally(head.forgotten, contents.events)
         try:
             for table in self._tables():

@@ -7,7 +7,7 @@ has no effect on its result, so each node may pause at other steps.
 """
 
 from collections.abc import Callable
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
@@ -36,22 +36,24 @@ class _Pause(NamedTuple, Generic[_T]):
 
 
 class Slices(Generic[_T]):
-    """Runner of the steps of one entry at a time. `_T` is the result of an entry."""
+    """Runner of the steps of one entry at a time. `_T` is the result of an entry.
+
+    Attributes:
+        next_deadline: the earliest deadline of the visible state. A leader needs it in every turn,
+            also during a pause, when `Deadlines.first` would drop the entry's hidden timers.
+    """
 
     def __init__(self, store: Store, deadlines: Deadlines) -> None:
         self._store = store
         self._deadlines = deadlines
         self._pause: _Pause[_T] | None = None
         self._before = _Moment(0, 0, 0)
-        self._deadline_before: int | None = None
+        self.next_deadline: int | None = None
 
-    def next_deadline(self) -> int | None:
-        """Return the earliest deadline of the visible state."""
-        if self._pause is not None:
-            # `Deadlines.first` would drop the timers that the entry has armed, which are hidden.
-            return self._deadline_before
+    def find_next_deadline(self) -> None:
+        """Update `next_deadline`, after an entry was applied or a snapshot was loaded."""
         first = self._deadlines.first()
-        return None if first is None else first[0]
+        self.next_deadline = None if first is None else first[0]
 
     def run(
         self, index: int, begin: Callable[[], Incremental[_T]], is_over: Callable[[], bool]
@@ -66,7 +68,6 @@ class Slices(Generic[_T]):
         store = self._store
         if self._pause is None:
             self._before = _Moment(store.clock, store.time, store.digest)
-            self._deadline_before = self.next_deadline()
             work = begin()
         else:
             assert self._pause.entry == index, f"entry {self._pause.entry} is not complete"
@@ -78,7 +79,9 @@ class Slices(Generic[_T]):
             while not is_over():
                 next(work)
         except StopIteration as end:
-            return cast(_T, end.value)
+            result: _T = end.value
+            self.find_next_deadline()
+            return result
         self._pause = _Pause(index, work, self._switch_to(self._before), store.hide())
         return None
 

@@ -150,6 +150,7 @@ class Raft:
             self.snapshotter.apply_time += ended - began
             if ended - began > RECORD_THRESHOLD:
                 self.slowness.took("apply", began, ended, entries=core.applied - before)
+            self.snapshotter.take_snapshot_if_due()
         self.proposals.process_queue()
         if core.role == LEADER:
             self.replication.send_appends(beat=core.now() >= core.next_heartbeat_at)

@@ -108,7 +108,7 @@ class Snapshotter:
         self._receiver = SnapshotReceiver(core.environment, core.snapshots)
 
     def maintain(self) -> None:
-        """Compact the log, continue an installation, and take a snapshot if one is due."""
+        """Compact the log, continue an installation, and serve requests for a snapshot."""
         core = self._core
         if self._marked is not None and self._marked[0] <= core.log.synced:
             marker = self._marked[1]
@@ -118,9 +118,14 @@ class Snapshotter:
             self._continue_install(self._installation)
         elif self._old_state is not None:
             self._free_old_state(self._old_state)
-        size = 0 if core.log.snapshot is None else core.log.snapshot.size
         if self._requests:
             self._serve_requests()
+        core.crowding = self.retention.crowding() if self._writing else None
+
+    def take_snapshot_if_due(self) -> None:
+        """Take a snapshot if the log has grown long. Call this after entries were applied."""
+        core, marker = self._core, self._core.log.snapshot
+        size = 0 if marker is None else marker.size
         allowed = min(size, self.retention.limit // 4)
         long = core.bytes_since_snapshot >= max(core.settings.snapshot_bytes, allowed)
         behind = core.machine.revision - core.last_snapshot[1]
@@ -130,7 +135,6 @@ class Snapshotter:
         caught_up = core.applied == core.commit  # do not interrupt the replay after a restart
         if long or (slow and caught_up) or behind >= MAX_REPLAY_COMMANDS:
             self.take_snapshot()
-        core.crowding = self.retention.crowding() if self._writing else None
 
     def _compact(self, marker: SnapshotMarker) -> None:
         """Remove the entries and snapshots that a durably marked snapshot has replaced."""
@@ -156,6 +160,7 @@ class Snapshotter:
             self._compact(core.log.snapshot)
         if core.log.full:
             self.take_snapshot()
+        self.take_snapshot_if_due()  # an idle node may have failed to write the last one
 
     def snapshot_with(self, index: int, done: Callable[[SnapshotMarker | None], None]) -> None:
         """Call `done` with a snapshot that includes the applied `index`; None if writing fails."""
