@@ -28,6 +28,7 @@ def record_turns(file: Path, before: float) -> None:
 
 if __name__ == "__main__":
     from raftcoord.cli import main
+    from raftcoord.consensus.raft import retention
     from raftcoord.server.gateway.gateway import Gateway
 
     turns_file, open_gateway = Path(sys.argv.pop(1)), Gateway.open
@@ -37,4 +38,6 @@ if __name__ == "__main__":
         record_turns(turns_file, time.thread_time())
 
     Gateway.open = open_and_record  # type: ignore[method-assign,assignment]
+    # The leader must not keep its log for a stopped follower, which is to load a snapshot.
+    retention.SILENCE = 0.0  # type: ignore[misc]
     main(prog_name="raftcoord")
