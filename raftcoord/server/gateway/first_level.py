@@ -1,8 +1,8 @@
 """The wait of a new cluster's first commands for its feature level.
 
-Every log begins at level 1, and the leader raises the level a moment after its election. Commands
-of that moment would lack all later features: a saga would lose its trace context. A node that
-restarts without a snapshot is also at level 1 until it has applied its log.
+Every log begins at level 1, and its first command raises that to 2. The leader raises it further a
+moment after its election. Commands of that moment would lack all later features: a saga would lose
+its trace context. A node that restarts without a snapshot also passes through these levels.
 
 The level cannot rise while a member is absent or older. The wait therefore ends `MAX_WAIT` after
 this node has first known a leader, and does not recur until the node restarts.
@@ -10,6 +10,7 @@ this node has first known a leader, and does not recur until the node restarts.
 
 import asyncio
 
+from raftcoord.commands import BATCHED
 from raftcoord.errors import NoLeader
 from raftcoord.machine import Machine
 
@@ -17,7 +18,7 @@ MAX_WAIT = 1.0
 
 
 class FirstLevel:
-    """Whether this node still expects the cluster to leave level 1.
+    """Whether this node still expects the cluster to leave its first two levels.
 
     Attributes:
         is_expected: commands should `wait`.
@@ -27,7 +28,8 @@ class FirstLevel:
         self._machine = machine
         self._ended = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
-        self.is_expected = machine.level == 1 < machine.levels.highest
+        self._awaited = min(BATCHED + 1, machine.levels.highest)
+        self.is_expected = machine.level < self._awaited
 
     async def wait(self, seconds: float) -> float:
         """Wait until the level has risen or is no longer expected to, and return the seconds left.
@@ -52,7 +54,7 @@ class FirstLevel:
 
     def state_changed(self) -> None:
         """End the wait if the level has risen."""
-        if self.is_expected and self._machine.level > 1:
+        if self.is_expected and self._machine.level >= self._awaited:
             self.end()
 
     def end(self) -> None:

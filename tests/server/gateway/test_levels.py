@@ -11,7 +11,7 @@ from raftcoord.errors import NoLeader, UpgradeUnfinished
 from raftcoord.server.gateway import first_level
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.operations.leader_duties import features
+from raftcoord.server.operations.leader_duties import features, founding_payload
 from tests.server.harness import TIMEOUT, Harness, Reply, in_loop, raise_level, served, until
 
 SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 60}
@@ -62,9 +62,10 @@ async def test_the_first_commands_wait_for_the_level_of_a_new_cluster(
         begun = begin_traced(server, ask=None)  # which level 1 would accept
         await until(lambda: begun.done() or wait.called)
         assert (await server.post("/v1/sessions/1/keepalive")).status == 404
+        server.node.append(founding_payload(1))
+        assert (server.machine.level, server.gateway.first_level.is_expected) == (BATCHED, True)
         raise_level(server)
-        assert (await begun).status == 200
-        assert server.machine.transactions.options(1).trace == PARENT
+        assert server.machine.transactions.options((await begun).json()["id"]).trace == PARENT
 
 
 @in_loop
