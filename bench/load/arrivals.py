@@ -124,6 +124,12 @@ class Arrivals:
                     for n, line in enumerate(self._lines[at : at + 100], at)
                 )
             )
+        # A busy node accepts one connection per turn of its loop, in their order. A response on the
+        # last one shows that no request of the measurement will wait for that.
+        for _ in self._ports:
+            self._waiting.append(self.now())
+            self.free(self._free.pop())
+        await self._drain()
 
     def free(self, line: _PooledConnection) -> None:
         """Pass a connection to the next waiting arrival, or return it to the pool."""
@@ -133,27 +139,39 @@ class Arrivals:
         else:
             self._free.append(line)
 
-    async def run(self, rate: float, seconds: float) -> ArrivalResults:
-        """Generate Poisson arrivals at `rate` per second, and return the results."""
+    async def run(self, rate: float, seconds: float, warmup: float = 0.0) -> ArrivalResults:
+        """Generate Poisson arrivals at `rate` per second, and return the results.
+
+        Args:
+            warmup: seconds of arrivals before the measurement. No pause follows them, because the
+                node would recover in it, and the results would show the onset of the load again.
+        """
+        await self._generate(rate, warmup)
         seen = self.seen = ArrivalResults()
+        await self._generate(rate, seconds)
+        seen.unserved = sum(self.now() - came > OVERDUE for came in self._waiting)
+        self._waiting.clear()
+        await self._drain()
+        seen.unserved += len(self._lines) - len(self._free)
+        return seen
+
+    async def _drain(self) -> None:
+        until = self.now() + DRAIN
+        # Poll, because signalling each freed connection would slow the generator down.
+        while len(self._free) < len(self._lines) and self.now() < until:  # noqa: ASYNC110
+            await asyncio.sleep(STEP)
+
+    async def _generate(self, rate: float, seconds: float) -> None:
         begun = due = self.now()
         while due < begun + seconds:
             now = self.now()
-            seen.late = max(seen.late, now - due)
+            self.seen.late = max(self.seen.late, now - due)
             while due <= now and due < begun + seconds:
                 self._waiting.append(due)
                 due += self._random.expovariate(rate)
             while self._waiting and self._free:
                 self.free(self._free.popleft())
             await asyncio.sleep(STEP)
-        seen.unserved = sum(self.now() - came > OVERDUE for came in self._waiting)
-        self._waiting.clear()
-        until = self.now() + DRAIN
-        # Poll, because signalling each freed connection would slow the generator down.
-        while len(self._free) < len(self._lines) and self.now() < until:  # noqa: ASYNC110
-            await asyncio.sleep(STEP)
-        seen.unserved += len(self._lines) - len(self._free)
-        return seen
 
     def close(self) -> None:
         """Close all connections."""

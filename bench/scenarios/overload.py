@@ -1,8 +1,8 @@
 """Behaviour under overload.
 
 A closed-loop load first measures the capacity. An open-loop load (`arrivals`) then runs at a tenth
-of the capacity as a baseline, and at three times the capacity. Sessions are renewed meanwhile. An
-expired session or a leader change is an error.
+of the capacity as a baseline, and above the capacity. Sessions are renewed meanwhile. An expired
+session or a leader change is an error.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ CALLERS = 64
 CONNECTIONS = 2_000
 """With too few, requests queue in the load generator, where the node cannot reject them."""
 SESSIONS, TTL = 100, 3.0
-WARMUP = 1.0
+WARMUP = 2.0
 """Seconds of load before the measurement."""
-LOADS = {"10 % of capacity": 0.1, "300 % of capacity": 3.0}
+LOADS = {"10 % of capacity": 0.1, "150 % of capacity": 1.5, "300 % of capacity": 3.0}
 
 
 @dataclass(frozen=True)
@@ -64,8 +64,7 @@ async def measure(
         await keeper.begin()
         await arrivals.connect()
         for rate in rates:
-            await arrivals.run(rate, WARMUP)
-            seen = await arrivals.run(rate, seconds)
+            seen = await arrivals.run(rate, seconds, WARMUP)
             found.append(Measured(rate, seconds, seen))
             errors.update(seen.errors)
             if seen.unserved:
