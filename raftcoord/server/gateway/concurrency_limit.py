@@ -11,6 +11,10 @@ cannot grow, and rejecting them only adds work. So the limit stays at `STEADY_QU
 finds even that queue full, or has waited for `MAX_QUEUE_DELAY`. While a node rejects requests, it
 cannot see how long the queue would be, so it tries `STEADY_QUEUE` again after `OVERLOAD_TTL`.
 
+A rejection costs half as much as a plain write. Thousands of clients that retry at once therefore
+make every request late, however short the queue is, and a lower limit only leaves more time for
+rejections. So the limit stays high enough for `MIN_THROUGHPUT` at the present latency.
+
 If no request completes, the disk has stalled or there is no leader. The limit stays unchanged,
 because waiting then serves clients better than retrying.
 
@@ -40,6 +44,8 @@ MAX_QUEUE_DELAY: Final = 2.0
 OVERLOAD_TTL: Final = 60.0
 """Seconds for which a proof of overload holds. Refilling the queue delays 1,024 requests, which
 is below 1 % of those that a node serves in this time."""
+MIN_THROUGHPUT: Final = 0.25
+"""Share of the throughput at a full queue below which the limit does not push a node."""
 MEASUREMENT_TTL: Final = 1.0
 """Seconds after which a measurement is stale and the limit is reset."""
 
@@ -62,6 +68,9 @@ class ConcurrencyLimiter:
     __slots__ = (
         "_began",
         "_done",
+        "_done_before_sample",
+        "_full_throughput",
+        "_has_full_queue",
         "_late",
         "_light_load",
         "_max_limit",
@@ -70,6 +79,7 @@ class ConcurrencyLimiter:
         "_overloaded_until",
         "_steady_queue",
         "_target_latency",
+        "_useful_limit",
         "baseline",
         "limit",
         "refused",
@@ -84,8 +94,10 @@ class ConcurrencyLimiter:
         self._min_limit = max(LIGHT_LOAD, int(MIN_LIMIT * scale))
         self._steady_queue = int(STEADY_QUEUE * scale)
         self._began = self._measured_at = self._overloaded_until = 0.0
-        self._done = 0
-        self._light_load = self._late = False
+        self._done = self._done_before_sample = 0
+        self._full_throughput = 0.0  # requests per second
+        self._useful_limit = self._min_limit  # the lowest that achieves MIN_THROUGHPUT
+        self._light_load = self._has_full_queue = self._late = False
         self.baseline = 0.0
         self.limit = max_limit
         self.sample_at = 0.0
@@ -110,8 +122,9 @@ class ConcurrencyLimiter:
             if self.limit > self._steady_queue:
                 self._overloaded_until = 0.0
             self.sampled, self._light_load = request, load <= LIGHT_LOAD
+            self._has_full_queue = self.limit >= self._steady_queue
             self._began = self._measured_at = now
-            self._done = done
+            self._done = self._done_before_sample = done
             self.sample_at = now + self._allowed_latency
         else:
             self._measure(done, now)
@@ -126,7 +139,11 @@ class ConcurrencyLimiter:
         # A reduced limit means that the sample may have waited behind the end of a burst.
         if self._light_load and self.limit == self._max_limit:
             self.baseline += (took - self.baseline) / 8 if self.baseline else took
+        needed = int(MIN_THROUGHPUT * self._full_throughput * took)  # Little's law
+        self._useful_limit = max(self._min_limit, min(needed, self._steady_queue))
         if took > self._allowed_latency:
+            if self._has_full_queue:
+                self._full_throughput = (done - self._done_before_sample) / took
             self._measure(done, now)
         else:
             self._late = False
@@ -142,7 +159,7 @@ class ConcurrencyLimiter:
         if self._late and completed:
             if now - self._began > MAX_QUEUE_DELAY:
                 self._overloaded_until = now + OVERLOAD_TTL
-            lowest = self._min_limit if now < self._overloaded_until else self._steady_queue
+            lowest = self._useful_limit if now < self._overloaded_until else self._steady_queue
             in_time = min(self.limit, int(completed / elapsed * allowed))
             self.limit = min(max(lowest, in_time), self._max_limit)
         self._late = True

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from raftcoord.server.gateway.concurrency_limit import (
+    LIGHT_LOAD,
     MAX_QUEUE_DELAY,
     MIN_LIMIT,
     OVERLOAD_TTL,
@@ -136,6 +137,27 @@ def test_waiting_clients_are_served_again_after_overload() -> None:
     server, _ = loaded(0.001, 3)
     assert server.serve(OVERLOAD_TTL, 1_000).refused
     assert server.serve(10, 1_000).refused == 0
+
+
+def test_rejections_do_not_displace_the_work() -> None:
+    """3,000 clients retry at once, and each turn of the loop reads a request from all of them."""
+    limiter, cost, rejection_cost = ConcurrencyLimiter(MAX_LIMIT, TARGET_LATENCY), 0.0001, 0.00005
+    limiter.sample("idle", 1, 0, 0.0)
+    limiter.end(1, 0.002)
+    now, done = 0.002, 1
+    while now < 30:
+        began, admitted = now, 0
+        for _ in range(3_000):
+            if limiter.is_full(admitted):
+                now += rejection_cost
+                continue
+            admitted += 1
+            if now >= limiter.sample_at:
+                limiter.sample("request", LIGHT_LOAD + admitted, done, now)
+        now, done = now + admitted * cost, done + admitted
+        limiter.end(done, now)
+    assert limiter.refused
+    assert admitted * cost / (now - began) > 0.1  # 0.04 at MIN_LIMIT
 
 
 def test_slow_requests_are_rejected_before_they_time_out() -> None:
