@@ -3,7 +3,7 @@ import sys
 from cluster import bootstrap
 
 if __name__ == "__main__":
-    bootstrap.enter("certs")
+    bootstrap.enter("bench")
     from bench.main import main
 
     sys.exit(main(sys.argv[1:]))

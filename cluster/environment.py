@@ -24,13 +24,15 @@ GROUPS = {
     "runtime": ("runtime",),
     "certs": ("runtime", "certs"),
     "report": ("runtime", "report"),
-    "tests": ("runtime", "report", "tests"),
+    "bench": ("runtime", "certs", "grpc"),
+    "tests": ("runtime", "grpc", "report", "tests"),
 }
 """Sections of pins.txt that each group requires."""
 OPTIONAL = {
     "runtime": ("optional",),
     "certs": ("optional",),
     "report": ("optional",),
+    "bench": ("optional",),
     "tests": ("optional", "certs"),
 }
 """Sections that each group also installs if the platform has wheels for them."""

@@ -43,6 +43,7 @@ def _headers(path: bytes) -> bytes:
     fields = {
         b":method": b"POST",
         b":scheme": b"http",
+        b":authority": b"localhost",
         b":path": path,
         b"content-type": b"application/grpc",
         b"te": b"trailers",

@@ -73,9 +73,14 @@ TABLES = {
     "etcd_keys": Table(
         "etcd",
         tuple(
-            Row(f"{verb}, {where}, {theirs}", "keys", f"{verb}, {where}, native : {theirs}")
+            Row(f"{verb}, {case}", "keys", f"{verb}, {case}")
             for verb in ("put", "get")
-            for where, theirs in (("leader", "gRPC"), ("leader", "JSON"), ("follower", "JSON"))
+            for case in (
+                "leader, native : gRPC",
+                "leader, gRPC : gRPC",
+                "leader, native : JSON",
+                "follower, native : JSON",
+            )
         ),
     ),
     "etcd_latency": Table(

@@ -33,6 +33,7 @@ PAIRS: tuple[tuple[Where, str, str], ...] = (
     ("follower", "native", "JSON"),
     ("leader", "JSON", "JSON"),
     ("leader", "native", "gRPC"),
+    ("leader", "gRPC", "gRPC"),
 )
 """The node that gets the requests, raftcoord's protocol, and etcd's."""
 OPERATIONS = {

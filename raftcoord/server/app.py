@@ -1,10 +1,13 @@
 """The list of all routes, and the application built from it."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.http2 import Handover, Http2Protocol, NoGrpc
 from raftcoord.server.connections.origins import Origins
 from raftcoord.server.context import AppContext
+from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.router import Router
 from raftcoord.server.routes import (
     access,
@@ -70,7 +73,7 @@ def build(
         hosts: host names of this node besides localhost.
         simple_protocol: whether to serve /lock and /transaction.
         dtm_protocol: whether to serve /api/dtmsvr, which /openapi.json does not describe.
-        etcd_protocol: whether to serve /v3, which it does not describe either.
+        etcd_protocol: whether to serve /v3 and gRPC, which it does not describe either.
     """
     routes = ALL if simple_protocol else openapi.with_openapi(*_WITHOUT_SIMPLE)
     if dtm_protocol:
@@ -78,4 +81,17 @@ def build(
     if etcd_protocol:
         routes += etcd.ROUTES
     router = Router(routes)
-    return HttpApp(router, Origins(hosts, router), context, revision, incident)
+    app = HttpApp(router, Origins(hosts, router), context, revision, incident)
+    if etcd_protocol:
+        app.http2 = _grpc(app)
+    return app
+
+
+def _grpc(app: HttpApp) -> Callable[[Handover], Http2Protocol]:
+    """Return the factory of gRPC connections. A later import would stall the running node."""
+    try:
+        from raftcoord.server.grpc.connection import GrpcConnection
+    except ImportError as error:
+        remedy = "install raftcoord's extra `grpc` (the packages h2 and protobuf), and restart"
+        return NoGrpc(f"{error}; {remedy}")
+    return partial(GrpcConnection, app, Pacer(app.context.requests.now))

@@ -104,7 +104,9 @@ def test_pins_match_the_transitive_dependencies() -> None:
     report = closure({requirement.name for requirement in project()["report"]})
     assert report == names(PINS["report"])
     tests = closure(TOOLS | INTEGRATIONS | BROWSER | BENCH_CLIENTS)
-    assert tests - runtime - report == names(PINS["tests"])
+    grpc = closure({"h2", "protobuf"})
+    assert grpc == names(PINS["grpc"])
+    assert tests - runtime - report - grpc == names(PINS["tests"])
 
 
 def test_each_package_has_one_pin() -> None:

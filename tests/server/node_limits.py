@@ -8,8 +8,10 @@ from unittest.mock import patch
 import msgspec
 from aiohttp import ClientSession
 
+from cluster.harness.grpc_client import connected
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, HttpSender
+from tests.server.grpc.harness import create, watch_count
 from tests.server.harness import Connection, Reply, until
 from tests.server.shared_limits import SharedLimit, Team
 
@@ -69,6 +71,31 @@ async def fill_one_stream_with_watches(team: Team) -> None:
 
 async def first_watch(team: Team) -> None:
     assert (await head(team, "GET", f"/v1/watch?prefix=locks/{team.name}-")).status == 200
+
+
+async def grpc_watches(team: Team, count: int) -> list[bool]:
+    """Create watches on one gRPC stream, and return whether each was accepted."""
+    login = connected(team.server.port, token=team.call.headers["Authorization"])
+    stream = (await team.stack.enter_async_context(login)).open("Watch")
+    key = f"{team.name}-".encode()
+    return ["canceled" not in await create(stream, key=key) for _ in range(count)]
+
+
+async def fill_grpc_watches(team: Team) -> None:
+    assert await grpc_watches(team, LIMIT + 1) == [True] * LIMIT + [False]
+
+
+async def first_grpc_watch(team: Team) -> None:
+    assert await grpc_watches(team, 1) == [True]
+
+
+async def etcd_lock_waiters(team: Team, count: int) -> None:
+    """Take one of etcd's locks, and let further calls wait for it."""
+    body = msgspec.to_builtins({"name": f"{team.name}-busy".encode()})
+    before = watch_count(team.server)
+    for _ in range(1 + count):
+        await send(team, "POST", "/v3/lock/lock", body)
+    await until(lambda: watch_count(team.server) == before + count)
 
 
 async def fill_lock_waiters(team: Team) -> None:
@@ -157,6 +184,16 @@ NODE_LIMITS = [
     watches("watches", lambda prefix: ("GET", f"/v1/watch?prefix=locks/{prefix}", None)),
     watches("key watches", lambda prefix: ("GET", f"/v1/keys:watch?prefix={prefix}", None)),
     watches("etcd watches", etcd_watch),
+    SharedLimit(
+        "gRPC watches", fill_grpc_watches, first_grpc_watch, WATCHES, {"max_watches": LIMIT}
+    ),
+    SharedLimit(
+        "etcd lock waiters",
+        lambda team: etcd_lock_waiters(team, LIMIT),
+        lambda team: etcd_lock_waiters(team, 1),
+        WATCHES,
+        {"max_watches": LIMIT},
+    ),
     watches("ring watches", lambda prefix: ("GET", f"/v1/rings/{prefix}r/watch", None), 4 * LIMIT),
     SharedLimit(
         "watches on one stream",

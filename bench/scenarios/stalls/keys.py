@@ -20,12 +20,13 @@ SESSION_VALUE = 128 << 10
 RANGE, TXN = "POST /v3/kv/range", "POST /v3/kv/txn"
 
 
-def _span(prefix: str) -> dict[str, bytes]:
-    span = Span.of_prefix(prefix.encode())
-    return {"key": span.start, "range_end": span.end}
+def span(prefix: str) -> dict[str, bytes]:
+    """Return the fields of a request for all keys with a prefix."""
+    keys = Span.of_prefix(prefix.encode())
+    return {"key": keys.start, "range_end": keys.end}
 
 
-async def _put_all(run: Run, keys: list[bytes], at_once: int, **fields: Any) -> None:
+async def put_all(run: Run, keys: list[bytes], at_once: int, **fields: Any) -> None:
     """Put the keys through etcd's protocol, `at_once` in each transaction."""
     for batch in batches(keys, at_once):
         puts = [{"request_put": {"key": one, **fields}} for one in batch]
@@ -50,7 +51,7 @@ async def _delete(run: Run, prefix: str) -> None:
 async def _watched(run: Run, prefix: str, call: Call) -> None:
     """Send a request, and wait until watchers of the prefix have received its changes."""
     native = Call("GET /v1/keys:watch", query={"prefix": prefix})
-    etcd = Call("POST /v3/watch", body={"create_request": {**_span(prefix), "prev_kv": True}})
+    etcd = Call("POST /v3/watch", body={"create_request": {**span(prefix), "prev_kv": True}})
     async with run.watching([native, etcd] * WATCHERS, until=b"LastLast"):
         await run.send(call)
         await run.send(Call("PUT /v1/keys/{key}", [f"{prefix}last"], {"data": "LastLast"}))
@@ -62,7 +63,7 @@ async def many_keys(run: Run) -> None:
         keys = [key(number) for number in range(count)]
         follower = run.stop_follower()
         async with run.case(f"{count:,} keys: storing them"):
-            await _put_all(run, keys, KeyBounds.COMMIT_OPERATIONS, value=VALUE)
+            await put_all(run, keys, KeyBounds.COMMIT_OPERATIONS, value=VALUE)
         async with run.case(f"{count:,} keys: writing a snapshot"):
             await run.send(Call("GET /v1/snapshot"))
         async with run.case(f"{count:,} keys: loading a snapshot at a follower"):
@@ -70,7 +71,7 @@ async def many_keys(run: Run) -> None:
         async with run.case(f"{count:,} keys: a list of all pages"):
             version = await _list(run, "bench/")
         async with run.case(f"{count:,} keys: etcd's range of all, and of the most it returns"):
-            everything = _span("bench/")
+            everything = span("bench/")
             await run.send(Call(RANGE, body={**everything, "count_only": True}))
             await run.send(Call(RANGE, body={**everything, "sort_target": "MOD"}), EITHER)
             await run.send(Call(RANGE, body={**everything, "limit": MAX_KEYS}))
@@ -87,7 +88,7 @@ async def large_keys(run: Run) -> None:
     keys = [text(number, KeyBounds.KEY_BYTES).encode() for number in range(KeyBounds.COMMIT_KEYS)]
     size = KeyBounds.COMMIT_BYTES // KeyBounds.COMMIT_KEYS - 64  # the rest of an entry counts too
     async with run.case("4,096 of the longest keys are stored and listed, 16 MiB"):
-        await _put_all(run, keys, 64, value=b"v" * size)
+        await put_all(run, keys, 64, value=b"v" * size)
         await _list(run, '"')
     async with run.case("a watched commit deletes 4,096 of the longest keys"):
         deletion = {"operations": [{"op": "delete_prefix", "prefix": '"'}]}
@@ -98,9 +99,9 @@ async def large_keys(run: Run) -> None:
         for number in range(KeyBounds.COMMIT_BYTES // KeyBounds.VALUE_BYTES - 1)
     ]
     async with run.case("63 of the largest values are stored and listed"):
-        await _put_all(run, keys, 1, value=LARGEST_VALUE)
+        await put_all(run, keys, 1, value=LARGEST_VALUE)
         await _list(run, "large/")
-        await run.send(Call(RANGE, body={**_span("large/"), "sort_target": "VALUE"}), EITHER)
+        await run.send(Call(RANGE, body={**span("large/"), "sort_target": "VALUE"}), EITHER)
     async with run.case("a watched commit rewrites 63 of the largest values"):
         puts = [{"request_put": {"key": one, "ignore_value": True}} for one in keys]
         await _watched(run, "large/", Call(TXN, body={"success": puts}))
@@ -111,7 +112,7 @@ async def session_keys(run: Run) -> None:
     session = (await run.send(Call("POST /v1/sessions", body={"ttl": DAY})))["id"]
     keys = [text(number, KeyBounds.KEY_BYTES).encode() for number in range(SessionBounds.HOLDINGS)]
     async with run.case("a session gets 1,024 keys of 128 KiB"):
-        await _put_all(run, keys, 4, value=b"v" * SESSION_VALUE, lease=session)
+        await put_all(run, keys, 4, value=b"v" * SESSION_VALUE, lease=session)
         await run.send(Call("POST /v3/lease/timetolive", body={"ID": session, "keys": True}))
     async with run.case("a watched session with 1,024 keys of 128 KiB ends"):
         await _watched(run, '"', Call("DELETE /v1/sessions/{id}", [session]))

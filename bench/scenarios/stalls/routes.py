@@ -25,6 +25,7 @@ from raftcoord.commands import (
 from raftcoord.server.connections.stream import MAX_FRAME
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.handling.request import MAX_BODY
+from raftcoord.server.routes.etcd.locks import NAME_BYTES
 from raftcoord.server.routes.keys.values import MAX_CONTAINERS
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
 from raftcoord.server.saga_callbacks.option_fields import MAX_HEADERS
@@ -309,6 +310,16 @@ async def etcd_keys(run: Run) -> None:
         await limits(run, Call(f"GET {path}"))
     for path in ("cluster/member/list", "maintenance/status", "lease/leases", "kv/lease/leases"):
         await post(path, {"unknown": []})
+    await post("maintenance/alarm", {"unknown": []})
+    name, long_name = {"name": KEY.encode()[:NAME_BYTES]}, {"name": KEY.encode()}
+    await post("lock/unlock", {"key": (await post("lock/lock", name, long_name))["key"]})
+    value, long_value = {"value": LARGEST_VALUE}, {"value": LARGEST_VALUE + b" "}
+    term = {"leader": (await post("election/campaign", name | value, long_value))["leader"]}
+    await post("election/proclaim", term | value, long_value)
+    await post("election/leader", name, long_name)
+    await run.send(Call("POST /v3/election/proclaim", body=term))  # a watch reads one short line
+    await post("election/observe", name, long_name)
+    await post("election/resign", term)
     everything = {"key": b"\0", "range_end": b"\0"}
     put = {"key": KEY.encode(), "value": LARGEST_VALUE, "prev_kv": True}
     await post("kv/put", put, {"key": LONG_KEY.encode()}, {"value": LARGEST_VALUE + b" "})

@@ -96,6 +96,7 @@ class Run:
     Attributes:
         stalls: case → processor seconds of the longest turn of any node.
         headers: sent with each request.
+        port: that of the leader.
     """
 
     def __init__(self, cluster: TimedCluster, http: aiohttp.ClientSession, is_short: bool) -> None:
@@ -106,7 +107,7 @@ class Run:
         self._cluster = cluster
         self._http = http
         self._read: dict[Path, int] = {}
-        self._port = cluster.settle().port
+        self.port = cluster.settle().port
 
     @asynccontextmanager
     async def case(self, label: str) -> AsyncIterator[None]:
@@ -136,7 +137,7 @@ class Run:
             BenchError: the status is not in `expected`.
         """
         key = {"Idempotency-Key": secrets.token_hex(8)} if keyed else {}
-        status, body = await self._request(self._port, call, key)
+        status, body = await self._request(self.port, call, key)
         if status not in expected:
             raise BenchError(f"{call.route} got status {status}: {body[:300]!r}")
         return msgspec.json.decode(body) if body[:1] == b"{" and len(body) < 2 << 20 else None
@@ -149,7 +150,7 @@ class Run:
         sent = {"Content-Type": call.media, "Accept": JSON, **self.headers, **(headers or {})}
         for _ in range(ATTEMPTS):
             async with self._http.request(call.method, url, data=call.data, headers=sent) as reply:
-                if reply.ok and call.route.endswith("watch"):
+                if reply.ok and call.route.endswith(("watch", "observe")):
                     body = (await reply.content.readany()).partition(b"\n")[0]
                 else:
                     body = await reply.read()
@@ -186,7 +187,7 @@ class Run:
 
         readers = []
         for call in calls:
-            url = URL(f"http://{HOST}:{self._port}{call.target}", encoded=True)
+            url = URL(f"http://{HOST}:{self.port}{call.target}", encoded=True)
             reply = await self._http.request(call.method, url, data=call.data)
             readers.append(asyncio.create_task(read(reply)))
         yield
@@ -194,7 +195,7 @@ class Run:
 
     async def frame(self, requests: list[list[Any]]) -> list[int]:
         """Send one frame on a new stream, and return the statuses; fewer if the node closes it."""
-        url, statuses = f"http://{HOST}:{self._port}/v1/stream", []
+        url, statuses = f"http://{HOST}:{self.port}/v1/stream", []
         async with self._http.ws_connect(url, headers=self.headers, max_msg_size=0) as socket:
             await socket.send_bytes(msgspec.msgpack.encode(requests))
             async for message in socket:
@@ -213,7 +214,7 @@ class Run:
 
     def find_leader(self) -> None:
         """Send the next requests to the current leader."""
-        self._port = self._cluster.settle().port
+        self.port = self._cluster.settle().port
 
     def stop_follower(self) -> str:
         """Stop a follower and return its id."""

@@ -48,7 +48,7 @@ class HttpConfig:
         "name", "identity of simple-protocol, dtm and etcd requests without a credential", "nobody"
     )
     dtm: bool = _key("switch", "serve dtm's clients at /api/dtmsvr", False, name="dtm_protocol")
-    etcd: bool = _key("switch", "serve etcd's JSON clients at /v3", False, name="etcd_protocol")
+    etcd: bool = _key("switch", "serve etcd's JSON and gRPC clients", False, name="etcd_protocol")
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,8 @@
 - `server` accepts connections and serves the requests that aiohttp has parsed.
 - `reading` serves requests with a simple syntax (`heads`) directly from the received bytes.
 - `stream` serves many concurrent requests on one WebSocket.
+- `http2` hands a connection over to `server.grpc`.
 
-All three pass every request to `dispatch`. `listening`, `tls_listener`, `admission`, `connection`
+All of them pass every request to `dispatch`. `listening`, `tls_listener`, `admission`, `connection`
 and `origins` support them.
 """

@@ -8,6 +8,8 @@ The end of the input does not show whether the client has gone or has only close
 import asyncio
 import logging
 import re
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 from aiohttp import StreamReader
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
@@ -16,10 +18,11 @@ from multidict import CIMultiDict
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.http2 import PREFACE_START, Handover, Http2Protocol
 from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import CLOSE, SerializedResponse, serialize
+from raftcoord.server.handling.response import CLOSE, Response, SerializedResponse, serialize
 
 _log = logging.getLogger("raftcoord.door")
 
@@ -33,12 +36,15 @@ one byte at a time from occupying a connection for long."""
 _QUOTATION = re.compile(r"""[\s:(]*(?:\n|(?:bytearray\(|\b)b['"]|(?<!\w)['"]).*""", re.DOTALL)
 """The end of a parser's message that quotes the input, which may be an Authorization line."""
 
+Handle = Callable[["Connection", Request], Awaitable[Response]]
+
 
 class Connection(RequestHandler):
     """aiohttp's connection, with a timeout for request heads and with errors as problems.
 
     Args:
         places: those of the server's regular connections.
+        handle: checks and handles a request, after a switch to HTTP/2.
 
     Attributes:
         address: the client's IP address; empty if unknown.
@@ -49,7 +55,10 @@ class Connection(RequestHandler):
     __slots__ = (
         "_app",
         "_finished_count",
+        "_first_bytes",
+        "_handle",
         "_head_timer",
+        "_http2",
         "_input_ended",
         "_last_body",
         "_places",
@@ -59,7 +68,7 @@ class Connection(RequestHandler):
         "is_spare",
     )
 
-    def __init__(self, server: Server, app: HttpApp, places: SharedLimit) -> None:
+    def __init__(self, server: Server, app: HttpApp, places: SharedLimit, handle: Handle) -> None:
         super().__init__(
             server,
             loop=asyncio.get_running_loop(),
@@ -70,6 +79,9 @@ class Connection(RequestHandler):
         )
         self._app = app
         self._places = places
+        self._handle = handle
+        self._first_bytes: bytes | None = b""  # None once they cannot be HTTP/2's preface
+        self._http2: Http2Protocol | None = None
         self._head_timer: asyncio.TimerHandle | None = None
         self._request: Request | None = None  # the one in progress
         self._finished_count = 0  # of the requests that aiohttp has parsed
@@ -85,10 +97,16 @@ class Connection(RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         if self._head_timer is not None:
             self._head_timer.cancel()
-        self._request = self._last_body = None
+        self._request = self._last_body = self._http2 = None
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
+        if self._first_bytes is not None:
+            first = self._first_bytes + data
+            if first.startswith(PREFACE_START):
+                self._switch_to_http2(first)
+                return
+            self._first_bytes = first if PREFACE_START.startswith(first) else None
         super().data_received(data)
         if self._messages:
             self._last_body = self._messages[-1][1]
@@ -97,6 +115,25 @@ class Connection(RequestHandler):
             self._head_timer = self._loop.call_later(
                 HEAD_TIMEOUT, self._on_head_timeout, self._request_count
             )
+
+    def _switch_to_http2(self, received: bytes) -> None:
+        """Give the transport another protocol. This object keeps its place in the limits."""
+        if self.transport is None or self._close:
+            return
+        self.keep_alive(False)  # cancels aiohttp's idle timer
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+        handle = partial(self._handle, self)
+        handover = Handover(self.transport, handle, lambda: self.is_spare, self.connection_lost)
+        self._http2 = self._app.http2(handover)
+        self.transport.set_protocol(self._http2)
+        self._http2.data_received(received)
+
+    def close(self) -> None:
+        """Close the connection once its requests have their responses."""
+        super().close()
+        if self._http2 is not None:
+            self._http2.stop()
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether the connection stays open for responses."""
@@ -110,7 +147,7 @@ class Connection(RequestHandler):
 
     def begin(self, request: Request) -> None:
         """Record the request that is now in progress."""
-        self._request = request
+        self._request, self._first_bytes = request, None
         request.input_ended = self._input_ended
         if not self.identity and self._app.context.gateway.machine.access.begun:
             self._identify(request)

@@ -7,6 +7,7 @@ from copy import copy
 from functools import partial
 
 from raftcoord.errors import InternalError, RaftcoordError
+from raftcoord.server.connections.http2 import Handover, Http2Protocol, NoGrpc
 from raftcoord.server.connections.origins import Origins
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.request_ids import given_id
@@ -32,6 +33,9 @@ class HttpApp:
         context: the first argument of every handler.
         revision: returns the current revision, for responses that have none of their own.
         incident: returns a new id for an unexpected error, shown in the log and to the client.
+
+    Attributes:
+        http2: creates the protocol of a connection that begins with HTTP/2's preface.
     """
 
     def __init__(
@@ -50,6 +54,7 @@ class HttpApp:
         self.request_log = RequestLog(
             context.gateway, context.requests, context.slow, context.stalls_since
         )
+        self.http2: Callable[[Handover], Http2Protocol] = NoGrpc("set http.etcd_protocol = true")
         self._active = 0
         self._idle: asyncio.Future[None] | None = None
 

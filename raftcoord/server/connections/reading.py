@@ -12,7 +12,7 @@ from aiohttp.http import StreamWriter
 from aiohttp.web import RequestHandler, Server
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.server.connections.connection import Connection
+from raftcoord.server.connections.connection import Connection, Handle
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
 from raftcoord.server.gateway.shared_limit import SharedLimit
@@ -58,9 +58,9 @@ class ReadingConnection(Connection):
     )
 
     def __init__(
-        self, server: Server, app: HttpApp, places: SharedLimit, heads: HeadReader
+        self, server: Server, app: HttpApp, places: SharedLimit, handle: Handle, heads: HeadReader
     ) -> None:
-        super().__init__(server, app, places)
+        super().__init__(server, app, places, handle)
         self._heads = heads
         self._boundaries = BoundaryTracker(heads)
         self._worker: asyncio.Task[None] | None = None

@@ -25,6 +25,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import (
     CLOSE,
     KEEP_ALIVE,
+    Response,
     SerializedResponse,
     encode_ahead,
     is_large,
@@ -65,8 +66,8 @@ class HttpServer(Server):
 
     def __call__(self) -> RequestHandler:
         if self.heads is None:
-            return Connection(self, self.app, self.admission.places)
-        return ReadingConnection(self, self.app, self.admission.places, self.heads)
+            return Connection(self, self.app, self.admission.places, self._handle)
+        return ReadingConnection(self, self.app, self.admission.places, self._handle, self.heads)
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
         """Enforce the connection limits."""
@@ -102,10 +103,9 @@ class HttpServer(Server):
         finally:
             self.app.request_finished()
 
-    async def _respond(self, http: BaseRequest) -> StreamResponse:
+    async def _handle(self, client: Connection, request: Request) -> Response:
+        """Handle a request, unless its origin or the connection limit forbids that."""
         app = self.app
-        request = Request(http.method, _target(http), http.headers, http.transport, None, http)
-        client = cast("Connection", http.protocol)
         client.begin(request)
         try:
             app.origins.check(request)
@@ -113,9 +113,14 @@ class HttpServer(Server):
                 self._require_monitoring(request)
         except RaftcoordError as error:
             request.id = given_id(request.headers)
-            response = app.error_response(error, request)
-        else:
-            response = await app.handle(request)
+            return app.error_response(error, request)
+        return await app.handle(request)
+
+    async def _respond(self, http: BaseRequest) -> StreamResponse:
+        app = self.app
+        request = Request(http.method, _target(http), http.headers, http.transport, None, http)
+        client = cast("Connection", http.protocol)
+        response = await self._handle(client, request)
         if response.upgrade or response.messages is not None:
             request.end_with_input()
         if response.upgrade:

@@ -37,6 +37,12 @@ class Cursor(ABC, Generic[_T]):
         self.prefix = prefix
         self.seen = seen
 
+    @property
+    def reached(self) -> int:
+        """The same as `seen`, but also up to date while the watch waits."""
+        owner = self._owner
+        return max(self.seen, owner.revision) if owner.is_waiting(self) else self.seen
+
     @abstractmethod
     def _read(self) -> list[_T] | None:
         """Advance a little, and charge `Watchers.read`. Return None if nothing is left to read."""
@@ -145,13 +151,17 @@ class Watchers:
                 await future
         except TimeoutError:
             # A change may have arrived after the timeout, which had cancelled the future by then.
-            if watch not in self._waiting.get(watch.prefix, ()):
+            if not self.is_waiting(watch):
                 return True
             watch.seen = max(watch.seen, self.revision)
             return False
         finally:
             self._forget(watch)
         return True
+
+    def is_waiting(self, watch: Cursor[Any]) -> bool:
+        """Return whether a watch has caught up, and no change has woken it since."""
+        return watch in self._waiting.get(watch.prefix, ())
 
     def _forget(self, watch: Cursor[Any]) -> None:
         waiting = self._waiting.get(watch.prefix)

@@ -180,6 +180,8 @@ def load_contexts(files: TlsConfig) -> TlsContexts:
         except OSError as error:
             raise _invalid(key, path, f"cannot be read: {error.strerror}") from error
     http = _context(ssl.PROTOCOL_TLS_SERVER, files)
+    # A client that offers both gets the first, so only gRPC clients use HTTP/2.
+    http.set_alpn_protocols(["http/1.1", "h2"])
     if files.clients is not None:
         http.verify_mode = ssl.CERT_OPTIONAL  # clients may use a credential instead
         _trust(http, "clients_ca", files.clients)

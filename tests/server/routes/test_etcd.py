@@ -202,7 +202,7 @@ def nested(depth):
         ("lease/grant", {"TTL": 5, "ID": 7}, (501, 12)),
         ("lease/revoke", {"ID": 7}, (404, 5)),
         ("auth/authenticate", {"name": "a", "password": "b"}, (400, 9)),
-        ("lock/lock", {}, (501, 12)),
+        ("maintenance/hash", {}, (501, 12)),
         ("kv", {}, (501, 12)),
     ],
     ids=lambda value: str(value)[:30],

@@ -8,6 +8,7 @@ from raftcoord.server.context import AppContext
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.operations.members import members_of
+from raftcoord.server.routes.etcd.encoding import Body
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, header, numeric_id, respond
 
 VERSION: Final = "3.5.0"
@@ -17,7 +18,7 @@ VERSION: Final = "3.5.0"
 async def get_version(context: AppContext, request: Request) -> Response:
     """Get the version of the protocol."""
     await request.read()  # Patroni sends a body, and keeps the connection
-    return respond({"etcdserver": VERSION, "etcdcluster": VERSION})
+    return respond(request, {"etcdserver": VERSION, "etcdcluster": VERSION})
 
 
 async def get_health(context: AppContext, request: Request) -> Response:
@@ -27,16 +28,15 @@ async def get_health(context: AppContext, request: Request) -> Response:
     except ClusterError as error:
         # Not encoded yet, because traces read the fields of every 5xx response.
         return Response({"health": "false", "reason": error.detail}, status=503)
-    return respond({"health": "true", "reason": ""})
+    return respond(request, {"health": "true", "reason": ""})
 
 
-async def list_members(context: AppContext, request: Request) -> Response:
+async def list_members(context: AppContext, request: Request, message: Message) -> Body:
     """List the members. Patroni replaces its configured hosts by their `clientURLs`.
 
     The route is public, because Patroni 4.0 requests it before its login. Under access control it
     omits `peerURLs`: /v1/status does not show the peer address of the node itself.
     """
-    await Message.of(request)
     transport = request.transport
     is_secure = transport is not None and transport.get_extra_info("ssl_object") is not None
     scheme = "https" if is_secure else "http"
@@ -49,12 +49,11 @@ async def list_members(context: AppContext, request: Request) -> Response:
         members.append(shown if member.voter else shown | {"isLearner": True})
     head = header(context)
     del head["revision"]
-    return respond({"header": head, "members": members})
+    return {"header": head, "members": members}
 
 
-async def get_status(context: AppContext, request: Request) -> Response:
+async def get_status(context: AppContext, request: Request, message: Message) -> Body:
     """Get this node's view of the cluster. The size of the database is that of the keys."""
-    await Message.of(request)
     status, machine = context.status(), context.machine
     size = machine.key_store.table.account.bytes
     numbers = {
@@ -66,12 +65,18 @@ async def get_status(context: AppContext, request: Request) -> Response:
         "dbSizeInUse": size,
     }
     shown = {name: str(number) for name, number in numbers.items() if number}
-    return respond({"header": header(context), "version": VERSION, **shown})
+    return {"header": header(context), "version": VERSION, **shown}
 
 
-async def authenticate(context: AppContext, request: Request) -> Response:
+async def list_alarms(context: AppContext, request: Request, message: Message) -> Body:
+    """List no alarms, for `etcdctl endpoint health`. raftcoord's problems are at /v1/cluster."""
+    if message.choice("action", ("GET", "ACTIVATE", "DEACTIVATE")) == "ACTIVATE":
+        raise etcd_error(Code.UNIMPLEMENTED, "raftcoord cannot activate an alarm")
+    return {"header": header(context)}
+
+
+async def authenticate(context: AppContext, request: Request, message: Message) -> Response:
     """Log in with an identity and its credential as the password, which is also the token."""
-    message = await Message.of(request)
     name, password = message.text("name"), message.text("password").strip()
     await context.gateway.read(lambda: None)
     access = context.machine.access
@@ -79,7 +84,7 @@ async def authenticate(context: AppContext, request: Request) -> Response:
         raise etcd_error(Code.FAILED_PRECONDITION, "authentication is not enabled")
     with suppress(Unauthenticated):
         if context.auth.from_credential(access, password).identity == name:
-            response = respond({"header": header(context), "token": password})
+            response = respond(request, {"header": header(context), "token": password})
             response.headers = NO_STORE
             return response
     text = "the name must be an identity, and the password one of its credentials"
@@ -90,6 +95,6 @@ async def unimplemented(context: AppContext, request: Request) -> Response:
     """Reject any other of etcd's routes."""
     text = (
         f"raftcoord does not serve {request.path[:200]}; of etcd's routes it has kv, lease, watch,"
-        " member/list, status and authenticate"
+        " lock, election, member/list, status, alarm and authenticate"
     )
     raise etcd_error(Code.UNIMPLEMENTED, text)

@@ -2,8 +2,6 @@
 
 from typing import Any, Final
 
-from msgspec import Raw
-
 from raftcoord.commands import (
     CloseSession,
     KeepAlive,
@@ -19,10 +17,9 @@ from raftcoord.errors import Forbidden
 from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.server.context import AppContext, seconds_left
-from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import Response
-from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header, respond
+from raftcoord.server.routes.etcd.encoding import Body, Encoding, encoding_of
+from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header
 
 ETCD_MAX_TTL: Final = 9_000_000_000
 """Seconds above which etcd rejects a TTL, with the same error that clients expect from us."""
@@ -30,9 +27,8 @@ LISTED_PER_YIELD: Final = 1_024
 _READ_SESSIONS: Final = Need("read", "sessions")
 
 
-async def grant(context: AppContext, request: Request) -> Response:
+async def grant(context: AppContext, request: Request, message: Message) -> Body:
     """Open a session. As in etcd, a TTL below the minimum is raised to it."""
-    message = await Message.of(request)
     seconds, longest = message.integer("TTL"), SessionBounds.SESSION_TTL // 1000
     if message.integer("ID"):
         raise etcd_error(Code.UNIMPLEMENTED, "raftcoord chooses the ids of leases; omit ID")
@@ -41,29 +37,26 @@ async def grant(context: AppContext, request: Request) -> Response:
         raise etcd_error(Code.OUT_OF_RANGE, f"too large lease TTL{advice}")
     command = OpenSession(max(seconds * 1000, SessionBounds.SESSION_TTL_MIN))
     opened = await execute(context, request, command, SessionOpened)
-    return respond(
-        {"header": header(context), "ID": str(opened.id), "TTL": str(opened.ttl // 1000)}
-    )
+    return {"header": header(context), "ID": str(opened.id), "TTL": str(opened.ttl // 1000)}
 
 
-async def keep_alive(context: AppContext, request: Request) -> Response:
+async def keep_alive(context: AppContext, request: Request, message: Message) -> Body:
     """Renew a session. The response for one that has ended lacks `TTL`."""
-    number = (await Message.of(request)).integer("ID")
+    number = message.integer("ID")
     (left,) = (await execute(context, request, KeepAlive((number,)), KeptAlive)).expires_in
     ttl = {} if left is None else {"TTL": str(left // 1000)}
-    return respond({"result": {**_about(context, number), **ttl}})
+    return {"result": {**_about(context, number), **ttl}}
 
 
-async def revoke(context: AppContext, request: Request) -> Response:
+async def revoke(context: AppContext, request: Request, message: Message) -> Body:
     """Close a session."""
-    number = (await Message.of(request)).integer("ID")
+    number = message.integer("ID")
     await execute(context, request, CloseSession(number), SessionClosed)
-    return respond({"header": header(context)})
+    return {"header": header(context)}
 
 
-async def time_to_live(context: AppContext, request: Request) -> Response:
+async def time_to_live(context: AppContext, request: Request, message: Message) -> Body:
     """Get a session's remaining time and, on request, its keys."""
-    message = await Message.of(request)
     number, lists_keys = message.integer("ID"), message.flag("keys")
     await context.gateway.read(lambda: None)
     if lists_keys:
@@ -71,7 +64,7 @@ async def time_to_live(context: AppContext, request: Request) -> Response:
     machine, body = context.machine, _about(context, number)
     session = machine.sessions.live(number)
     if session is None:
-        return respond(body | {"TTL": "-1"})
+        return body | {"TTL": "-1"}
     keys = machine.key_store.held_by(number) if lists_keys else []
     if session.identity not in ("", request.caller.identity):
         _require(context, request, [_READ_SESSIONS])
@@ -82,25 +75,24 @@ async def time_to_live(context: AppContext, request: Request) -> Response:
     if left := int(seconds_left(context, machine.sessions.expires_in(session))):
         body["TTL"] = str(left)
     body["grantedTTL"] = str(session.ttl // 1000)
-    return respond(body | ({"keys": keys} if keys else {}))
+    return body | ({"keys": keys} if keys else {})
 
 
-async def list_leases(context: AppContext, request: Request) -> Response:
+async def list_leases(context: AppContext, request: Request, message: Message) -> Body:
     """List the ids of all sessions."""
-    await Message.of(request)
     await context.gateway.read(lambda: _require(context, request, [_READ_SESSIONS]))
-    listed = await context.pacer.run(_encoded_ids(context.machine))
-    return respond({"header": header(context), **({"leases": Raw(listed)} if listed else {})})
+    listed = await context.pacer.run(_encoded_ids(context.machine, encoding_of(request)))
+    return {"header": header(context), **({"leases": listed} if listed else {})}
 
 
-def _encoded_ids(machine: Machine) -> Incremental[bytes]:
-    """Return the array of all leases; empty if there are none."""
-    parts, after = [], None
+def _encoded_ids(machine: Machine, encoding: Encoding) -> Incremental[list[Any]]:
+    parts: list[Any] = []
+    after = None
     while sessions := machine.sessions.page(after, LISTED_PER_YIELD):
-        parts.append(to_json([{"ID": str(session.id)} for session in sessions])[1:-1])
+        parts += [encoding.part("Lease", {"ID": str(session.id)}) for session in sessions]
         after = sessions[-1].id
         yield
-    return b"[%b]" % b",".join(parts) if parts else b""
+    return parts
 
 
 def _about(context: AppContext, number: int) -> dict[str, Any]:

@@ -5,7 +5,7 @@ Each becomes an operation for the log, with the options that only its response d
 
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from raftcoord.commands import (
     Choice,
@@ -19,7 +19,7 @@ from raftcoord.commands import (
     Span,
 )
 from raftcoord.errors import Malformed
-from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error
+from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, too_many_operations
 from raftcoord.server.routes.keys.values import ValueParser
 
 MAX_DEPTH: Final = 8
@@ -113,17 +113,25 @@ def parse_put(message: Message, values: ValueParser) -> Write:
         raise etcd_error(Code.INVALID_ARGUMENT, "value is provided")
     if keeps_lease and lease:
         raise etcd_error(Code.INVALID_ARGUMENT, "lease is provided")
-    for name, data, limit in (
-        ("key", key, KeyBounds.KEY_BYTES),
-        ("value", value, KeyBounds.VALUE_BYTES),
-    ):
-        if len(data) > limit:
-            text = (
-                f"request is too large: the {name} has {len(data)} bytes, raftcoord allows {limit}"
-            )
-            raise etcd_error(Code.INVALID_ARGUMENT, text)
-    put = PutKey(key, None if keeps_value else value, values.is_json(value), lease, 0, keeps_lease)
+    put = put_of(key, value, lease, values)
+    if keeps_value or keeps_lease:
+        put = structs.replace(put, value=None if keeps_value else value, keep_lifetime=keeps_lease)
     return Write(put, message.flag("prev_kv"))
+
+
+def put_of(key: bytes, value: bytes, lease: int, values: ValueParser) -> PutKey:
+    """Return the operation that writes a key. Raises Malformed if it is too large."""
+    check_size("key", key, KeyBounds.KEY_BYTES)
+    check_size("value", value, KeyBounds.VALUE_BYTES)
+    return PutKey(key, value, values.is_json(value), lease)
+
+
+def check_size(name: str, data: bytes, limit: int) -> bytes:
+    """Return the data of a field. Raises Malformed if it has more than `limit` bytes."""
+    if len(data) > limit:
+        text = f"request is too large: the {name} has {len(data)} bytes, raftcoord allows {limit}"
+        raise etcd_error(Code.INVALID_ARGUMENT, text)
+    return data
 
 
 def parse_delete(message: Message) -> Write:
@@ -152,7 +160,7 @@ class _TxnParser:
         longest = max(len(compare), len(success), len(failure))
         self._parts += len(compare) + len(success) + len(failure)
         if longest > allowed or depth > MAX_DEPTH or self._parts > MAX_PARTS:
-            raise etcd_error(Code.INVALID_ARGUMENT, "too many operations in txn request")
+            raise too_many_operations()
         conditions = tuple([_comparison(Message(one, "compare")) for one in compare])
         then, otherwise = (
             [self._part(Message(one, "an operation"), allowed - longest, depth) for one in branch]

@@ -7,8 +7,6 @@ this node finds the entries that the operation saw or replaced.
 from collections.abc import Iterable
 from typing import Any
 
-from msgspec import Raw
-
 from raftcoord.commands import KeyBounds, KeysCommitted, PutKey
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, RevisionForgotten, UnknownVersion
@@ -16,7 +14,7 @@ from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import ALL, Found, count_span, read_at_least
 from raftcoord.machine.keys.records import NO_ENTRY, Packed, unpack
-from raftcoord.server.handling.encoded import to_json
+from raftcoord.server.routes.etcd.encoding import Body, Encoding
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
 from raftcoord.server.routes.etcd.wire import key_value
 from raftcoord.server.routes.keys.values import YieldMeter
@@ -24,8 +22,6 @@ from raftcoord.server.routes.keys.values import YieldMeter
 MAX_KEYS, MAX_BYTES = 50_000, KeyBounds.COMMIT_BYTES
 """Keys and stored bytes that a response may return or sort. A range is never cut short: clients
 that set no limit would take the part for the whole."""
-
-Body = dict[str, Any]
 
 
 class Results:
@@ -35,7 +31,8 @@ class Results:
         reply: of the request's commit. For a read, all its counts are 0.
     """
 
-    def __init__(self, machine: Machine, reply: KeysCommitted) -> None:
+    def __init__(self, machine: Machine, reply: KeysCommitted, encoding: Encoding) -> None:
+        self._encoding = encoding
         self._machine = machine
         self._reply = reply
         self._counts, self._failed = iter(reply.counts), iter(reply.failed)
@@ -76,9 +73,7 @@ class Results:
             olds = [(one.key, history.old_entry(one)) for one in changes if one.old != NO_ENTRY]
             if olds:
                 encoded = yield from self._encode(olds)
-                body |= (
-                    {"prev_kv": Raw(encoded)} if is_put else {"prev_kvs": Raw(b"[%b]" % encoded)}
-                )
+                body |= {"prev_kv": encoded[0]} if is_put else {"prev_kvs": encoded}
         self._changes += count
         return body
 
@@ -103,7 +98,7 @@ class Results:
             keys, body["more"] = keys[: read.limit], True
         if keys:
             rows = ((key, found.rows[key]) for key in keys)
-            body["kvs"] = Raw(b"[%b]" % (yield from self._encode(rows, not read.keys_only)))
+            body["kvs"] = yield from self._encode(rows, not read.keys_only)
         return body
 
     def _select(self, read: Range, found: Found) -> Incremental[list[bytes]]:
@@ -123,16 +118,17 @@ class Results:
 
     def _encode(
         self, rows: Iterable[tuple[bytes, Packed]], values: bool = True
-    ) -> Incremental[bytes]:
-        """Return keys in etcd's form, separated by commas."""
+    ) -> Incremental[list[Any]]:
+        """Return keys in etcd's form, each encoded."""
         parts = []
         for key, packed in rows:
             if self._meter.is_full_before(len(packed)):
                 yield
-            parts.append(to_json(key_value(key, unpack(packed), with_value=values)))
+            shown = key_value(key, unpack(packed), with_value=values)
+            parts.append(self._encoding.part("KeyValue", shown))
             self._keys, self._bytes = self._keys + 1, self._bytes + (len(packed) if values else 0)
             _check_size(self._keys, self._bytes)
-        return b",".join(parts)
+        return parts
 
     def _position(self) -> int:
         """Return the position in the history before the next operation."""

@@ -1,11 +1,12 @@
-"""etcd's watch: one per request, as lines of JSON.
+"""etcd's watch: one per request. `server.grpc.watches` puts many on one stream.
 
 The revision in a message's header is one up to which the watcher has received every event, because
 clients such as APISIX resume after it. etcd itself reports its current revision, which skips events
-of a watcher that is more than 1,000 revisions behind. A revision is never split into fragments.
+of a watcher that is more than 1,000 revisions behind.
 """
 
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final
@@ -17,10 +18,10 @@ from raftcoord.machine.keys.history import EMPTY_VERSION
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext, authorize, reauthorize
 from raftcoord.server.gateway.key_watches import KeyWatch
-from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import JSON, NO_STORE, Pieces, Response
+from raftcoord.server.handling.response import JSON, NO_STORE, Response
 from raftcoord.server.handling.streaming import Message as StreamMessage
+from raftcoord.server.routes.etcd.encoding import Body, encoding_of
 from raftcoord.server.routes.etcd.wire import (
     Code,
     Message,
@@ -33,19 +34,25 @@ from raftcoord.server.routes.etcd.wire import (
 from raftcoord.server.routes.keys.values import YieldMeter
 
 _FILTERS: Final = ("NOPUT", "NODELETE")
+NO_WATCH: Final = -1
+"""The id in a rejection, and in a report of all watches' progress."""
+MESSAGE_BYTES: Final = 1 << 20
+"""Size from which a message is split if possible. Many gRPC clients accept at most 4 MiB."""
 PREVIOUS_BYTES: Final = 2 << 20
 """Bytes of `prev_kv` per revision, after which it is omitted, as etcd does if it lacks one. The
 keys of a lease can have 256 MiB, which would take seconds to encode."""
 
 
-async def watch(context: AppContext, request: Request) -> Response:
-    """Stream the changes of a range."""
-    body = await Message.of(request)
+async def watch(context: AppContext, request: Request, body: Message) -> Body | Response:
+    """Stream the changes of a range. The value of the response is the `Watch`."""
+    if "progress_request" in body:
+        await context.gateway.confirm()
+        return {"result": {"header": header(context), "watch_id": str(NO_WATCH)}}
     if "create_request" not in body:
         raise etcd_error(Code.UNIMPLEMENTED, "raftcoord serves one create_request per watch")
     create = body.child("create_request")
     span = create.span(create.data("key") or b"\0")
-    messages = _Messages(context, request, create, CommitKeys((ReadKeys(span),)))
+    messages = Watch(context, request, create, CommitKeys((ReadKeys(span),)))
     start = create.integer("start_revision")
     await authorize(context, request, messages.read)
     # etcd3gw ignores the status of the response, so it would not notice a rejection as overload.
@@ -56,7 +63,7 @@ async def watch(context: AppContext, request: Request) -> Response:
         context.gateway.watches.of_keys.open(span, since, request.caller.identity), start
     )
     return Response(
-        None,
+        messages,
         revision,
         headers=NO_STORE,
         messages=messages,
@@ -65,7 +72,7 @@ async def watch(context: AppContext, request: Request) -> Response:
     )
 
 
-class _Messages:
+class Watch:
     """The messages of a watch. It ends after one that cancels it.
 
     Args:
@@ -85,15 +92,20 @@ class _Messages:
         self._shows_progress = create.flag("progress_notify")
         self._id = create.integer("watch_id")
         self._pending: list[StreamMessage] = []
-        self._is_cancelled = False
+        self._encoding = encoding_of(request)
+        self._wants_fragments = self._encoding.has_fragments and create.flag("fragment")
+        self.is_cancelled = self._is_reading = False
 
     def begin(self, cursor: KeyWatch, start: int) -> None:
         """Queue the first messages of a watch from the revision `start`, or from now if it is 0."""
         self._watch, created = cursor, {"created": True}
+        self._delivered = cursor.seen  # the cursor runs ahead while a batch is being sent
         cursor.needs_old = self._shows_previous
         if cursor.span.start >= cursor.span.end:
             reason = "mvcc: watcher range is empty"
-            self._pending.append(self._cancel(**created, watch_id="-1", cancel_reason=reason))
+            self._pending.append(
+                self.cancel(**created, watch_id=str(NO_WATCH), cancel_reason=reason)
+            )
             return
         self._pending.append(self._mark(created))
         if 0 < start < self._context.machine.key_store.compacted:
@@ -101,43 +113,63 @@ class _Messages:
 
     async def next(self) -> list[StreamMessage]:
         while not self._pending:
-            if self._is_cancelled:
+            if self.is_cancelled:
                 raise NotReady("the watch was cancelled", reason="cancelled")
+            self._is_reading, self._delivered = True, self._watch.seen
             try:
                 found = await self._watch.follow(self._context.gateway.confirm)
             except RevisionForgotten:
                 return [self._cancel_as_compacted()]
-            messages = await self._of_changes(found) if found else []
+            finally:
+                self._is_reading = False
+            messages = await self._of_batch(found) if found else []
             reauthorize(self._context, self._request, self.read)
             if messages:
                 return messages
             if self._shows_progress and not found:
+                self._delivered = self._watch.seen
                 return [self._mark({})]
         pending, self._pending = self._pending, []
         return pending
 
     def last_line(self, error: RaftcoordError) -> dict[str, Any] | None:
         """Return the line that reports the end of the watch; None after it was cancelled."""
-        return None if self._is_cancelled else stream_error(error)
+        return None if self.is_cancelled else stream_error(error)
+
+    def is_current(self) -> bool:
+        """Return whether the reader has taken all events that this node has, and waits for more."""
+        return self._is_reading and self._watch.reached >= self._context.machine.key_store.version
+
+    async def _of_batch(self, changes: list[KeyChange]) -> list[StreamMessage]:
+        """Return the messages of a batch. Only its last revision can be large."""
+        if self._watch.batch.size <= MESSAGE_BYTES:
+            return await self._of_changes(changes)
+        last = bisect_left(changes, changes[-1].version, key=attrgetter("version"))
+        earlier = await self._of_changes(changes[:last]) if last else []
+        return earlier + await self._of_changes(changes[last:])
 
     async def _of_changes(self, changes: list[KeyChange]) -> list[StreamMessage]:
-        """Return the message with the events of these changes, unless all are filtered out."""
-        form, run = (self._filters, self._shows_previous), self._context.pacer.run
-        events = await self._watch.batch.encoded(form, lambda: run(self._encode(changes)))
-        if not any(events):
-            return []
-        start = b'{"result":%b,"events":[' % to_json(self._result(changes[-1].version))[:-1]
-        return [StreamMessage("", "", Pieces([bytearray(start), *events, bytearray(b"]}}")]))]
+        """Return a message or its fragments with these events, unless all are filtered out."""
+        version, run = changes[-1].version, self._context.pacer.run
+        form = self._encoding, self._filters, self._shows_previous, version
+        pieces = await self._watch.batch.encoded(form, lambda: run(self._encode(changes)))
+        messages: list[StreamMessage] = []
+        events: list[bytearray] = []
+        for piece in filter(None, pieces):
+            if self._wants_fragments and sum(map(len, events)) > MESSAGE_BYTES:
+                messages.append(self._message(changes[0].version - 1, {"fragment": True}, events))
+                events = []
+            events.append(piece)
+        return [*messages, self._message(version, {}, events)] if events else []
 
     def _encode(self, changes: list[KeyChange]) -> Incremental[list[bytearray]]:
-        """Return the events as JSON with commas in between, in pieces."""
-        pieces, meter, separator = [bytearray()], YieldMeter(), b""
-        for event, size in self._events(changes):
+        """Return the encoded events in pieces, each of which has whole events."""
+        pieces, meter = [bytearray()], YieldMeter()
+        for number, (event, size) in enumerate(self._events(changes)):
             if meter.is_full_before(size):
                 pieces.append(bytearray())
                 yield
-            pieces[-1] += separator + to_json(event)
-            separator = b","
+            pieces[-1] += self._encoding.event(event, is_first=not number)
         return pieces
 
     def _events(self, changes: list[KeyChange]) -> Iterator[tuple[dict[str, Any], int]]:
@@ -162,20 +194,24 @@ class _Messages:
 
     def _cancel_as_compacted(self) -> StreamMessage:
         keys = self._context.machine.key_store
-        return self._cancel(compact_revision=str(max(keys.compacted, keys.history.oldest + 1)))
+        return self.cancel(compact_revision=str(max(keys.compacted, keys.history.oldest + 1)))
 
-    def _cancel(self, **fields: Any) -> StreamMessage:
-        self._is_cancelled = True
+    def cancel(self, **fields: Any) -> StreamMessage:
+        """Return the message that ends the watch, with further fields."""
+        self.is_cancelled = True
         return self._mark({"canceled": True, **fields})
 
     def _mark(self, fields: dict[str, Any]) -> StreamMessage:
         """Return a message without events, at the revision that the watcher has reached."""
-        seen = min(self._watch.seen, self._context.machine.key_store.version)
-        return StreamMessage("", "", {"result": self._result(max(seen, EMPTY_VERSION)) | fields})
+        seen = min(self._delivered, self._context.machine.key_store.version)
+        return self._message(max(seen, EMPTY_VERSION), fields)
 
-    def _result(self, version: int) -> dict[str, Any]:
+    def _message(
+        self, version: int, fields: Body, events: Sequence[bytearray] = ()
+    ) -> StreamMessage:
         named = {"watch_id": str(self._id)} if self._id else {}
-        return {"header": header(self._context, version), **named}
+        value = {"header": header(self._context, version), **named, **fields}
+        return StreamMessage("", "", self._encoding.streamed("WatchResponse", value, events))
 
     def close(self) -> None:
         self._watch.close()

@@ -1,4 +1,4 @@
-"""The JSON form of etcd's requests, responses and errors.
+"""The form of etcd's requests, responses and errors.
 
 Requests may use either spelling of a name, quote their integers, give enums by name or number, and
 have nulls and unknown fields. Responses quote all 64-bit integers and omit every default; clients
@@ -24,11 +24,13 @@ from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import JSON, Response
+from raftcoord.server.routes.etcd.encoding import Body, GrpcRequest
 
 
 class Code(IntEnum):
     """A status code of gRPC."""
 
+    OK = 0
     UNKNOWN = 2
     INVALID_ARGUMENT = 3
     NOT_FOUND = 5
@@ -64,6 +66,7 @@ _ERRORS: Final = {
         "authentication failed, invalid user ID or password",
     ),
     "unauthenticated": (Code.UNAUTHENTICATED, "invalid auth token"),
+    "no-leader": (Code.UNAVAILABLE, "no leader"),
     "slow-reader": (Code.RESOURCE_EXHAUSTED, "the client has stopped reading"),
     "forbidden": (Code.PERMISSION_DENIED, "permission denied"),
 }
@@ -80,17 +83,31 @@ _decode = msgspec.json.Decoder().decode
 _T = TypeVar("_T")
 
 
-def etcd_error(code: Code, text: str) -> Malformed:
+def etcd_error(code: Code, text: str, source: str = "etcdserver") -> Malformed:
     """Return an error that exists only in etcd's protocol."""
-    return Malformed(f"etcdserver: {text}", field="body", code=int(code))
+    return Malformed(f"{source}: {text}", field="body", code=int(code))
 
 
-def translate(response: Response) -> Response:
+def too_many_operations() -> Malformed:
+    """Return the error for a transaction that exceeds a limit."""
+    return etcd_error(Code.INVALID_ARGUMENT, "too many operations in txn request")
+
+
+class Failure(Response, kw_only=True):
+    """An error response in JSON, with its status for gRPC and the slug of our error."""
+
+    code: Code
+    text: str
+    slug: str
+
+
+def translate(response: Response) -> Failure:
     """Convert a problem into etcd's form. `detail` keeps our message, which may say more."""
     code, text = _code_and_text(response)
     more = {} if text == response.value["detail"] else {"detail": response.value["detail"]}
     body = to_json({"error": text, "message": text, "code": code, **more})
-    return Response(body, response.revision, _STATUSES.get(code, 400), response.headers, media=JSON)
+    http = body, response.revision, _STATUSES.get(code, 400), response.headers
+    return Failure(*http, media=JSON, code=code, text=text, slug=response.value["type"])
 
 
 def stream_error(error: RaftcoordError) -> dict[str, Any]:
@@ -134,11 +151,13 @@ class Message:
     @classmethod
     async def of(cls, request: Request) -> "Message":
         """Read the body of a request, whatever its Content-Type."""
+        if isinstance(request, GrpcRequest):
+            return cls(request.message, "the message")
         data = await request.read()
         if len(data) > PACED_BODY:
             await request.next_turn()
             if sum(map(data.count, (b",", b"[", b"{"))) > MAX_ITEMS:  # base64 has none of these
-                raise etcd_error(Code.INVALID_ARGUMENT, "too many operations in txn request")
+                raise too_many_operations()
         try:
             return cls(_decode(data or b"{}"), "the body")
         except (ValueError, RecursionError) as error:
@@ -174,7 +193,9 @@ class Message:
         return value
 
     def data(self, name: str) -> bytes:
-        """Return bytes, which may be in either alphabet of base64, with or without padding."""
+        """Return bytes. In JSON, they may be in either alphabet of base64, and lack padding."""
+        if isinstance(value := self._fields.get(name), bytes):
+            return value
         text = self.text(name)
         try:
             return a2b_base64(text, strict_mode=True)
@@ -269,9 +290,10 @@ def key_value(key: bytes, entry: Entry, *, with_value: bool = True) -> dict[str,
     return shown
 
 
-def respond(body: dict[str, Any]) -> Response:
-    """Return a response in JSON, whatever the client accepts."""
-    return Response(to_json(body), media=JSON)
+def respond(request: Request, body: Body) -> Response:
+    """Return a successful response. Over HTTP it is JSON, whatever the client accepts."""
+    is_grpc = isinstance(request, GrpcRequest)
+    return Response(body) if is_grpc else Response(to_json(body), media=JSON)
 
 
 async def execute(context: AppContext, request: Request, command: Command, kind: type[_T]) -> _T:

@@ -1,0 +1,288 @@
+"""An HTTP/2 connection (RFC 9113) that runs a task for each gRPC call.
+
+h2 spends up to 0.2 ms on a frame of 15 bytes, so one read of a socket could take seconds. The input
+is therefore parsed in small slices, and all connections share one `Pacer` for input and output.
+"""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.exceptions import ProtocolError
+from h2.settings import SettingCodes, Settings
+
+from raftcoord.server.connections.connection import KEEP_ALIVE, LINGER
+from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.http2 import Handover, Http2Protocol
+from raftcoord.server.grpc.services import serve
+from raftcoord.server.grpc.stream import FRAME, CallFailed, Stream
+from raftcoord.server.handling.pacing import Pacer
+from raftcoord.server.handling.streaming import SLOW_READER_TIMEOUT
+from raftcoord.server.routes.etcd.wire import Code
+
+_log = logging.getLogger("raftcoord.door")
+
+MAX_STREAMS: Final = 512
+"""Concurrent calls. Clients queue further ones. h2 scans all streams whenever one is opened."""
+MAX_LONG_CALLS: Final = 384
+"""Concurrent calls that stream or wait. If they took all streams, no Unlock could end a wait."""
+MAX_RESETS: Final = 2 * MAX_STREAMS
+"""Calls that a client may cancel per second (CVE-2023-44487)."""
+MAX_SETTINGS: Final = 16
+"""SETTINGS frames per second. Each can change the window of every stream."""
+MAX_HEADER_BYTES: Final = 16 << 10
+LARGE_MESSAGES: Final = 4
+"""Large messages that are received at the same time. The others wait in their stream's window."""
+STREAM_WINDOW: Final = 65_535
+"""Unread bytes of a stream; the default of RFC 9113 §6.9.2."""
+SLICE: Final = 512
+"""Bytes that are parsed at once."""
+
+
+class _Excess(Exception):
+    """A limit that ends the whole connection."""
+
+
+class _H2(H2Connection):
+    DEFAULT_MAX_HEADER_LIST_SIZE = MAX_HEADER_BYTES
+    MAX_CLOSED_STREAMS = 2 * MAX_STREAMS  # by default, each connection remembers 65,536
+
+    def __init__(self) -> None:
+        config = H2Configuration(
+            client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
+        )
+        super().__init__(config)
+        limits = {
+            SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
+            SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADER_BYTES,
+        }
+        self.local_settings = Settings(client=False, initial_values=limits)
+        self.initiate_connection()
+        # Blocked streams must not use up the connection's window, which h2 renews when half of it
+        # has been consumed.
+        self.increment_flow_control_window(2 * MAX_STREAMS * STREAM_WINDOW)
+
+
+class _RateLimit:
+    """A limit on events per second."""
+
+    def __init__(self, limit: int, what: str) -> None:
+        self._limit, self._what = limit, what
+        self._count, self._until = 0, 0.0
+
+    def count(self, now: float) -> None:
+        """Count an event. Raises _Excess."""
+        if now >= self._until:
+            self._count, self._until = 0, now + 1
+        self._count += 1
+        if self._count > self._limit:
+            raise _Excess(f"more than {self._limit} {self._what} in a second")
+
+
+class GrpcConnection(Http2Protocol):
+    """One client's connection.
+
+    Attributes:
+        pacer: is not that of the handlers, whose long queues would delay keepalives.
+        large_messages: the places of `LARGE_MESSAGES`.
+        writable: is set while the transport accepts data.
+        unsent: bytes of all streams' messages that wait for the client.
+        is_stopping: the connection closes once its calls have ended.
+    """
+
+    def __init__(self, app: HttpApp, pacer: Pacer, handover: Handover) -> None:
+        super().__init__(handover)
+        self.h2: H2Connection = _H2()
+        self.pacer = pacer
+        self.large_messages = asyncio.Semaphore(LARGE_MESSAGES)
+        self.writable = asyncio.Event()
+        self.writable.set()
+        self.unsent = 0
+        self.is_stopping = False
+        self._app = app
+        self._loop = asyncio.get_running_loop()
+        self._transport = handover.transport
+        self._input = asyncio.StreamReader()
+        self._input.set_transport(self._transport)  # which it pauses while its buffer is full
+        self._output = bytearray()
+        self._is_flush_scheduled = False
+        self._incomplete = 0  # bytes that h2 has taken without any effect
+        self._calls: dict[int, tuple[Stream, asyncio.Task[None]]] = {}
+        self._long_calls = asyncio.Semaphore(MAX_LONG_CALLS)
+        self._resets = _RateLimit(MAX_RESETS, "cancelled calls")
+        self._settings = _RateLimit(MAX_SETTINGS, "SETTINGS frames")
+        self._idle_since = self._loop.time()
+        self._idle_timer = self._loop.call_later(KEEP_ALIVE, self._close_if_idle)
+        self._pause_timer: asyncio.TimerHandle | None = None
+        self._reader = self._loop.create_task(self._read())
+
+    # Input.
+
+    def data_received(self, data: bytes) -> None:
+        self._input.feed_data(data)
+
+    async def _read(self) -> None:
+        try:
+            while True:
+                data = await self._input.read(SLICE)
+                await self.writable.wait()  # otherwise the responses to pings would pile up
+                await self.pacer.next_turn()
+                for event in self._parse(data):
+                    self._on_event(event)
+        except ConnectionResetError:
+            self._close()
+        except _Excess as error:
+            self._close(ErrorCodes.ENHANCE_YOUR_CALM, str(error))
+        except ProtocolError as error:
+            self.h2.clear_outbound_data_buffer()  # h2's own GOAWAY has no reason
+            self._close(error.error_code, str(error))
+        except Exception:  # noqa: BLE001  # the client must not wait for a task that has ended
+            _log.exception("a gRPC connection failed")
+            self._close(ErrorCodes.INTERNAL_ERROR, "internal error; see the node's log")
+
+    def _parse(self, data: bytes) -> list[events.Event]:
+        self._output += self.h2.data_to_send()
+        had_window = self.h2.outbound_flow_control_window > 0
+        found = self.h2.receive_data(data)
+        if not had_window and self.h2.outbound_flow_control_window > 0:
+            self._wake_senders()
+        response = self.h2.data_to_send()
+        self._output += response
+        self.flush_soon()
+        # h2 checks sizes only after buffering a frame of 16 MiB, or decoding a header of 1 MiB.
+        self._incomplete = 0 if found or response else self._incomplete + len(data)
+        if self._incomplete > 2 * FRAME:
+            raise _Excess(f"a frame or a header block has more than {MAX_HEADER_BYTES} bytes")
+        return found
+
+    def _on_event(self, event: events.Event) -> None:
+        number = getattr(event, "stream_id", 0)
+        stream, _ = self._calls.get(number, (None, None))
+        if isinstance(event, events.RequestReceived):
+            self._start_call(number, event.headers)
+        elif isinstance(event, events.DataReceived):
+            assert stream is not None, "a call closes its stream before it ends"
+            stream.data_received(event.data)
+            if padding := event.flow_controlled_length - len(event.data):
+                self.h2.acknowledge_received_data(padding, number)
+        elif isinstance(event, events.StreamEnded) and stream is not None:
+            stream.input_ended = True
+            stream.readable.set()
+        elif isinstance(event, events.StreamReset) and stream is not None:
+            self._cancel(number)
+            self._resets.count(self._loop.time())
+        elif isinstance(event, events.WindowUpdated) and stream is not None:
+            stream.has_window.set()
+        elif isinstance(event, events.RemoteSettingsChanged):
+            self._settings.count(self._loop.time())
+            self._wake_senders()
+        elif isinstance(event, events.ConnectionTerminated):
+            raise ConnectionResetError
+
+    def _wake_senders(self) -> None:
+        for stream, _ in self._calls.values():
+            stream.has_window.set()
+
+    # Calls.
+
+    def _start_call(self, number: int, headers: Sequence[tuple[bytes, bytes]]) -> None:
+        stream = Stream(self, number)
+        task = self._loop.create_task(self._run_call(stream, dict(headers)))
+        self._calls[number] = stream, task
+        self._app.request_started()
+        task.add_done_callback(partial(self._call_ended, number))
+
+    async def _run_call(self, stream: Stream, headers: dict[bytes, bytes]) -> None:
+        if not headers.get(b"content-type", b"").startswith(b"application/grpc"):
+            stream.reject_http()
+            return
+        code, text = Code.OK, ""
+        try:
+            await serve(self._app.context, self.handover, stream, headers, self._long_calls)
+        except* CallFailed as failures:
+            first = failures.exceptions[0]
+            assert isinstance(first, CallFailed)
+            code, text = first.code, first.text
+        except* Exception:  # noqa: BLE001  # even a bug gets a response
+            _log.exception("a gRPC call failed")
+            code, text = Code.UNKNOWN, "internal error; see the node's log"
+        if code != Code.OK:
+            await self.pacer.next_turn()  # thousands of calls fail together if the leader is lost
+        stream.finish(code, text)
+
+    def _cancel(self, number: int) -> None:
+        stream, task = self._calls[number]
+        stream.is_closed = True
+        task.cancel()
+
+    def _call_ended(self, number: int, task: asyncio.Task[None]) -> None:
+        self._calls.pop(number)[0].release()
+        self._app.request_finished()
+        self._idle_since = self._loop.time()
+        if not self._calls and (self.is_stopping or self.handover.is_spare()):
+            self._close()
+
+    # Output.
+
+    def flush_soon(self) -> None:
+        """Write the frames of this turn together."""
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_scheduled = False
+        data = self._output + self.h2.data_to_send()
+        self._output.clear()
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+
+    def pause_writing(self) -> None:
+        self.writable.clear()
+        self._pause_timer = self._loop.call_later(SLOW_READER_TIMEOUT, self._transport.abort)
+
+    def resume_writing(self) -> None:
+        self.writable.set()
+        if self._pause_timer is not None:
+            self._pause_timer.cancel()
+
+    # Closing.
+
+    def stop(self) -> None:
+        # GOAWAY has to wait for the calls, because h2 sends nothing after it.
+        self.is_stopping = True
+        for stream, _ in self._calls.values():
+            stream.readable.set()
+        if not self._calls:
+            self._close()
+
+    def _close_if_idle(self) -> None:
+        left = KEEP_ALIVE if self._calls else self._idle_since + KEEP_ALIVE - self._loop.time()
+        if left > 0:
+            self._idle_timer = self._loop.call_later(left, self._close_if_idle)
+        else:
+            self._close()
+
+    def _close(self, code: int = ErrorCodes.NO_ERROR, reason: str = "") -> None:
+        self._end_tasks()
+        if not self._transport.is_closing():
+            self.h2.close_connection(code, reason[:200].encode())
+            self._flush()
+            self._transport.close()
+            self._loop.call_later(LINGER, self._transport.abort)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end_tasks()
+        super().connection_lost(exc)
+
+    def _end_tasks(self) -> None:
+        self._reader.cancel()
+        self._idle_timer.cancel()
+        for number in self._calls:
+            self._cancel(number)

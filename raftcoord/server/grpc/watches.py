@@ -1,0 +1,117 @@
+"""Many watches on one stream. Each is a request for etcd's watch route, with a task that sends it.
+
+A client resumes **all** watches of a stream after the revision of a progress response. So that
+response waits until every watch has been sent everything up to the node's current revision. An
+earlier one would lose events at the next reconnect; one with an older revision would repeat some.
+"""
+
+import asyncio
+from contextlib import closing
+from itertools import count
+from typing import Final
+
+from raftcoord.errors import Overloaded, RaftcoordError
+from raftcoord.server.grpc.calls import Call, failed
+from raftcoord.server.grpc.stream import CallFailed
+from raftcoord.server.routes.etcd.encoding import Body
+from raftcoord.server.routes.etcd.watch import NO_WATCH, Watch
+from raftcoord.server.routes.etcd.wire import Code, Failure, header
+
+PROGRESS_INTERVAL: Final = 0.01
+"""Seconds between checks whether all watches have caught up. A watch that skips the changes of
+other keys sends nothing that could trigger the check."""
+
+
+async def serve_watches(call: Call) -> None:
+    """Serve a stream until the client has closed its side and no watch is left."""
+    with closing(_WatchStream(call)) as stream:
+        await stream.run()
+
+
+class _WatchStream:
+    """The open watches of one stream, by their ids."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+        self._tasks = asyncio.TaskGroup()
+        self._watches: dict[int, Watch] = {}
+        self._senders: dict[int, asyncio.Task[None]] = {}
+        self._unused_ids = (number for number in count() if number not in self._watches)
+        self._progress_requests = 0
+
+    async def run(self) -> None:
+        """Handle the requests in order: the Go client matches creations by their position."""
+        async with self._tasks:
+            while (message := await self._call.receive()) is not None:
+                if "create_request" in message:
+                    await self._create(message["create_request"])
+                elif "cancel_request" in message:
+                    await self._cancel(message["cancel_request"].get("watch_id", 0))
+                elif "progress_request" in message:
+                    await self._call.handle(message)
+                    self._request_progress()
+
+    def close(self) -> None:
+        """Release the places of all watches."""
+        for watch in self._watches.values():
+            watch.close()
+
+    async def _create(self, create: Body) -> None:
+        """Open a watch, or tell the client why not."""
+        number = create.get("watch_id") or next(self._unused_ids)
+        if number in self._watches or number == NO_WATCH:
+            await self._reject("mvcc: duplicate watch ID provided on the WatchStream")
+            return
+        response = await self._call.attempt({"create_request": {**create, "watch_id": number}})
+        if isinstance(response, Failure):
+            if response.code == Code.UNAVAILABLE and response.slug != Overloaded.slug:
+                raise CallFailed(response.code, response.text)  # the client tries another node
+            await self._reject(response.text)
+            return
+        watch: Watch = response.value
+        self._watches[number] = watch
+        await self._send_next(watch)
+        self._senders[number] = self._tasks.create_task(self._follow(number, watch))
+
+    async def _follow(self, number: int, watch: Watch) -> None:
+        try:
+            while not watch.is_cancelled:
+                await self._send_next(watch)
+        except RaftcoordError as error:
+            failure = failed(error)
+            if failure.code != Code.PERMISSION_DENIED:
+                raise failure from None
+            await self._call.stream.send([watch.cancel(cancel_reason=failure.text).value])
+        self._watches.pop(number).close()
+        del self._senders[number]
+
+    async def _send_next(self, watch: Watch) -> None:
+        await self._call.stream.send([message.value for message in await watch.next()])
+
+    async def _reject(self, reason: str) -> None:
+        await self._send_without_id(created=True, canceled=True, cancel_reason=reason)
+
+    async def _cancel(self, number: int) -> None:
+        """End a watch and confirm that. As in etcd, an unknown id gets no response."""
+        if (watch := self._watches.pop(number, None)) is not None:
+            self._senders.pop(number).cancel()
+            watch.close()
+            await self._call.stream.send([watch.cancel().value])
+
+    def _request_progress(self) -> None:
+        """Respond once all watches have caught up, without delaying other requests."""
+        self._progress_requests += 1
+        if self._progress_requests == 1:
+            self._tasks.create_task(self._report_progress())
+
+    async def _report_progress(self) -> None:
+        while self._progress_requests:
+            if all(watch.is_current() for watch in self._watches.values()):
+                await self._send_without_id()
+                self._progress_requests -= 1
+            else:
+                await asyncio.sleep(PROGRESS_INTERVAL)
+
+    async def _send_without_id(self, **fields: object) -> None:
+        head = header(self._call.context)
+        await self._call.send({"header": head, "watch_id": NO_WATCH, **fields})
