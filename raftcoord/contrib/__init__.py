@@ -1,5 +1,6 @@
-"""Integrations with other software. Each needs the dependencies of its package extra.
+"""Integrations with other software. Each needs that software, or its package extra.
 
+- `apscheduler`, `celery`, `schedules`: one schedule in many processes.
 - `postgres`: atomic transactions across PostgreSQL databases.
 - `tooz`, `tooz_locks`: a driver for OpenStack's coordination library.
 """

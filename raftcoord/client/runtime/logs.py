@@ -4,7 +4,7 @@ import logging
 
 from raftcoord.errors import printable
 
-LOGGERS = ("raftcoord.client", "raftcoord.sagas", "raftcoord.postgres")
+LOGGERS = ("raftcoord.client", "raftcoord.sagas", "raftcoord.postgres", "raftcoord.schedules")
 
 
 def escape_names() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from datetime import UTC, datetime
 from typing import Any
 
 from raftcoord.client import (
@@ -13,6 +14,7 @@ from raftcoord.client import (
     Saga,
     UnknownRing,
 )
+from raftcoord.contrib.schedules import Claim
 from tests.client.harness import drive
 from tests.client.lifetimes.world import TTL, World
 
@@ -334,6 +336,44 @@ class SagaWorker(Loop):
 
     def force(self) -> None:
         self.world.request("DELETE", f"/v1/locks/steps%2Fs%2F{self.first.id}")
+
+
+class ScheduledJob(Row):
+    """The claims of a scheduler, whose thread keeps the client. It holds no lease at the nodes.
+
+    tests/contrib/schedules/cases.py has the real schedulers.
+    """
+
+    key = "schedules/shop/x"
+
+    async def open(self) -> None:
+        self.client = self.world.client
+        await self.check_works()
+
+    def block(self) -> AbstractAsyncContextManager[Any]:
+        return nullcontext()
+
+    async def check_works(self) -> None:
+        now = datetime.now(UTC)
+        claims = [Claim(client, self.key) for client in (self.client, self.world.operator)]
+        for claim in claims:
+            claim.read(now)
+        assert [claim.write(now) for claim in claims] == [True, False]
+
+    async def listen(self) -> None:
+        try:
+            await self.check_works()
+        except Misused as error:
+            self.told.append(error)
+
+    def is_at_node(self) -> bool:
+        return not self.told  # the key outlives the scheduler by design
+
+    def force(self) -> None:
+        self.world.operator.keys.delete(self.key)
+
+    async def use_in_child(self) -> None:
+        await self.check_works()
 
 
 async def reason_of(row: Row, call: Any) -> str | None:

@@ -42,6 +42,7 @@ Watch              works   works   works   resumes resumes works tells   works  
 ElectionWatch      works   works   works   resumes resumes works tells   works    tells     tells  ends
 KeyWatch           works   works   works   resumes resumes works tells   works    tells     tells  ends
 SagaWorker         works   works   works   works   works   works works   works    works     tells  ends
+ScheduledJob       works   works   works   works   works   works works   works    works     tells  works
 """  # noqa: E501
 EVENTS, *LINES = [line.split() for line in TABLE.strip().splitlines()]
 CELLS = [

@@ -1,0 +1,183 @@
+"""An executor for APScheduler 3 that lets any number of processes run the same schedule.
+
+A pool thread claims each run just before it starts. A slow cluster therefore blocks neither the
+scheduler's thread nor an event loop, and a process whose pool is busy leaves the run to another.
+"""
+
+import asyncio
+import math
+import re
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
+from copy import deepcopy
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any, Final
+
+from apscheduler.events import EVENT_JOB_MISSED, JobExecutionEvent
+from apscheduler.executors.base import BaseExecutor, run_coroutine_job, run_job
+from apscheduler.triggers.combining import AndTrigger
+from apscheduler.triggers.date import DateTrigger
+from apscheduler.util import iscoroutinefunction_partial
+
+from raftcoord.client import AsyncClient, Client
+from raftcoord.contrib.schedules import TRANSIENT_ERRORS, Claim, job_key, schedule_prefix
+from raftcoord.errors import Malformed, RaftcoordError
+
+__all__ = ["Executor"]
+
+RETRY_DELAY: Final = 0.2
+"""Seconds between two attempts to claim a run."""
+TOLERANCE: Final = timedelta(milliseconds=1)
+"""Allowance for rounding: an interval trigger computes with floats."""
+_GENERATED_ID: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")  # uuid4().hex
+
+
+class Executor(BaseExecutor):
+    """Executor that starts each run in at most one of the processes that share its name.
+
+    It runs functions in threads, and coroutine functions in the loop of an `AsyncIOScheduler`.
+    Every job needs an explicit `id`.
+
+    Example:
+        scheduler = BackgroundScheduler(executors={"default": Executor(client, "shop")})
+        scheduler.add_job(report, "cron", hour=4, id="report", misfire_grace_time=60)
+
+    Args:
+        client: either kind of client, with any scheduler. The executor does not close it.
+        name: name of the schedule, 1 to 100 characters without `/`.
+        max_workers: most functions that run at once in this process.
+
+    Raises:
+        Malformed: the name is invalid.
+    """
+
+    def __init__(self, client: Client | AsyncClient, name: str, *, max_workers: int = 10) -> None:
+        super().__init__()
+        self._client, self._prefix, self._max_workers = client, schedule_prefix(name), max_workers
+        self._coroutine_runs: set[Future[None]] = set()
+
+    def start(self, scheduler: Any, alias: str) -> None:
+        """Create the thread pools. Raises Malformed if one of the jobs cannot run."""
+        super().start(scheduler, alias)
+        self._loop = getattr(scheduler, "_eventloop", None)
+        for job in scheduler.get_jobs():
+            if job.executor == alias:
+                self._check(job)
+        self._pool = ThreadPoolExecutor(self._max_workers, "raftcoord-job")
+        # Coroutine jobs claim in their own pool, so that long functions cannot delay them.
+        self._claim_pool = ThreadPoolExecutor(thread_name_prefix="raftcoord-claim")
+
+    def shutdown(self, wait: bool = True) -> None:
+        """Stop retrying. In a loop, cancel coroutines and never wait, as `AsyncIOExecutor` does."""
+        for run in self._coroutine_runs.copy():
+            run.cancel()
+        self._claim_pool.shutdown(wait=False, cancel_futures=True)
+        self._pool.shutdown(wait and self._loop is None)
+
+    def _check(self, job: Any) -> None:
+        if _GENERATED_ID.fullmatch(job.id):
+            text = f"job {job.name} has a random id, which differs in each process"
+            raise Malformed(f"{text}; add id={job.name!r}", field="id", allowed="a fixed name")
+        if self._loop is None and iscoroutinefunction_partial(job.func):
+            text = f"job {job.id} is a coroutine function; use AsyncIOScheduler"
+            raise Malformed(text, field="func", allowed="a blocking function")
+
+    def _do_submit_job(self, job: Any, run_times: list[datetime]) -> None:
+        self._check(job)
+        events: list[Any] = []
+        if self._loop is not None and iscoroutinefunction_partial(job.func):
+            coroutine = self._run_coroutine(job, run_times, events)
+            run = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+            self._coroutine_runs.add(run)
+        else:
+            run = self._pool.submit(self._run_function, job, run_times, events)
+        report = partial(self._report, job, events)
+        if self._loop is None:
+            run.add_done_callback(report)
+        else:  # listeners expect to be called in the loop
+            asyncio.wrap_future(run, loop=self._loop).add_done_callback(lambda _: report(run))
+
+    def _report(self, job: Any, events: list[Any], run: Future[None]) -> None:
+        self._coroutine_runs.discard(run)
+        if not run.cancelled() and (error := run.exception()):
+            self._run_job_error(job.id, error, error.__traceback__)
+        else:
+            self._run_job_success(job.id, events)
+
+    def _run_function(self, job: Any, run_times: list[datetime], events: list[Any]) -> None:
+        for at in run_times:
+            if self._claim(job, at, events):
+                events += run_job(_ClaimedJob(job), job._jobstore_alias, [at], self._logger.name)
+
+    async def _run_coroutine(self, job: Any, run_times: list[datetime], events: list[Any]) -> None:
+        for at in run_times:
+            if await asyncio.wrap_future(self._claim_pool.submit(self._claim, job, at, events)):
+                store, logger = job._jobstore_alias, self._logger.name
+                events += await run_coroutine_job(_ClaimedJob(job), store, [at], logger)
+
+    def _claim(self, job: Any, at: datetime, events: list[Any]) -> bool:
+        """Return whether this process may start a run. After a failure, add a "missed" event."""
+        claim = Claim(self._client, job_key(self._prefix, job.id))
+        deadline = at.timestamp() + (job.misfire_grace_time or math.inf)
+        failure: Exception = TimeoutError("its misfire_grace_time has passed")
+        while (seconds := deadline - (now := datetime.now(UTC)).timestamp()) >= 0:
+            try:
+                last_run = claim.read(now, None if seconds == math.inf else seconds)
+                if last_run is not None and not _is_due(job.trigger, last_run, at):
+                    return False
+                if claim.write(at):
+                    return True
+            except (RaftcoordError, TimeoutError) as error:
+                failure = error
+                if not isinstance(error, TRANSIENT_ERRORS) or self._is_stopping():
+                    break
+                time.sleep(RETRY_DELAY)
+        claim.log_failure(at, failure)
+        events.append(JobExecutionEvent(EVENT_JOB_MISSED, job.id, job._jobstore_alias, at))
+        return False
+
+    def _is_stopping(self) -> bool:
+        """Detect `shutdown`, and the interpreter's exit, which joins pools before `atexit` runs."""
+        try:
+            self._claim_pool.submit(lambda: None)
+        except RuntimeError:
+            return True
+        return False
+
+
+class _ClaimedJob:
+    """View of a job that cannot misfire: no other process would start its claimed run."""
+
+    misfire_grace_time = None
+
+    def __init__(self, job: Any) -> None:
+        self._job = job
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._job, name)
+
+    def __str__(self) -> str:
+        return str(self._job)
+
+
+def _is_due(trigger: Any, last_run: datetime, at: datetime) -> bool:
+    """Return whether a trigger fires after `last_run`, and no later than `at`."""
+    # Times in one zone compare by the wall clock, which repeats an hour when summer time ends.
+    zone, at = at.tzinfo, at.astimezone(UTC)
+    if at <= last_run or isinstance(trigger, DateTrigger):
+        return at > last_run
+    _remove_jitter(trigger := deepcopy(trigger))
+    if isinstance(trigger, AndTrigger):  # it loops forever on a previous time that is not its own
+        following = trigger.get_next_fire_time(None, (last_run + TOLERANCE).astimezone(zone))
+    else:
+        following = trigger.get_next_fire_time(last_run.astimezone(zone), at.astimezone(zone))
+    return following is not None and following <= at + TOLERANCE
+
+
+def _remove_jitter(trigger: Any) -> None:
+    if getattr(trigger, "jitter", None):
+        # Not zero: only with a jitter does a calendar trigger allow for a run past midnight.
+        trigger.jitter = 1e-9
+    for part in getattr(trigger, "triggers", ()):
+        _remove_jitter(part)
