@@ -26,6 +26,7 @@ COMMANDS = {
     "lock": ("locks", "Inspect and release locks, or run a command under one."),
     "recover": ("recovery", "Continue with one member after permanently losing the majority."),
     "ring": ("views", "Inspect and delete hash rings, and look up keys."),
+    "schedule": ("schedules", "Show the jobs of Celery beat and APScheduler."),
     "serve": ("node", "Run a node until SIGTERM or Ctrl-C."),
     "session": ("views", "Inspect and end sessions."),
     "snapshot": ("snapshots", "Save a backup, or create a new cluster from one."),
