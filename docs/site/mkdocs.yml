@@ -71,6 +71,7 @@ nav:
       - callbacks.md
       - postgresql.md
       - frameworks.md
+      - schedules.md
       - migrating.md
       - dtm.md
       - etcd.md

@@ -1,4 +1,4 @@
-"""The programs of docs/frameworks.md, each used as its framework uses it."""
+"""The programs of docs/frameworks.md and docs/schedules.md, used as their frameworks use them."""
 
 from __future__ import annotations
 
@@ -6,11 +6,14 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
 
 import psycopg
 import pytest
 
 from raftcoord.testing import MemoryCluster
+from tests.cluster.harness import real_cluster, wait_for
 from tests.contrib.environment import Environment
 from tests.contrib.servers import USER, Server
 from tests.project.runner import ROOT
@@ -19,7 +22,14 @@ from tests.project.test_readme import examples
 pytestmark = pytest.mark.slow
 PACKAGES = (
     *("fastapi", "httpx", "django", "apscheduler<4", "celery", "rq", "fakeredis", "tooz"),
-    *("psycopg[binary]", "sqlalchemy[asyncio]", "flask", "flask-sqlalchemy"),
+    *(
+        "psycopg[binary]",
+        "sqlalchemy[asyncio]",
+        "flask",
+        "flask-sqlalchemy",
+        "pytest",
+        "pytest-timeout",
+    ),
 )
 PAGE = "docs/frameworks.md"
 
@@ -104,21 +114,6 @@ with ThreadPoolExecutor(4) as threads:
     for done in [threads.submit(work) for _ in range(4)]:
         done.result()
 """
-APSCHEDULER = """
-from queue import Queue
-from apscheduler.events import EVENT_JOB_EXECUTED
-executed = Queue()
-scheduler.add_listener(executed.put, EVENT_JOB_EXECUTED)
-(job,) = scheduler.get_jobs()
-for _ in range(3):
-    scheduler.add_job(job.func, misfire_grace_time=None)
-    executed.get(timeout=30)
-"""
-CELERY = """
-celery.conf.task_always_eager = True
-assert [report.delay().get() for _ in range(3)] == ["made", "made elsewhere", "made elsewhere"]
-"""
-
 RQ = """
 from fakeredis import FakeRedis
 from reports import report
@@ -142,11 +137,9 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     ("number", "then", "output"),
     [
         (1, FASTAPI, ""),
-        (4, APSCHEDULER, "this machine makes the report\n"),
-        (5, CELERY, ""),
-        (7, "", "only this worker changes volume-7\n"),
+        (5, "", "only this worker changes volume-7\n"),
     ],
-    ids=["FastAPI", "APScheduler", "Celery", "tooz"],
+    ids=["FastAPI", "tooz"],
 )
 def test_a_program_of_the_page(
     environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, output: str
@@ -261,9 +254,50 @@ def test_participants_and_commit_hooks_in_web_frameworks(
 
 def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCluster) -> None:
     """A worker imports the module of the job."""
-    code = examples(PAGE)[6].replace("localhost:8080", raftcoord_cluster.address)
+    code = examples(PAGE)[4].replace("localhost:8080", raftcoord_cluster.address)
     (environment.folder / "reports.py").write_text(code)
     environment.run("-c", RQ)
+
+
+def test_schedulers_with_a_fixed_clock(environment: Environment) -> None:
+    cases = environment.folder / "test_schedulers.py"
+    cases.write_text((ROOT / "tests/contrib/schedules/cases.py").read_text())
+    for name, code in zip(("shop", "blocking", "web"), examples("docs/schedules.md"), strict=True):
+        (environment.folder / f"{name}.example").write_text(code)
+    environment.run("-m", "pytest", "-q", "--timeout=120", str(cases))
+
+
+def test_schedulers_repeat_no_run_when_the_leader_is_killed(
+    environment: Environment, tmp_path: Path
+) -> None:
+    (tmp_path / "jobs.py").write_text((ROOT / "tests/contrib/schedules/jobs.py").read_text())
+    commands = {
+        "celery": ["-m", "celery", "-A", "jobs", "beat", "-S", "raftcoord"],
+        "apscheduler": ["jobs.py"],
+    }
+
+    def lines(name: str) -> list[str]:
+        file = tmp_path / f"{name}.log"
+        return file.read_text().splitlines() if file.exists() else []
+
+    def wait_for_runs() -> None:
+        wanted = {kind: len(lines(kind)) + 3 for kind in commands}
+        wait_for(lambda: all(len(lines(kind)) >= wanted[kind] for kind in wanted), "more runs")
+
+    with real_cluster(tmp_path) as cluster, ExitStack() as stack:
+        nodes = {"RAFTCOORD_NODES": ",".join(f"127.0.0.1:{cluster.port + n}" for n in range(3))}
+        processes = []
+        for words in 2 * list(commands.values()):
+            process = subprocess.Popen([environment.python, *words], cwd=tmp_path, env=nodes)
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        wait_for(lambda: len(lines("ready")) == len(processes), "the schedulers")
+        wait_for_runs()
+        cluster.run("kill", cluster.status()["leader"])
+        wait_for_runs()
+        assert [process.poll() for process in processes] == [None] * 4
+    for kind in commands:
+        assert len(set(lines(kind))) == len(lines(kind))
 
 
 def test_the_line_of_the_crontab(raftcoord_cluster: MemoryCluster) -> None:
