@@ -1,8 +1,8 @@
 """Peak memory and disk space of nodes whose budget is full: `python3 -m bench.footprint 32MiB`.
 
-It checks the formulas in docs/capacity.md. A client fills the budget of three nodes with keys and
-rewrites them as fast as it can. Meanwhile one follower is paused until it needs a snapshot, so that
-it holds two states while the leader keeps the log for it.
+It checks the formulas in docs/operate/capacity.md. A client fills the budget of three nodes with
+keys and rewrites them as fast as it can. Meanwhile one follower is paused until it needs a
+snapshot, so that it holds two states while the leader keeps the log for it.
 """
 
 from __future__ import annotations

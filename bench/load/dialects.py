@@ -86,7 +86,7 @@ class Dialect:
 
 
 class RaftcoordDialect(Dialect):
-    """The API of docs/api.md."""
+    """The API of docs/reference/api.md."""
 
     _TOKEN = re.compile(rb'"token":\s*(\d+)')
     _ID = re.compile(rb'"id":\s*(\d+)')

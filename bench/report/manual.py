@@ -1,4 +1,4 @@
-"""The tables of `docs/performance.md`, and with them the cases that `--manual` measures."""
+"""The tables of `docs/internals/performance.md`, and so the cases that `--manual` measures."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from mkdocs.structure.files import File, Files
 
 from raftcoord.cli import main
 
-PAGE = "commands.md"
+PAGE = "reference/commands.md"
 WIDTH = 88
 """Columns that fit into the page without scrolling."""
 _INTRO = """\

@@ -25,7 +25,7 @@ from griffe import (
 EXPORTING_MODULES = ("client", "testing", "simple", "contrib.postgres")
 _EXAMPLE = re.compile(r"^Example:\n((?:    .*\n|\n(?=    ))+)", re.M)
 _CLASS_OR_METHOD = re.compile(r"`([A-Z]\w+)(\.\w+)?`")
-_PAGE = re.compile(r"docs/(\w+)\.md")
+_PAGE = re.compile(r"docs/([\w/]+)\.md")
 
 
 class Reference(Extension):
@@ -56,7 +56,7 @@ class Reference(Extension):
             return f"[{found[0]}][{path}{found[2] or ''}]" if path else found[0]
 
         text = _CLASS_OR_METHOD.sub(link, text)
-        text = _PAGE.sub(r"[the manual](../\1.md)", text)
+        text = _PAGE.sub(r"[the manual](../../\1.md)", text)
         return _EXAMPLE.sub(lambda code: f"```python\n{textwrap.dedent(code[1])}```\n", text + "\n")
 
     def _hide_private_constructor(self, cls: Class) -> None:

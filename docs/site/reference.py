@@ -10,7 +10,7 @@ from mkdocs.structure.files import File, Files
 from raftcoord.server.app import ALL
 from raftcoord.server.routes import openapi
 
-PAGE = "reference.md"
+PAGE = "reference/routes.md"
 _INTRO = """\
 # Route reference
 

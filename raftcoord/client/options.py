@@ -109,7 +109,7 @@ class LeadOptions(WaitOptions, total=False):
 
 
 class DeliveryOptions(TypedDict, total=False):
-    """Options for the leader's requests to participants; see docs/sagas.md.
+    """Options for the leader's requests to participants; see docs/reference/sagas.md.
 
     Attributes:
         retry_interval: seconds before the first retry, from 0.01 to 86,400; later intervals double.
@@ -143,7 +143,7 @@ class StepOptions(DeliveryOptions, total=False):
 
 
 class TransactionFields(DeliveryOptions, total=False):
-    """Options of `Client.transaction`, besides `DeliveryOptions`; see docs/transactions.md.
+    """Options of `Client.transaction`, besides `DeliveryOptions` (docs/reference/transactions.md).
 
     Attributes:
         decide: with `"on_request"`, the default, `commit` decides. With `"auto"`, the last vote
@@ -165,7 +165,7 @@ class TransactionFields(DeliveryOptions, total=False):
 
 
 class TrackedOptions(StepOptions, total=False):
-    """Options of `Client.saga`, `tcc` and `send`, besides `StepOptions`; see docs/sagas.md.
+    """Options of `Client.saga`, `tcc` and `send`, besides `StepOptions` (docs/reference/sagas.md).
 
     Attributes:
         meta: JSON object of at most 64 KiB that every participant receives.
@@ -180,7 +180,7 @@ class TrackedOptions(StepOptions, total=False):
 
 
 class RingOptions(TypedDict, total=False):
-    """Options of `Ring.configure`; see docs/rings.md.
+    """Options of `Ring.configure`; see docs/reference/rings.md.
 
     Attributes:
         hash: function that places members and keys. Defaults to `"md5"`.

@@ -1,6 +1,6 @@
 """Watches, which deliver each change once and in order across reconnects and node failures.
 
-Source: docs/api.md, "Watching".
+Source: docs/reference/api.md, "Watching".
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 class Change(NamedTuple):
-    """An event delivered by a watch; docs/api.md lists the kinds.
+    """An event delivered by a watch; docs/reference/api.md lists the kinds.
 
     If the watch cannot resume at its position, it delivers a change of kind `resync`. Its path is
     the watched prefix and its data the current state: `{"revision", "complete", "state"}`.

@@ -1,4 +1,4 @@
-"""Commands for the clients of dtm (docs/dtm.md). Each replies with a `TransactionAnswer`."""
+"""Commands for dtm's clients (docs/reference/dtm.md). Each replies with a `TransactionAnswer`."""
 
 from collections.abc import Iterable
 from typing import ClassVar, Final, Literal

@@ -9,6 +9,6 @@
 - `environment`: clock, disk, randomness and threads, which the simulation replaces.
 - `slowness`, `stall_log`, `timing`: diagnostics.
 
-docs/consensus.md explains the design, and `raft` lists the defects of PySyncObj that it avoids. A
-section number without a source, such as §5.3, refers to the Raft paper.
+docs/internals/consensus.md explains the design, and `raft` lists the defects of PySyncObj that it
+avoids. A section number without a source, such as §5.3, refers to the Raft paper.
 """

@@ -114,7 +114,7 @@ def _recovery_hint(config: Config, error: RaftcoordError) -> str:
         return "; nothing was changed. No other node has a copy: keep the folder"
     return (
         f"; nothing was changed. Move the data away and let {config.id} rejoin with `serve --join`"
-        f" (in the local cluster: `python3 -m cluster rejoin {config.id}`)"
+        f" (in the local cluster: `raftcoord local rejoin {config.id}`)"
     )
 
 

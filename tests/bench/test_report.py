@@ -101,7 +101,7 @@ def report(page: Path, run: Results) -> str:
 
 
 def test_a_manual_run_fills_the_performance_page(tmp_path: Path) -> None:
-    page = Path(shutil.copy(ROOT / "docs" / "performance.md", tmp_path))
+    page = Path(shutil.copy(ROOT / "docs" / "internals/performance.md", tmp_path))
     text = report(page, manual_run())
     assert manual.MISSING not in text
     assert "3 rounds" in text

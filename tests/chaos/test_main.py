@@ -1,4 +1,4 @@
-"""Tests common to all chaos commands: unreadable input, and their examples in docs/chaos.md."""
+"""Tests of all chaos commands: unreadable input, and their examples in docs/internals/chaos.md."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from chaos.workloads import Workload
 from chaos.workloads.driver.agent import Agent, drive
 from cluster.environment import ROOT
 
-PAGE = (ROOT / "docs" / "chaos.md").read_text()
+PAGE = (ROOT / "docs" / "internals/chaos.md").read_text()
 READ = ["judge", "run --schedule", "simulate --seeds 1 --schedule", "simulate --seeds 1 --results"]
 
 

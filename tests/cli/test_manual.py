@@ -1,4 +1,4 @@
-"""docs/cli.md names every command, and `--help` explains every option."""
+"""docs/reference/cli.md names every command, and `--help` explains every option."""
 
 import re
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ import click
 from raftcoord.cli import main
 from tests.project.runner import ROOT
 
-PAGE = (ROOT / "docs" / "cli.md").read_text()
+PAGE = (ROOT / "docs" / "reference/cli.md").read_text()
 
 
 def commands(group: click.Group = main, path: str = "") -> Iterator[tuple[str, click.Command]]:

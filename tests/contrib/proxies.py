@@ -1,4 +1,4 @@
-"""Real proxies with the configurations of docs/proxies.md."""
+"""Real proxies with the configurations of docs/operate/proxies.md."""
 
 import re
 import shutil

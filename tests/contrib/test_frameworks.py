@@ -1,4 +1,4 @@
-"""The programs of docs/frameworks.md and docs/schedules.md, used as their frameworks use them."""
+"""The programs of docs/guides/frameworks.md and docs/guides/schedules.md, in their frameworks."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PACKAGES = (
         "pytest-timeout",
     ),
 )
-PAGE = "docs/frameworks.md"
+PAGE = "docs/guides/frameworks.md"
 
 BUSY = """
 from raftcoord.client import Client
@@ -235,7 +235,7 @@ print(*(web.post(path).status_code for path in ("/converted", "/plain", "/typed"
 def test_a_refused_step_is_never_a_success(environment: Environment, shop: Server) -> None:
     (environment.folder / "shop").mkdir(exist_ok=True)
     (environment.folder / "shop" / "models.py").write_text(MODELS)
-    (view,) = (each for each in examples("docs/postgresql.md") if "flask" in each)
+    (view,) = (each for each in examples("docs/reference/postgresql.md") if "flask" in each)
     view = view.replace("dbname=stock", f"{shop.dsn} dbname=shop")
     code = DJANGO_SITE.replace("FOLDER", str(shop.folder)) + view + STEPS
     assert environment.run("-c", code, CALLBACK_SECRET="s" * 16) == "409 500 500\n"
@@ -262,7 +262,9 @@ def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCl
 def test_schedulers_with_a_fixed_clock(environment: Environment) -> None:
     cases = environment.folder / "test_schedulers.py"
     cases.write_text((ROOT / "tests/contrib/schedules/cases.py").read_text())
-    for name, code in zip(("shop", "blocking", "web"), examples("docs/schedules.md"), strict=True):
+    for name, code in zip(
+        ("shop", "blocking", "web"), examples("docs/guides/schedules.md"), strict=True
+    ):
         (environment.folder / f"{name}.example").write_text(code)
     environment.run("-m", "pytest", "-q", "--timeout=120", str(cases))
 

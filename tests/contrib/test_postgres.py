@@ -292,13 +292,15 @@ def test_the_documented_examples_run(
             connection.execute("create table orders (id int, part text)")
             connection.execute("create table parts (name text, pieces int)")
             connection.execute("insert into parts values ('bolt', 5)")
-    code = "\n".join(each for each in examples("docs/postgresql.md") if "flask" not in each)
+    code = "\n".join(
+        each for each in examples("docs/reference/postgresql.md") if "flask" not in each
+    )
     code = code.replace("localhost:8081", raftcoord_cluster.address)
     for server, name in zip(bank.servers, ("orders", "stock"), strict=True):
         code = code.replace(f"dbname={name}", f"host={server.folder} dbname={name}")
         code = code.replace(f"psycopg:///{name}", f"psycopg:///{name}?host={server.folder}")
     run: dict[str, Any] = {}
-    exec(compile(code, "docs/postgresql.md", "exec"), run)
+    exec(compile(code, "docs/reference/postgresql.md", "exec"), run)
     assert run["stock"].execute("select pieces from parts").fetchall() == [(2,)]
     assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,), (44,)]
     assert unfinished(raftcoord_cluster.address) == []

@@ -1,4 +1,4 @@
-"""The configurations of docs/proxies.md, in real proxies between clients and a node."""
+"""The configurations of docs/operate/proxies.md, in real proxies between clients and a node."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Scripted tests: each file in `stories/` covers one rule and includes its expected output.
 
 Each story runs twice: normally, and with a snapshot and restore before every entry.
-RAFTCOORD_REWRITE_STORIES=1 rewrites the files; review the differences against docs/api.md.
+RAFTCOORD_REWRITE_STORIES=1 rewrites the files; review the changes against docs/reference/api.md.
 """
 
 import os

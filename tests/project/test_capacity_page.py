@@ -1,4 +1,4 @@
-"""The table in docs/capacity.md agrees with the state machine's accounts."""
+"""The table in docs/operate/capacity.md agrees with the state machine's accounts."""
 
 import re
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from tests.machine.resources.test_budget import HOUR, Cluster
 from tests.machine.resources.test_finished import DTM
 from tests.project.runner import ROOT
 
-PAGE = (ROOT / "docs" / "capacity.md").read_text()
+PAGE = (ROOT / "docs" / "operate/capacity.md").read_text()
 RECORDS = 300
 STEPS = ("stock", "payment", "shipping")
 SECONDS = {"10 min": 600, "1 h": 3_600, "1 d": 86_400}

@@ -57,7 +57,7 @@ OPTIONAL = {
 """Sample values for optional keys without a default."""
 HEAD = """\
 # Sample configuration with every key. Commented keys are optional, and show their default or an
-# example. docs/configuration.md explains overrides and units.
+# example. docs/reference/configuration.md explains overrides and units.
 """
 MEMBERS = """
 # Peer and HTTP addresses of all members, including this node. Identical on every node.

@@ -131,7 +131,7 @@ def test_example_says_how_to_start_a_cluster(name: str, python: str, tmp_path: P
 
 
 def test_page_links_every_example_and_names_its_packages() -> None:
-    page = (ROOT / "docs" / "examples.md").read_text()
+    page = (ROOT / "docs" / "guides/examples.md").read_text()
     assert all(f"(examples/{path.name})" in page for path in EXAMPLES.glob("*.py"))
     for text in (page, (EXAMPLES / SAGA).read_text()):
         (line,) = re.findall(r"pip install (.*)", text)

@@ -43,9 +43,9 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
     pytest.importorskip("cryptography")
     with closing(Site(tmp_path)) as site:
         for heading in ("Install", "Configure", "Start"):
-            site.follow("deploy.md", heading)
+            site.follow("operate/deploy.md", heading)
         for heading in ("Access control", "Two teams", "Client certificates", "Audit log"):
-            site.follow("security.md", heading)
+            site.follow("operate/security.md", heading)
         run_program_of_two_teams(site)
         with site.client() as client:
             client.keys.put("before-backup", 1)
@@ -56,19 +56,19 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
         site.hosts["workstation"].run(
             "RAFTCOORD_CREDENTIAL= raftcoord cluster can-stop --wait 1m", site.files
         )
-        site.follow("operate.md", "Restart a node")
-        site.follow("operate.md", "Upgrade")
+        site.follow("operate/runbooks.md", "Restart a node")
+        site.follow("operate/runbooks.md", "Upgrade")
         site.settle()
-        site.follow("operate.md", "Replace lost or damaged data")
+        site.follow("operate/runbooks.md", "Replace lost or damaged data")
         restore(site)
         expect_changed_configuration(site)  # all nodes have restarted by now
         recover(site)
-    for page in ("deploy.md", "operate.md", "security.md"):
+    for page in ("operate/deploy.md", "operate/runbooks.md", "operate/security.md"):
         assert blocks_of(page) <= site.followed, f"{page} has code that did not run"
 
 
 def run_program_of_two_teams(site: Site) -> None:
-    section = (DOCS / "security.md").read_text().partition("### Two teams")[2]
+    section = (DOCS / "operate/security.md").read_text().partition("### Two teams")[2]
     program = section.partition("```python\n")[2].partition("```")[0]
     environment = os.environ | site.hosts["workstation"].shell
     command = [sys.executable, "-c", program]
@@ -80,9 +80,9 @@ def schedule_backups(site: Site) -> None:
     """Run the systemd service and the CronJob, and leave the former's backup as orders.snap."""
     host = site.hosts["backup"]
     folder = host.root / "var/lib/raftcoord-backups"
-    site.follow("deploy.md", "Install", "backup")
+    site.follow("operate/deploy.md", "Install", "backup")
     add_old_backups(folder)
-    site.follow("operate.md", "Schedule backups")
+    site.follow("operate/runbooks.md", "Schedule backups")
     shutil.copy(new_backup_in(folder), site.files / "orders.snap")
     assert backup_ages(site)[0] < DAY, "the cluster must have recorded the backup"
 
@@ -165,8 +165,8 @@ def expect_changed_configuration(site: Site) -> None:
 def restore(site: Site) -> None:
     with site.client() as client, client.lock("a", ttl=60) as old:
         client.keys.put("after-backup", 1)
-    site.follow("operate.md", "Restore a backup")
-    site.follow("operate.md", "After a restore")
+    site.follow("operate/runbooks.md", "Restore a backup")
+    site.follow("operate/runbooks.md", "After a restore")
     expect_state(site, {"before-backup"}, old.token)
 
 
@@ -177,9 +177,9 @@ def recover(site: Site) -> None:
     assert request(site, credential, "GET", "/v1/keys/before-loss")[0] == 200  # n1 has it now
     for name in ("n2", "n3"):
         site.lose(name)
-        site.follow("deploy.md", "Install", name)
-        site.follow("deploy.md", "Configure", name)
-    site.follow("operate.md", "Recover from a lost majority")
+        site.follow("operate/deploy.md", "Install", name)
+        site.follow("operate/deploy.md", "Configure", name)
+    site.follow("operate/runbooks.md", "Recover from a lost majority")
     site.settle()
     expect_state(site, {"before-backup", "before-loss"}, old.token)
 

@@ -21,7 +21,7 @@ CLIENT_CLASSES = [
 
 @pytest.mark.parametrize("module", ["client", "simple", "testing", "hashring", "contrib.postgres"])
 def test_every_exported_name_is_in_the_reference(module: str) -> None:
-    pages = "".join(page.read_text() for page in (ROOT / "docs/python").glob("*.md"))
+    pages = "".join(page.read_text() for page in (ROOT / "docs/reference/python").glob("*.md"))
     listed = set(re.findall(r"^::: (\S+)", pages, re.M))
     assert errors.__name__ in listed
     paths = {f"raftcoord.{module}.{name}" for name in import_module(f"raftcoord.{module}").__all__}

@@ -75,14 +75,14 @@ def test_readme_example_takes_a_lock(node: int) -> None:
 
 
 def test_simple_example_needs_only_the_standard_library(node: int) -> None:
-    (code,) = examples("docs/simple.md")
+    (code,) = examples("docs/reference/simple.md")
     # -S hides site-packages.
     assert run_example(code, node, "-S")[1:] == ["lock acquired", "committed"]
 
 
 def test_quick_start_pauses_while_it_holds_the_lock() -> None:
     with MemoryCluster() as cluster, cluster.client() as second:
-        code = re.sub(r"localhost:808\d", cluster.address, examples("docs/index.md")[0])
+        code = re.sub(r"localhost:808\d", cluster.address, examples("docs/start/quickstart.md")[0])
         seen = []
 
         def pause(seconds: float) -> None:
@@ -93,25 +93,25 @@ def test_quick_start_pauses_while_it_holds_the_lock() -> None:
 
 
 def test_client_examples_run(node: int) -> None:
-    output = "\n".join(run_example("\n".join(examples("docs/client.md")), node))
+    output = "\n".join(run_example("\n".join(examples("docs/reference/client.md")), node))
     for words in ("async lock acquired", "{'purpose': 'report'}", "to cache-1", "granted"):
         assert words in output
 
 
 def test_ring_example_runs(node: int) -> None:
-    output = run_example("\n".join(examples("docs/rings.md")), node)
+    output = run_example("\n".join(examples("docs/reference/rings.md")), node)
     assert output[0].startswith("job:7")
 
 
 def test_key_examples_run(node: int) -> None:
     # A mirror's callback prints in another thread, so two texts can share a line.
-    output = "\n".join(run_example("\n".join(examples("docs/keys.md")), node))
+    output = "\n".join(run_example("\n".join(examples("docs/reference/keys.md")), node))
     for text in ("{'burst': 20, 'rate': 5}", "rate 9", "['web/10.0.0.1']", "imported 300 rows"):
         assert text in output
 
 
 def test_transaction_example_commits_and_finishes(node: int) -> None:
-    (code,) = examples("docs/transactions.md")
+    (code,) = examples("docs/reference/transactions.md")
     (line,) = run_example(code, node)
     assert line.endswith(" commit")
     assert int(line.split()[0]) not in [one["id"] for one in unfinished(f"127.0.0.1:{node}")]

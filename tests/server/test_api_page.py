@@ -1,4 +1,4 @@
-"""Check that docs/api.md lists exactly the routes and errors that exist."""
+"""Check that docs/reference/api.md lists exactly the routes and errors that exist."""
 
 import re
 from itertools import product
@@ -7,7 +7,7 @@ from pathlib import Path
 from raftcoord.errors import ERRORS, NodeError
 from raftcoord.server.app import ALL
 
-PAGE = (Path(__file__).parents[2] / "docs" / "api.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "reference/api.md").read_text()
 
 
 def test_every_route_is_on_the_page() -> None:

@@ -1,4 +1,4 @@
-# An idle pod that mounts the volume of backup.yaml, to copy a backup from it. docs/kubernetes.md has the commands.
+# An idle pod that mounts the volume of backup.yaml, to copy a backup from it. docs/operate/kubernetes.md has the commands.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,4 +1,4 @@
-"""Keys, shared by the blocking and asyncio clients; see docs/keys.md.
+"""Keys, shared by the blocking and asyncio clients; see docs/reference/keys.md.
 
 - `mirror`, `replica`: the local copy of a prefix, as a mapping, and its updates.
 - `store`: reads and writes.

@@ -9,7 +9,7 @@ Each member has a session of its own. Closing that session removes the member, n
 and acknowledges all its ranges, in one step. If the program may still be serving, the member lets
 the session expire instead. That affects no lock and no other member.
 
-Source: docs/rings.md.
+Source: docs/reference/rings.md.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ and reads the whole state after each event.
 The state never goes back within one cluster, because each connection starts from a linearizable
 read. A member relies on this: it must not regain ranges whose loss it has acknowledged.
 
-Source: docs/rings.md, "Watching a ring".
+Source: docs/reference/rings.md, "Watching a ring".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The node connection interface, and its implementation as a multiplexed WebSocket.
 
-Each frame is a MessagePack array of requests or responses; see docs/api.md, "The stream". All
-requests from one iteration of the event loop are sent together.
+Each frame is a MessagePack array of requests or responses; see docs/reference/api.md, "The stream".
+All requests from one iteration of the event loop are sent together.
 """
 
 from __future__ import annotations

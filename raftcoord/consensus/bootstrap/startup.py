@@ -44,7 +44,7 @@ def _require_data(settings: NodeSettings, environment: Environment) -> None:
     if settings.start == "normal":
         raise DataMissing(
             f"{settings.data} holds no data, and {settings.id} may have voted before: bring it"
-            " back as a learner with `serve --join` (in the local cluster: `python3 -m cluster"
+            " back as a learner with `serve --join` (in the local cluster: `raftcoord local"
             f" rejoin {settings.id}`); --init is for a new cluster",
             path=settings.data,
         )

@@ -28,5 +28,5 @@ To add a lock option:
    do not show it.
 7. Add it to `LockOptions` in `client.options`, and a duration also to `_DURATIONS`.
 8. Test it in `tests/machine/stories/` for one lock and for several, each with and without a wait.
-   Document it in docs/locks.md.
+   Document it in docs/reference/locks.md.
 """

@@ -29,7 +29,7 @@ _ADVICE: Final = "raise the limit, or lower the budget with `raftcoord budget se
 
 
 def memory_needed(budget: int) -> int:
-    """Return the bytes that a node needs while its state has `budget` bytes (docs/capacity.md)."""
+    """Return a node's bytes for a state of `budget` bytes (docs/operate/capacity.md)."""
     return 128 * MIB + 3 * budget
 
 

@@ -90,7 +90,7 @@ class Dialect(Protocol):
 
 
 class Message(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Body of a callback; docs/callbacks.md describes the fields."""
+    """Body of a callback; docs/reference/callbacks.md describes the fields."""
 
     cluster: str
     transaction: int
@@ -209,7 +209,7 @@ def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
 
     The signature is the HMAC-SHA256 of the timestamp, a dot and the raw body. It prevents changes
     to the cluster, transaction, identity, participant or decision, and the replay of an old message
-    much later. docs/callbacks.md shows how to verify it.
+    much later. docs/reference/callbacks.md shows how to verify it.
 
     Args:
         timestamp: Unix time in seconds.

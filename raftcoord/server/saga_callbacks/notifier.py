@@ -12,7 +12,7 @@ noted in the log so that the next leader continues the backoff (`notes`).
 
 Delivery stops as soon as the node loses leadership. A deposed leader that has not noticed yet may
 still send requests. They reflect committed state, so at worst they arrive twice or late. A slow
-network has the same effect, which is why participants need a barrier (docs/callbacks.md).
+network has the same effect, which is why participants need a barrier (docs/reference/callbacks.md).
 """
 
 import asyncio

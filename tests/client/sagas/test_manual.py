@@ -1,4 +1,4 @@
-"""The examples of docs/sagas.md run as one program, and `--callbacks` enables them."""
+"""The examples of docs/reference/sagas.md run as one program, and `--callbacks` enables them."""
 
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +14,7 @@ from tests.cluster.harness import LocalCluster
 from tests.project.leftovers import unfinished
 from tests.project.test_readme import blocks, examples, run_example
 
-PAGE = "docs/sagas.md"
+PAGE = "docs/reference/sagas.md"
 
 
 def check_examples(port: int, folder: Path) -> None:

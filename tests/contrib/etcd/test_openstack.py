@@ -35,5 +35,5 @@ def test_the_tests_of_tooz_pass(openstack: Packages, nodes: EtcdNodes) -> None:
 
 
 def test_the_examples_of_the_manual_run(openstack: Packages, nodes: EtcdNodes) -> None:
-    code = "\n".join(examples("docs/etcd.md")).replace("8080", str(nodes.port))
+    code = "\n".join(examples("docs/reference/etcd.md")).replace("8080", str(nodes.port))
     assert openstack.run("-c", code).splitlines() == ["[b'blue']", "lock acquired"]

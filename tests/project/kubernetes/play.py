@@ -1,4 +1,4 @@
-"""The procedures of docs/kubernetes.md, played under load. `test_manifests` starts this module."""
+"""The procedures of docs/operate/kubernetes.md, played under load. `test_manifests` starts it."""
 
 import copy
 import json
@@ -32,7 +32,7 @@ from tests.project.kubernetes.statefulset import PATIENCE, StatefulSet
 from tests.project.runner import ROOT
 from tests.released import V0_1_0B, released_build
 
-PAGE = (ROOT / "docs" / "kubernetes.md").read_text()
+PAGE = (ROOT / "docs" / "operate/kubernetes.md").read_text()
 STOP_WAIT = "RAFTCOORD_NODE_STOP_WAIT"
 SPEEDUP = 6
 """Factor by which waits are shortened where a play does not depend on them."""

@@ -54,7 +54,7 @@ def test_the_reader_fetches_the_newest_backup_of_the_cron_job(tmp_path: Path) ->
     assert container["workingDir"] == container["volumeMounts"][0]["mountPath"]
     for name in ("20260102T000000Z.snap", "20260101T230000Z.snap", "20260102T010000Z.snap.part"):
         (tmp_path / name).write_text(name)
-    page = (ROOT / "docs" / "kubernetes.md").read_text()
+    page = (ROOT / "docs" / "operate/kubernetes.md").read_text()
     (command,) = re.findall(r"kubectl exec raftcoord-backup-reader -- (.*) > backup.snap", page)
     assert subprocess.check_output(shlex.split(command), cwd=tmp_path) == b"20260102T000000Z.snap"
 

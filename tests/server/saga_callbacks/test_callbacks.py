@@ -366,7 +366,7 @@ async def test_a_silent_receiver_times_out() -> None:
 
 @in_skipped_time
 async def test_the_documented_example_verifies_signatures() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "callbacks.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference/callbacks.md").read_text()
     (example,) = re.findall(r"```python\n(.*?)```", page, re.S)
     names: dict[str, Any] = {}
     exec(example, names)  # trusted: part of this repository

@@ -1,4 +1,4 @@
-# Three nodes without TLS, for any namespace. docs/kubernetes.md has the instructions.
+# Three nodes without TLS, for any namespace. docs/operate/kubernetes.md has the instructions.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [statefulset.yaml, services.yaml, policies.yaml]

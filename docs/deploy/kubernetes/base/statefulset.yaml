@@ -103,7 +103,7 @@ spec:
               exec: {command: [sleep, "5"]}
           resources:
             # No CPU limit: a throttled leader misses heartbeats.
-            # The memory follows from the default budget (docs/capacity.md); change both together.
+            # The memory follows from the default budget (docs/operate/capacity.md); change both together.
             requests: {cpu: 500m, memory: 3200Mi}
             limits: {memory: 3200Mi}
           securityContext:

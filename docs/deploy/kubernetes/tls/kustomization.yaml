@@ -1,4 +1,4 @@
-# The base with TLS from cert-manager. docs/kubernetes.md has the instructions.
+# The base with TLS from cert-manager. docs/operate/kubernetes.md has the instructions.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: raftcoord
