@@ -25,7 +25,7 @@ from cluster.harness.waiting import wait_for
 from raftcoord.local.data.layout import free_port
 from tests.contrib import servers
 from tests.project.runner import ROOT
-from tests.project.test_readme import examples
+from tests.project.test_readme import blocks, examples
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 INSTALL_LINES = {
@@ -87,18 +87,19 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     pip installs a commit, but the checkout may have uncommitted changes, or no history at all.
     """
     folder = tmp_path_factory.mktemp("repository")
+    git(folder, "init", "-q")
+    git(folder, f"--work-tree={ROOT}", "add", "--all")
+    git(folder, "commit", "-q", "-m", "Add the checkout")
+    git(folder, "reset", "-q", "--hard")
+    return folder
+
+
+def git(folder: Path, *words: str) -> None:
     # A developer's settings and hooks, such as signing, must not apply.
     environment = {key: value for key, value in os.environ.items() if not key.startswith("GIT_")}
     environment["GIT_CONFIG_GLOBAL"] = os.devnull
     author = ("-c", "user.name=test", "-c", "user.email=test@example.com")
-    for words in (
-        ("init", "-q"),
-        (f"--work-tree={ROOT}", "add", "--all"),
-        (*author, "commit", "-q", "-m", "Add the checkout"),
-        ("reset", "-q", "--hard"),
-    ):
-        subprocess.run(["git", *words], cwd=folder, env=environment, check=True)
-    return folder
+    subprocess.run(["git", *author, *words], cwd=folder, env=environment, check=True)
 
 
 @pytest.fixture(scope="module")
@@ -176,6 +177,19 @@ def test_the_wheel_has_the_console_and_the_type_marker_and_only_the_product(whee
     assert names >= {str(file.relative_to(ROOT)) for file in console if file.suffix != ".pyc"}
     assert "raftcoord/py.typed" in names
     assert {name.partition("/")[0] for name in names} == {"raftcoord"}
+
+
+def test_the_manual_installs_a_newer_commit(repository: Path, tmp_path: Path) -> None:
+    install, upgrade = blocks("docs/start/install.md")
+    user, clone = User(tmp_path), tmp_path / "clone"
+    git(tmp_path, "clone", "-q", str(repository), str(clone))
+    user.environment |= {"URL": clone.as_uri(), "PIP_NO_DEPS": "1"}
+    user.run(install)
+    (clone / "raftcoord" / "newer.py").touch()
+    git(clone, "add", "--all")
+    git(clone, "commit", "-q", "-m", "Add a module")
+    user.run(upgrade)
+    user.run("python -c 'import raftcoord.newer'")
 
 
 def test_a_killed_node_comes_back(user: User) -> None:

@@ -56,3 +56,15 @@ def test_no_import_can_be_interrupted_by_a_fork(cluster: InspectedCluster, scena
         pytest.importorskip("psycopg")
     command = [sys.executable, "-m", "tests.client.runtime.late_imports", scenario, cluster.address]
     assert subprocess.check_output(command, cwd=ROOT, text=True, timeout=60) == "done\n"
+
+
+def test_top_package_imports_the_clients_only_on_use() -> None:
+    program = """
+import sys
+from raftcoord import *
+loaded = {name for name in sys.modules if name.startswith("raftcoord")}
+assert loaded == {"raftcoord", "raftcoord.errors"}, loaded
+from raftcoord import AsyncClient, Client, client
+assert (AsyncClient, Client) == (client.AsyncClient, client.Client)
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, timeout=60)

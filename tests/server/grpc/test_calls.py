@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -156,6 +157,26 @@ async def test_node_without_grpc_names_the_remedy(monkeypatch, caplog, enabled, 
         server.http_server.app.http2 = other.http2
         assert remedy in (await status(put(client, b"a")))[1]
         assert remedy in caplog.text
+
+
+@pytest.mark.parametrize("seed", range(3))
+@in_loop
+async def test_damaged_input_causes_no_internal_error(caplog, seed):
+    random = Random(seed)
+    async with serving() as (server, other):
+        for _ in range(100):
+            async with connected(server.port) as client:
+                for method in random.sample(sorted(METHODS), 3):
+                    message = b"\x0a\x03\x0a\x01a" + random.randbytes(random.choice((0, 2)))
+                    data = len(message).to_bytes(5) + message
+                    client.h2.send_data(client.open(method).number, data, random.random() < 0.5)
+                damaged = bytearray(client.h2.data_to_send())
+                damaged[random.randrange(len(damaged))] ^= 1 << random.randrange(8)
+                client.data_received = lambda data: None
+                client.transport.write(damaged)
+                assert await put(other, b"b")
+        await until(lambda: server.open_connections == 1 and not server.active_requests)
+    assert not [record for record in caplog.records if record.exc_info]
 
 
 def reset_calls(client):

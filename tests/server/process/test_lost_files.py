@@ -97,7 +97,7 @@ def test_lost_files_stop_startup_with_a_recovery_hint(started: Any, tmp_path: Pa
         before = written(data)
         ended, message = started("--config", "n1.toml").ended()
         assert (ended, why in message) == (code, True), (what, message)
-        assert "`python3 -m cluster rejoin n1`" in message
+        assert "`raftcoord local rejoin n1`" in message
         assert message.count("\n") == 1
         assert before <= written(data), "nothing was removed"
         shutil.rmtree(data, ignore_errors=True)

@@ -255,7 +255,7 @@ def test_an_empty_or_damaged_folder_of_a_member_is_refused(started: Any, tmp_pat
     assert "keep the folder" in message
     with (tmp_path / "n1.toml").open("a") as config:
         config.write('[cluster.members.n2]\npeer = "127.0.0.1:1"\nhttp = "127.0.0.1:2"\n')
-    assert "`python3 -m cluster rejoin n1`" in started("--config", "n1.toml").ended()[1]
+    assert "`raftcoord local rejoin n1`" in started("--config", "n1.toml").ended()[1]
 
 
 class Receiver(BaseHTTPRequestHandler):
