@@ -198,6 +198,7 @@ async def slots(run: Run) -> None:
     await limits(run, claim, {"meta": LONG_META})
     await limits(run, Call("GET /v1/once/{name}/{slot}", [NAME, NAME]))
     await listing(run, "GET /v1/once/{name}", NAME)
+    await listing(run, "GET /v1/once", prefix=NAME)
 
 
 async def rings(run: Run) -> None:

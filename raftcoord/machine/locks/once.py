@@ -5,7 +5,8 @@
 - Slots are never evicted. The memory budget limits them, and below level 4 `LockBounds.SLOTS`.
 """
 
-from itertools import islice
+from collections.abc import Iterator
+from itertools import islice, takewhile
 
 from msgspec import Struct
 
@@ -21,6 +22,10 @@ from raftcoord.machine.store.tables import PackedTable, Record, Store
 
 SEPARATOR = "\t"
 """Separates name and slot in a key. Neither may contain control characters."""
+_AFTER_SLOTS = chr(ord(SEPARATOR) + 1)
+"""Appended to a name, sorts after all its slots and before the next name."""
+MAX_SCANNED = 500
+"""Slots after which a page of names ends, and the most that are read for one name."""
 
 
 class Slot(Record, frozen=True):
@@ -69,11 +74,38 @@ class Once(Resource):
         """Return the slot, or None if it is unclaimed."""
         return self._view(_key(name, slot))
 
-    def page(self, name: str, after: str | None = None, limit: int = 100) -> list[SlotView]:
+    def page(
+        self, name: str, after: str | None = None, limit: int = 100, *, descending: bool = False
+    ) -> list[SlotView]:
         """Return a sorted page of the slots of one name."""
         last = None if after is None else _key(name, after)
-        views = map(self._view, self.table.with_prefix(name + SEPARATOR, last))
+        if descending:
+            keys = self._descending(name, last)
+        else:
+            keys = self.table.with_prefix(name + SEPARATOR, last)
+        views = map(self._view, keys)
         return list(islice((view for view in views if view is not None), limit))
+
+    def names(
+        self, prefix: str, after: str | None, limit: int
+    ) -> tuple[list[tuple[str, SlotView | None]], str | None]:
+        """Return a sorted page of names, each with its last slot, and the next cursor or None.
+
+        Expired slots stay in the table for up to a minute. They can make a page short, and a name
+        that ends with `MAX_SCANNED` of them is listed with None.
+        """
+        found: list[tuple[str, SlotView | None]] = []
+        scanned = 0
+        while key := next(self.table.with_prefix(prefix, after and after + _AFTER_SLOTS), None):
+            if len(found) >= limit or scanned >= MAX_SCANNED:
+                return found, after
+            name = after = key.partition(SEPARATOR)[0]
+            for count, view in enumerate(map(self._view, self._descending(name)), 1):
+                scanned += 1
+                if view is not None or count == MAX_SCANNED:
+                    found.append((name, view))
+                    break
+        return found, None
 
     def under(self, prefix: str, limit: int) -> list[tuple[str, SlotView]]:
         """Return the first (name, slot) pairs for all names with this prefix."""
@@ -125,6 +157,11 @@ class Once(Resource):
         self._deadlines.disarm(("slot", key))
 
     # Helpers.
+
+    def _descending(self, name: str, before: str | None = None) -> Iterator[str]:
+        assert self.table.order is not None
+        keys = self.table.order.before(before or name + _AFTER_SLOTS)
+        return takewhile(lambda key: key.startswith(name + SEPARATOR), keys)
 
     def _live(self, key: str) -> Slot | None:
         record = self.table.get(key)

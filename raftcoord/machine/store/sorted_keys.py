@@ -107,6 +107,14 @@ class SortedKeys(Generic[K]):
             start = bisect_right(chunk, key) if number == at and key is not None else 0
             yield from chunk[start:]
 
+    def before(self, key: Any) -> Iterator[K]:
+        """Yield the keys less than `key` in descending order."""
+        self._flush()
+        at = min(bisect_left(self._lasts, key), len(self._chunks) - 1)
+        for number in range(at, -1, -1):
+            chunk = self._chunks[number]
+            yield from reversed(chunk[: bisect_left(chunk, key)])
+
     def rank(self, key: Any) -> int:
         """Return the number of keys less than `key`. This adds up one length per chunk."""
         self._flush()

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from msgspec.msgpack import encode
 
+from raftcoord.commands import Vote
 from raftcoord.machine.transactions.table import Selection, selection_of
 from raftcoord.machine.transactions.transactions import Transactions
 from raftcoord.machine.transactions.views import TransactionView
@@ -23,6 +24,7 @@ def page(
     limit: int = 100,
     prefix: str = "",
     is_visible: Callable[[int], bool] = lambda number: True,
+    outcome: Vote | None = None,
 ) -> tuple[list[TransactionView], int | None]:
     """Return a page of transactions sorted by id, and the next cursor (None at the end).
 
@@ -35,6 +37,7 @@ def page(
         limit: maximum number of transactions.
         prefix: only transactions whose key starts with this text.
         is_visible: returns whether the caller may read the transaction with an id.
+        outcome: only transactions with this decision. Open and lost ones have none.
     """
     found: list[TransactionView] = []
     shown = size = 0
@@ -42,7 +45,7 @@ def page(
         if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED or size >= MAX_BYTES:
             return found, after
         after = number
-        view = _match(transactions, number, state, prefix, is_visible)
+        view = _match(transactions, number, state, prefix, is_visible, outcome)
         if view is None:
             size += transactions.stored.finished.size(number)
         else:
@@ -58,12 +61,15 @@ def _match(
     state: Selection | None,
     prefix: str,
     is_visible: Callable[[int], bool],
+    outcome: Vote | None,
 ) -> TransactionView | None:
     if state == "lost":
         lost = transactions.lost[number]
-        matches = lost.last == number and (lost.key or "").startswith(prefix)
+        matches = outcome is None and lost.last == number and (lost.key or "").startswith(prefix)
         return transactions.get_lost(number) if matches and is_visible(number) else None
     record = transactions.find(number)
-    if record is None or not (record.key or "").startswith(prefix) or not is_visible(number):
+    if record is None or outcome not in (None, record.decision):
+        return None
+    if not (record.key or "").startswith(prefix) or not is_visible(number):
         return None
     return transactions.get(number) if state in (None, record.state, selection_of(record)) else None

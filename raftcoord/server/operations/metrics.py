@@ -135,7 +135,8 @@ def _requests(context: MetricSources) -> Iterator[Metric]:
     empty = partial(
         HistogramMetricFamily,
         "raftcoord_request_seconds",
-        "Request latency in seconds, including any wait that the client requested",
+        "Request latency in seconds, including any wait that the client requested;"
+        " status 499 means that the client gave up",
         labels=("method", "route", "status"),
     )
     yield empty()
@@ -148,16 +149,29 @@ def _requests(context: MetricSources) -> Iterator[Metric]:
 def _consensus(status: NodeStatus) -> Iterator[Metric]:
     yield _gauge("is_leader", "1 if this node is the leader", status.role == "leader")
     yield _gauge("ready", "1 if this node knows the leader and has caught up", status.ready)
-    yield _gauge("cut_off", "1 if this node cannot reach a majority of voters", is_cut_off(status))
+    yield _gauge(
+        "cut_off",
+        "1 if this node cannot reach a majority of voters; its other metrics may then be stale",
+        is_cut_off(status),
+    )
     yield _gauge("voters", "Voting members", voters_of(status))
     spare = tolerated_failures(status)
-    yield _gauge("tolerated_failures", "Voters that can still fail without stopping writes", spare)
+    yield _gauge(
+        "tolerated_failures",
+        "Voters that can still fail without stopping writes; negative without a majority."
+        " Only the leader considers lag and full disks",
+        spare,
+    )
     yield _gauge("term", "Current Raft term", status.term)
     yield _gauge("revision", "Revision of the local state", status.revision)
     yield _gauge("disk_full", "1 if this node's disk is full", status.full)
     yield _gauge("disk_hangs", "1 if a write to the journal hangs", status.disk_hangs)
     spare_disk = inf if status.disk is None else status.disk.usable - status.disk.needed
-    yield _gauge("disk_spare_bytes", "Disk space besides what the node needs", spare_disk)
+    yield _gauge(
+        "disk_spare_bytes",
+        "Disk space beyond what the node needs; near 0, the disk is full",
+        spare_disk,
+    )
     yield _gauge("level", "The cluster's feature level", status.level)
     for name, description in _COUNTERS.items():
         metric = CounterMetricFamily(f"raftcoord_{name}", description)
@@ -202,7 +216,12 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
 
 
 def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
-    queues = _labelled("waiting", "Length of each queue at this node", "queue")
+    queues = _labelled(
+        "waiting",
+        "Length of each queue at this node: waiting `acquires`; pending `commands`, which are"
+        " `queued` for the log, `appended` or `forwarded` to the leader; messages `held` for a sync",
+        "queue",
+    )
     gateway = context.gateway
     depths = {
         "acquires": len(gateway.acquires),
@@ -221,10 +240,14 @@ def _refusals(context: MetricSources) -> Iterator[Metric]:
         "commands": context.gateway.submissions.limiter,
         "reads": context.gateway.reads.limiter,
     }
-    limits = _labelled("concurrency_limit", "Current limit on concurrent requests", "what")
+    limits = _labelled(
+        "concurrency_limit",
+        "Limit on concurrent `commands` or `reads`; it falls under overload",
+        "what",
+    )
     refused = CounterMetricFamily(
         "raftcoord_refused",
-        "Requests rejected by a concurrency limit or rate limit",
+        "Requests rejected by a concurrency limit (`commands`, `reads`) or rate limit (`caller`)",
         labels=("why",),
     )
     for name, limiter in limiters.items():
@@ -256,9 +279,12 @@ def _memory(context: MetricSources) -> Iterator[Metric]:
     gauges: dict[str, tuple[str, Callable[[Outlook], float | None]]] = {
         "used_bytes": ("Counted size of a feature's records", lambda it: it.usage.used),
         "limit_bytes": ("A feature's own limit", lambda it: it.usage.limit),
-        "free_bytes": ("Space left under its limit and the budget", lambda it: it.usage.free),
+        "free_bytes": ("Space by which a feature can still grow", lambda it: it.usage.free),
         "rows": ("Rows in a feature's tables", lambda it: it.usage.rows),
-        "left_seconds": ("Estimated time until rejections can begin", lambda it: it.seconds_left),
+        "left_seconds": (
+            "Estimated time until rejections can begin; +Inf without steady growth",
+            lambda it: it.seconds_left,
+        ),
         "low": ("1 if /v1/cluster reports the feature as low on memory", lambda it: it in low),
     }
     for name, (description, value_of) in gauges.items():
@@ -281,7 +307,12 @@ def _transactions(context: MetricSources) -> Iterator[Metric]:
     counts = transactions.count()
     counts.update(undoing=transactions.count_of("undoing"), lost=transactions.count_of("lost"))
     counts["over"] -= counts["undoing"]
-    states = _labelled("transactions", "Transactions by state", "state")
+    states = _labelled(
+        "transactions",
+        "Transactions by state: `open`; `committed` or `undoing`, and awaiting acknowledgements;"
+        " `over`, but still retained; `lost` in a restore",
+        "state",
+    )
     for state, count in counts.items():
         states.add_metric((state,), count)
     yield states
@@ -299,7 +330,8 @@ def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
     yield _gauge("transactions_failing", "Transactions whose callbacks keep failing", transactions)
     attempts = CounterMetricFamily(
         "raftcoord_callback_attempts",
-        "Requests that this node sent to participants",
+        "Requests that this node sent to participants. The outcomes `refused` (a vote to abort)"
+        " and `ongoing` (a request for more time) are not failures",
         labels=("phase", "outcome"),
     )
     for phase, outcomes in _ATTEMPTS.items():
@@ -310,8 +342,8 @@ def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
 
 def _handoffs(handoffs: Handoffs) -> Iterator[Metric]:
     age = handoffs.oldest[0].seconds if handoffs.oldest else 0
-    yield _gauge("handoffs_owed", "Ring members that have not acknowledged a loss", handoffs.owed)
-    yield _gauge("handoff_age_seconds", "Longest time that a member has owed a handoff", age)
+    yield _gauge("handoffs_owed", "Ring members yet to acknowledge a handoff", handoffs.owed)
+    yield _gauge("handoff_age_seconds", "Age of the oldest unacknowledged handoff", age)
 
 
 def _maintenance(context: MetricSources) -> Iterator[Metric]:

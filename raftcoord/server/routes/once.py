@@ -1,6 +1,7 @@
 """/v1/once: a slot goes to exactly one claimant."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Annotated, Any
 
 from raftcoord.commands import ClaimSlot, LockBounds, SlotClaimed
@@ -23,7 +24,7 @@ from raftcoord.server.context import (
     submit,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.handling import fields
+from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
 from raftcoord.server.handling.request import Request
@@ -83,14 +84,44 @@ def get_slot(context: AppContext, request: Request) -> Callable[[], dict[str, An
     return query
 
 
-async def list_slots(context: AppContext, request: Request, params: PageQuery) -> Response:
-    """List the claimed slots of a name."""
+async def list_names(context: AppContext, request: Request, params: ListQuery) -> Response:
+    """List the names that have claimed slots, each with its last slot."""
 
-    def view(item: SlotView) -> dict[str, Any]:
-        return {"slot": item.slot, "claimant": _claimant(context, item)}
+    def view(row: tuple[str, SlotView | None]) -> schemas.SlotName:
+        name, last = row
+        return {"name": name, "last": None if last is None else _listed(context, last)}
+
+    def query() -> schemas.SlotNames:
+        rows, cursor = context.machine.once.names(params.prefix, params.after, params.limit)
+        names, last = page(rows, params.limit, lambda row: row[0], view)
+        return {"names": names, "next": cursor if last is None else last}
+
+    result = await read_paced(context, request, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
+
+
+class _Order(queries.Query):
+    """The order of a list of slots.
+
+    Attributes:
+        descending: `true` begins with the slot that sorts last. Default: false.
+    """
+
+    descending: Annotated[bool, queries.SWITCH] = False
+
+
+class _List(PageQuery, _Order):
+    """The parameters of a list of slots, in the order that generated clients know."""
+
+
+async def list_slots(context: AppContext, request: Request, params: _List) -> Response:
+    """List the claimed slots of a name."""
+    view = partial(_listed, context)
 
     def query() -> dict[str, Any]:
-        rows = context.machine.once.page(request.names[0], params.after, params.limit + 1)
+        rows = context.machine.once.page(
+            request.names[0], params.after, params.limit + 1, descending=params.descending
+        )
         slots, cursor = page(rows, params.limit, lambda item: item.slot, view)
         return {"slots": slots, "next": cursor}
 
@@ -124,6 +155,10 @@ def _claimed(reply: SlotClaimed) -> schemas.SlotClaimed:
     }
 
 
+def _listed(context: AppContext, slot: SlotView) -> schemas.SlotOfName:
+    return {"slot": slot.slot, "claimant": _claimant(context, slot)}
+
+
 def _claimant(context: AppContext, slot: SlotView) -> schemas.Claimant:
     view: schemas.Claimant = {
         "owner": slot.owner,
@@ -142,6 +177,7 @@ _of_slots = declare.collection(
 )
 
 ROUTES = _of_slots(
+    declare.route("GET", "/v1/once", list_names, schemas.SlotNames),
     declare.route("GET", "/v1/once/{name}", list_slots, schemas.Slots),
     declare.query("GET", _SLOT, get_slot, schemas.Slot),
     declare.write("POST", _SLOT, claim, schemas.SlotClaimed, _claimed, execute=_submit_claim),

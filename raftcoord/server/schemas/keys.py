@@ -12,7 +12,9 @@ class KeyEntry(TypedDict):
         value: its value, if that is JSON.
         data: its value, if that is binary; base64 in JSON.
         text: its JSON as it is stored, with `text=true`. An etcd client's `1.10` is 1.1 as a value.
-        size: bytes in its value, in a list with `values=false`.
+        size: bytes in its value, in a list with `values=false` or `preview`.
+        preview: the start of its stored value, in a list with `preview`; absent if that start is
+            not UTF-8.
         version: the version of the keys at its last change.
         created: the version of the keys at its creation.
         expires_in: seconds until it is deleted, if it has a TTL.
@@ -27,6 +29,7 @@ class KeyEntry(TypedDict):
     created: int
     session: NotRequired[SessionId]
     expires_in: NotRequired[float]
+    preview: NotRequired[str]
 
 
 class Keys(TypedDict):
@@ -35,11 +38,14 @@ class Keys(TypedDict):
     Attributes:
         version: the version of the keys that the page shows. Pass it with the next page, or watch
             from it.
+        folders: with `delimiter`, the prefixes that stand for the keys below them. Each ends with
+            the delimiter.
     """
 
     keys: list[KeyEntry]
     version: int
     next: Next[str]
+    folders: NotRequired[list[str]]
 
 
 class KeyWritten(TypedDict):

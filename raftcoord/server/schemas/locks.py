@@ -306,6 +306,25 @@ class Slots(TypedDict):
     next: Next[str]
 
 
+class SlotName(TypedDict):
+    """A name that has slots.
+
+    Attributes:
+        last: the claimed slot that sorts last, which for a schedule is its latest run. Null for
+            about a minute if hundreds of the name's last slots have just expired.
+    """
+
+    name: str
+    last: SlotOfName | None
+
+
+class SlotNames(TypedDict):
+    """A page of the names that have slots."""
+
+    names: list[SlotName]
+    next: Next[str]
+
+
 # The simple protocol.
 
 

@@ -1,6 +1,6 @@
 """Reads of one key, and lists by prefix."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Annotated
 
@@ -23,10 +23,12 @@ from raftcoord.server.handling import conditions, queries
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
-from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, view
+from raftcoord.server.routes.keys.folders import Folder, Row
+from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, preview, view
 from raftcoord.server.schemas import keys as schemas
 
 ONE_KEY = "/v1/keys/{key}"
+MAX_PREVIEW = 1_024
 
 
 class _GetOptions(queries.Query):
@@ -75,10 +77,16 @@ class _ListOptions(queries.Query):
         version: list the keys as they were at this version. Pass that of the first page, so that
             all pages show the same moment. Default: the current one.
         values: `false` returns the `size` of each value instead of the value. Default: true.
+        delimiter: such as `/`. Keys that contain it after `prefix` are replaced by their `folders`,
+            which count towards `limit`. Default: none.
+        preview: return the `size` of each value and a `preview` of at most this many bytes, instead
+            of the value. Default: none.
     """
 
     version: Annotated[int | None, queries.integer(1)] = None
     values: Annotated[bool, queries.SWITCH] = True
+    delimiter: Annotated[str, queries.PREFIX] = ""
+    preview: Annotated[int | None, queries.integer(1, MAX_PREVIEW)] = None
 
 
 class _List(ListQuery, _ListOptions):
@@ -94,7 +102,8 @@ class _List(ListQuery, _ListOptions):
 
 async def list_keys(context: AppContext, request: Request, params: _List) -> Response:
     """List the keys with a prefix in ascending order, as they are now or were at a version."""
-    size, span, values = params.limit, parse_prefix("prefix", params.prefix), params.values
+    size, span = params.limit, parse_prefix("prefix", params.prefix)
+    values = params.values and params.preview is None
     if params.after is not None:
         span = Span(max(span.start, params.after.encode() + b"\0"), span.end)
 
@@ -105,18 +114,37 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
             raise refuse(UnknownVersion, version=version, current=keys.version, reason="keys")
         return version, keys.history.position_after(version)
 
-    def show(row: tuple[str, Packed]) -> schemas.KeyEntry:
-        return view(context, row[0], unpack(row[1]), values=values)
+    def show(row: Row) -> schemas.KeyEntry | str:
+        name, packed = row
+        if packed is None:
+            return name
+        entry = unpack(packed)
+        shown = view(context, name, entry, values=values)
+        if params.preview and (text := preview(entry.value, params.preview)) is not None:
+            shown["preview"] = text
+        return shown
 
-    def unshown_bytes(row: tuple[str, Packed]) -> int:
-        return 0 if values else len(row[1]) // 16
+    def unshown_bytes(row: Row) -> int:
+        return 0 if values or row[1] is None else len(row[1]) // 16
 
     result = await read_paced(context, request, params, locate)
     version, position = result.value
-    rows = await context.pacer.run(_first_rows(context.machine, span, position, size + 1))
+    rows: Sequence[Row]
+    if params.delimiter:
+        folder = Folder(params.prefix, params.delimiter)
+        work = folder.rows(context.machine, params.after, position, size)
+        rows, has_more = await context.pacer.run(work)
+    else:
+        rows = await context.pacer.run(_first_rows(context.machine, span, position, size + 1))
+        has_more = len(rows) > size
     await request.next_turn()
     entries, cursor = page(rows, size, lambda row: row[0], show, unshown_bytes)
+    if cursor is None and has_more:
+        cursor = rows[-1][0]
     body: schemas.Keys = {"keys": entries, "version": version, "next": cursor}
+    if params.delimiter:
+        body["keys"] = [entry for entry in entries if not isinstance(entry, str)]
+        body["folders"] = [entry for entry in entries if isinstance(entry, str)]
     return Response(body, result.revision, headers=result.headers)
 
 

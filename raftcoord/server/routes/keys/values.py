@@ -1,5 +1,6 @@
 """Conversion between the API's keys and values, which are text and JSON, and the stored bytes."""
 
+from codecs import utf_8_decode
 from contextlib import suppress
 from itertools import count
 from typing import Any, Final
@@ -195,6 +196,14 @@ def as_text(key: bytes) -> str | None:
     """Return a key as text; None if it is not UTF-8, which only etcd's protocol allows."""
     text = text_start(key)
     return text if key.isascii() or len(text.encode()) == len(key) else None
+
+
+def preview(value: bytes, size: int) -> str | None:
+    """Return the whole characters in the first `size` bytes; None if those are not UTF-8."""
+    try:
+        return utf_8_decode(value[:size], "strict", len(value) <= size)[0]
+    except UnicodeDecodeError:
+        return None
 
 
 def view(context: AppContext, key: str, entry: Entry, *, values: bool = True) -> schemas.KeyEntry:

@@ -7,6 +7,7 @@ from typing import Annotated, get_args
 from raftcoord.commands import (
     LockBounds,
     Need,
+    Vote,
     name_of_key,
     transaction_need,
 )
@@ -91,7 +92,7 @@ async def _read(
         return await read(context, linearizable, query, priority=priority)
 
 
-class _List(PageQuery):
+class _Filters(PageQuery):
     """The filters of a list of transactions.
 
     Attributes:
@@ -106,6 +107,21 @@ class _List(PageQuery):
     key: Annotated[str | None, queries.TEXT] = None
     prefix: Annotated[str, queries.TEXT] = ""
     after: Annotated[int | None, queries.ID_CURSOR] = None
+
+
+class _Outcome(queries.Query):
+    """The filter by decision.
+
+    Attributes:
+        outcome: only transactions with this `decision`, finished or not. A saga that was refused
+            and undone has the state `finished` and the outcome `abort`. Default: all.
+    """
+
+    outcome: Annotated[Vote | None, queries.choice(*get_args(Vote))] = None
+
+
+class _List(_Filters, _Outcome):
+    """The parameters of a list of transactions, in the order that generated clients know."""
 
 
 @declare.lists("transactions")
@@ -124,6 +140,7 @@ async def list_transactions(context: AppContext, request: Request, params: _List
             params.limit,
             params.prefix,
             is_visible,
+            params.outcome,
         )
         view = partial(view_of, context, request.caller)
         per_guard = GUARD_BYTES if context.machine.access.begun else 0

@@ -1,0 +1,71 @@
+"""Lists of keys by folder, like S3's lists with a delimiter.
+
+A folder is not stored: it is the start of a key, up to the first delimiter after the list's prefix.
+The list reads a few keys, and then seeks past the folder of the last one. Its cost therefore does
+not depend on the number of keys in a folder.
+"""
+
+from bisect import bisect_left
+from typing import Final, NamedTuple
+
+from raftcoord.commands import Span
+from raftcoord.incremental import Incremental
+from raftcoord.machine import Machine
+from raftcoord.machine.keys.reads import ROWS_PER_YIELD, read_span
+from raftcoord.machine.keys.records import Packed
+from raftcoord.server.routes.keys.values import as_text
+
+KEYS_PER_SEEK: Final = 32
+MAX_UNDONE: Final = 100_000
+"""Changes after which a page ends early. Each seek reads all changes since the list's version."""
+
+Row = tuple[str, Packed | None]
+"""A key with its entry, or a folder with None."""
+
+
+class Folder(NamedTuple):
+    """The keys and folders directly below a prefix."""
+
+    prefix: str
+    delimiter: str
+
+    def subfolder(self, key: str) -> str | None:
+        """Return the folder in this one that contains a key, or None."""
+        at = key.find(self.delimiter, len(self.prefix)) if key.startswith(self.prefix) else -1
+        return None if at < 0 else key[: at + len(self.delimiter)]
+
+    def start_after(self, name: str) -> bytes:
+        """Return the least key that follows a key, or the whole subfolder that contains it."""
+        folder = self.subfolder(name)
+        return name.encode() + b"\0" if folder is None else Span.of_prefix(folder.encode()).end
+
+    def rows(
+        self, machine: Machine, after: str | None, position: int, count: int
+    ) -> Incremental[tuple[list[Row], bool]]:
+        """Return up to `count` rows at a position of the history, and whether more may follow."""
+        span = Span.of_prefix(self.prefix.encode())
+        start = span.start if after is None else max(span.start, self.start_after(after))
+        rows: list[Row] = []
+        enough, undone = KEYS_PER_SEEK, 0
+        while start < span.end:
+            if rows and undone >= MAX_UNDONE:
+                return rows, True
+            found = yield from read_span(machine, Span(start, span.end), position, enough)
+            undone += machine.key_store.history.end - position
+            before = len(rows)
+            while (at := bisect_left(found.keys, start)) < len(found.keys):
+                key = found.keys[at]
+                if (text := as_text(key)) is None:
+                    start = key + b"\0"
+                else:
+                    if len(rows) == count:
+                        return rows, True
+                    folder = self.subfolder(text)
+                    rows.append((text, found.rows[key]) if folder is None else (folder, None))
+                    start = self.start_after(text)
+                if at % ROWS_PER_YIELD == 0:
+                    yield
+            start = span.end if found.rest is None else max(start, found.rest.start)
+            enough = KEYS_PER_SEEK if len(rows) > before else 4 * enough
+            yield
+        return rows, False
