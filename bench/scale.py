@@ -62,7 +62,7 @@ class Costs:
     Attributes:
         leader: one write on the leader.
         follower: one write on a follower.
-        turn: one active group in one turn.
+        turn: the overhead of a turn, for each group that has messages in it.
         sync: one disk sync.
     """
 
@@ -249,9 +249,11 @@ def grid(found: Costs) -> Grid:
 def describe_costs(found: Costs) -> str:
     """Describe the costs that the model uses."""
     return (
-        f"A write costs the leader {found.leader * 1e6:.0f} µs of its processor and each follower "
-        f"{found.follower * 1e6:.0f} µs, a group in a turn {found.turn * 1e6:.0f} µs more, a sync "
-        f"{found.sync * 1e6:.0f} µs ({found.source}); a hop {HOP * 1e6:.0f} µs (assumed)."
+        f"The model uses these {found.source} costs. A write takes {found.leader * 1e6:,.0f} µs of "
+        f"processor time on the leader and {found.follower * 1e6:,.0f} µs on each follower. A node "
+        f"handles messages in batches, and spends another {found.turn * 1e6:,.0f} µs per batch on "
+        f"each group with messages in it. A disk sync takes {found.sync * 1e6:,.0f} µs. The "
+        f"one-way network delay is assumed to be {HOP * 1e6:,.0f} µs."
     )
 
 
@@ -269,7 +271,7 @@ def main(argv: list[str]) -> int:
             put(asked.report, lambda _: [describe_costs(found), "", *markdown(rates, 0)])
         else:
             print(describe_costs(found))
-            table("several groups in one cluster, by a model", grid(found), 0, console())
+            table("modelled throughput of several groups", grid(found), 0, console())
     except (OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1

@@ -221,7 +221,7 @@ class Malformed(CallerError):
 
 
 class Unauthenticated(CallerError):
-    """The credential is missing or unknown. Fields: reason."""
+    """The credential is missing or invalid. Fields: reason."""
 
     slug = "unauthenticated"
     status = 401
@@ -387,10 +387,10 @@ class SessionGone(StateError):
 
 
 class LockHeld(StateError):
-    """Other clients hold the lock or are ahead in its queue.
+    """The lock is held or delayed, or other clients are ahead in its queue.
 
-    Fields: name, reason (held | delayed | queued), holders, queue (waiters), retry_after (seconds),
-    opens_in (seconds, for a closed lock).
+    Fields: name, reason (held, delayed or queued), holders, queue (waiters),
+    retry_after (seconds), opens_in (seconds, for a closed lock).
     """
 
     slug = "lock-held"
@@ -481,7 +481,7 @@ class TransactionDecided(StateError):
 
 
 class TransactionOpen(StateError):
-    """The transaction is not decided yet. Fields: id, state, reason."""
+    """There is no decision to acknowledge, retry or forget yet. Fields: id, state, reason."""
 
     slug = "transaction-open"
 
@@ -515,7 +515,10 @@ class SessionNeeded(StateError):
 
 
 class RingInUse(StateError):
-    """Members may still be serving keys of the ring. Fields: ring, members, waiting."""
+    """The handoff ring has members or awaits acknowledgements, so its keys may still be served.
+
+    Fields: ring, members, waiting.
+    """
 
     slug = "ring-in-use"
 
@@ -570,14 +573,17 @@ class Stale(StateError):
 
 
 class VersionForgotten(StateError):
-    """This version of the ring has been compacted. Fields: ring, version, oldest."""
+    """This version of the ring has been discarded. Fields: ring, version, oldest."""
 
     slug = "version-forgotten"
     status = 410
 
 
 class Forgotten(StateError):
-    """The transaction's record has expired; unfinished participants must roll back. Fields: id."""
+    """The transaction ended and its record was deleted; unfinished participants must roll back.
+
+    Fields: id.
+    """
 
     slug = "forgotten"
     status = 410
@@ -595,14 +601,17 @@ class OutcomeLost(StateError):
 
 
 class RevisionForgotten(StateError):
-    """Some events after this revision have been compacted. Fields: revision, oldest."""
+    """Events after this revision, or this version of the keys, have been discarded.
+
+    Fields: revision, oldest.
+    """
 
     slug = "revision-forgotten"
     status = 410
 
 
 class LimitReached(StateError):
-    """A built-in limit is reached. Fields: field, limit, reason."""
+    """A capacity limit is reached. Fields: field, limit, reason."""
 
     slug = "limit-reached"
     status = 429
@@ -617,7 +626,10 @@ class ClusterError(RaftcoordError):
 
 
 class NotLeader(ClusterError):
-    """The request must go to the leader, which is another node. Fields: leader, leader_http."""
+    """Only the leader removes members and transfers leadership; send the request to `leader_http`.
+
+    Fields: leader, leader_http.
+    """
 
     slug = "not-leader"
     status = 421
@@ -630,7 +642,10 @@ class NoLeader(ClusterError):
 
 
 class Overloaded(ClusterError):
-    """The node cannot keep up with its load, or a queue is full. Fields: retry_after."""
+    """The node is at its limit of concurrency or connections, or a queue is full.
+
+    Fields: retry_after.
+    """
 
     slug = "overloaded"
 
@@ -676,7 +691,10 @@ class UpgradeUnfinished(ClusterError):
 
 
 class InternalError(ClusterError):
-    """The command hit a bug and was rolled back. Fields: index (of the log entry)."""
+    """The request hit a bug and was rolled back.
+
+    Fields: incident (identifies it in the node's log), or index (of the log entry).
+    """
 
     slug = "internal-error"
     status = 500
@@ -743,7 +761,7 @@ class CannotApply(NodeError):
 
 
 class NodeTooOld(CannotApply):
-    """This version does not support the cluster's feature level. Fields: level, known."""
+    """The cluster uses features that this node lacks; upgrade the node. Fields: level, known."""
 
     slug = "node-too-old"
 
@@ -774,7 +792,8 @@ class DataLocked(NodeError):
 
 
 class CannotListen(NodeError):
-    """The node cannot bind an address: it is in use, or the network is not up yet.
+    """The node cannot bind an address: it is in use, or the network is not up yet. If only root
+    may use the port, the exit status is 77.
 
     Fields: host, port.
     """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.scale import ASSUMED, CALLERS, HOP, Costs, Model, costs
+from bench.scale import ASSUMED, CALLERS, HOP, Costs, Model, costs, describe_costs
 from tests.bench.samples import figure, results
 
 CHEAP = Costs(leader=10e-6, follower=5e-6, turn=0.0, sync=5e-3)
@@ -34,6 +34,12 @@ def test_groups_add_up_and_transactions_across_them_cost() -> None:
 
 def test_the_same_seed_is_the_same_history() -> None:
     assert Model(10, 10, 0.1, ASSUMED).run() == Model(10, 10, 0.1, ASSUMED).run()
+
+
+def test_description_gives_each_cost_in_microseconds_and_its_source() -> None:
+    text = describe_costs(Costs(118e-6, 37e-6, 1029e-6, 80e-6, "measured"))
+    for value in ("118 µs", "37 µs", "1,029 µs", "80 µs", "100 µs", "measured"):
+        assert value in text
 
 
 def test_costs_come_from_a_run() -> None:
