@@ -57,14 +57,14 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
             "RAFTCOORD_CREDENTIAL= raftcoord cluster can-stop --wait 1m", site.files
         )
         site.follow("operate/runbooks.md", "Restart a node")
-        site.follow("operate/runbooks.md", "Upgrade")
+        site.follow("operate/upgrades.md", "Upgrade")
         site.settle()
         site.follow("operate/runbooks.md", "Replace lost or damaged data")
         restore(site)
         expect_changed_configuration(site)  # all nodes have restarted by now
         recover(site)
-    for page in ("operate/deploy.md", "operate/runbooks.md", "operate/security.md"):
-        assert blocks_of(page) <= site.followed, f"{page} has code that did not run"
+    for page in ("deploy.md", "runbooks.md", "security.md", "upgrades.md"):
+        assert blocks_of(f"operate/{page}") <= site.followed, f"{page} has code that did not run"
 
 
 def run_program_of_two_teams(site: Site) -> None:

@@ -219,7 +219,8 @@ def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
     queues = _labelled(
         "waiting",
         "Length of each queue at this node: waiting `acquires`; pending `commands`, which are"
-        " `queued` for the log, `appended` or `forwarded` to the leader; messages `held` for a sync",
+        " `queued` for the log, `appended` or `forwarded` to the leader;"
+        " messages `held` for a sync",
         "queue",
     )
     gateway = context.gateway

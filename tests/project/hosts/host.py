@@ -38,7 +38,13 @@ python3() {
     if [ "$1 $2" != "-m venv" ]; then "$PYTHON" "$@"; return; fi
     mkdir -p "$3/bin"
     printf '#!/bin/sh\nexec "%s" -m raftcoord "$@"\n' "$PYTHON" > "$3/bin/raftcoord"
-    printf '#!/bin/sh\ntest -f "${2%%[*}"\n' > "$3/bin/pip"
+    cat > "$3/bin/pip" <<'END'
+#!/bin/sh -e
+# Fail where pip would keep the installed code, because the version is the same.
+if [ "$2" = --force-reinstall ]; then shift; else test ! -e "$0.installed"; fi
+test -f "${2%[*}"
+touch "$0.installed"
+END
     chmod +x "$3"/bin/*
 }
 """

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from cluster.harness.connect import ConnectOptions
 from cluster.harness.waiting import wait_for
-from raftcoord import __version__
 from raftcoord.client import Client
 from raftcoord.commands import LEVELS
 from raftcoord.local.data.layout import free_port
@@ -28,7 +27,7 @@ class Site:
         self.folder, self.port = folder, free_port(1)
         self.files = folder / "files"
         self.files.mkdir()
-        (self.files / f"raftcoord-{__version__}-py3-none-any.whl").touch()
+        (self.files / "raftcoord-VERSION-py3-none-any.whl").touch()
         names = enumerate((*NODES, "backup", "workstation"), 1)
         self.hosts = {name: Host(folder / name, number, self.port) for number, name in names}
         self.followed: set[tuple[str, str]] = set()

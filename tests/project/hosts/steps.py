@@ -42,7 +42,7 @@ def blocks_of(page: str) -> set[tuple[str, str]]:
 def _parse(item: str) -> Step:
     place = re.match(r"\*\*On (.*?),\*\*", item)
     assert place, f"this step does not name its host: {item}"
-    files = tuple(DOCS / link for link in re.findall(r"\]\((deploy/.*?)\)", item))
+    files = tuple(DOCS / link for link in re.findall(r"\]\(\.\./(deploy/.*?)\)", item))
     return Step(place[1], _blocks(item), files)
 
 

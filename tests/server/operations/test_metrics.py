@@ -127,10 +127,7 @@ async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
         named = set(OWN.findall(text))
         assert len(named) > 5, name
         assert named <= names, f"{name} names {named - names}"
-    rows = re.findall(
-        r"^\| (`raftcoord_.*?) \|", (PAGES / "operate/monitoring.md").read_text(), re.M
-    )
-    table = [name for row in rows for name in re.findall(r"`(raftcoord_\w+)", row)]
+    table = re.findall(r"^\| `(raftcoord_\w+)", (PAGES / "reference/metrics.md").read_text(), re.M)
     assert sorted(table) == sorted(name for name in families if name.startswith("raftcoord_"))
     assert not re.findall(r"\b(?:max|sum)\(", files["alerts.yml"]), "one cluster would hide another"
     panels = json.loads(files["grafana.json"])["panels"]
