@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -30,8 +32,9 @@ from raftcoord.errors import (
 from raftcoord.machine.successor import Successor
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
-from tests.contrib.servers import Server
+from tests.contrib.servers import Server, programs
 from tests.project.leftovers import unfinished
+from tests.project.test_guides import Reader, code_blocks
 from tests.project.test_readme import examples
 
 Connection = psycopg.Connection
@@ -282,25 +285,22 @@ def test_branch_joins_an_existing_transaction(bank: Bank) -> None:
 
 
 def test_the_documented_examples_run(
-    bank: Bank, raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+    bank: Bank, raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    for server, name in zip(bank.servers, ("orders", "stock"), strict=True):
-        with server.connect(autocommit=True) as connection:
-            connection.execute(f"create database {name}")
-        monkeypatch.setenv("PGUSER", "postgres")
-        with psycopg.connect(host=server.folder, dbname=name) as connection:
-            connection.execute("create table orders (id int, part text)")
-            connection.execute("create table parts (name text, pieces int)")
-            connection.execute("insert into parts values ('bolt', 5)")
-    code = "\n".join(
-        each for each in examples("docs/reference/postgresql.md") if "flask" not in each
-    )
-    code = code.replace("localhost:8081", raftcoord_cluster.address)
-    for server, name in zip(bank.servers, ("orders", "stock"), strict=True):
-        code = code.replace(f"dbname={name}", f"host={server.folder} dbname={name}")
-        code = code.replace(f"psycopg:///{name}", f"psycopg:///{name}?host={server.folder}")
+    """Follow the guide; the examples of the reference continue its program."""
+    monkeypatch.setenv("PGUSER", "postgres")
+    monkeypatch.setenv("PGHOST", str(bank.servers[0].folder))
+    monkeypatch.setenv("PATH", str(programs()), prepend=os.pathsep)
+    address = raftcoord_cluster.address
+    reader = Reader(tmp_path, int(address.rpartition(":")[2]))
+    setup, (_, program), (_, recovery) = code_blocks("guides/postgresql.md")
+    reader.follow(*setup)
     run: dict[str, Any] = {}
-    exec(compile(code, "docs/reference/postgresql.md", "exec"), run)
+    exec(program.replace("localhost:8080", address), run)
+    reader.follow("sh", f"export RAFTCOORD_NODES={address}\n{recovery}")
+    for code in examples("docs/reference/postgresql.md"):
+        if "flask" not in code:
+            exec(code, run)
     assert run["stock"].execute("select pieces from parts").fetchall() == [(2,)]
     assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,), (44,)]
     assert unfinished(raftcoord_cluster.address) == []

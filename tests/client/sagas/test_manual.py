@@ -1,5 +1,6 @@
-"""The examples of docs/reference/sagas.md run as one program, and `--callbacks` enables them."""
+"""The examples of the saga guide and reference run as one program, given `--callbacks`."""
 
+import re
 from contextlib import closing
 from pathlib import Path
 
@@ -12,15 +13,19 @@ from raftcoord.local.errors import ClusterError
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import LocalCluster
 from tests.project.leftovers import unfinished
+from tests.project.runner import ROOT
 from tests.project.test_readme import blocks, examples, run_example
 
-PAGE = "docs/reference/sagas.md"
+GUIDE = "docs/guides/sagas.md"
+REFERENCE = "docs/reference/sagas.md"
 
 
 def check_examples(port: int, folder: Path) -> None:
-    output = run_example("\n".join(examples(PAGE)).replace(".cluster/", f"{folder}/"), port)
-    assert output[:5] == blocks(PAGE)[2].splitlines()
-    assert output[-3:] == ["reserve bolt", "release bolt", "stock do"]
+    code = "\n".join(examples(GUIDE) + examples(REFERENCE))
+    output = run_example(code.replace(".cluster/", f"{folder}/"), port)
+    assert output[:2] == ["reserve bolt", "release bolt"]
+    assert output[2:7] == blocks(GUIDE)[3].splitlines()
+    assert output[-1] == "stock do"
     assert unfinished(f"127.0.0.1:{port}") == []
 
 
@@ -32,7 +37,8 @@ def test_examples_run_in_memory(cluster: InspectedCluster, tmp_path: Path) -> No
 @pytest.mark.slow
 def test_examples_run_on_the_local_cluster(tmp_path: Path) -> None:
     with closing(LocalCluster(tmp_path, fake=False)) as local:
-        started = local.run(*blocks(PAGE)[0].split()[2:], f"--port={local.port}")
+        (command,) = re.findall(r"`raftcoord local (up .*?)`", (ROOT / GUIDE).read_text())
+        started = local.run(*command.split(), f"--port={local.port}")
         assert str(local.folder / "callback-secret") in started.stdout
         check_examples(local.port, local.folder)
 

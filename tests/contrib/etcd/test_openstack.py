@@ -1,4 +1,4 @@
-"""The tests that etcd3gw and tooz ship, and the manual's examples for them."""
+"""The tests that etcd3gw and tooz ship."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import pytest
 
 from tests.contrib.etcd.nodes import EtcdNodes
 from tests.contrib.etcd.packages import Packages
-from tests.project.test_readme import examples
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 PYTEST = ("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs")
@@ -32,8 +31,3 @@ def test_the_tests_of_tooz_pass(openstack: Packages, nodes: EtcdNodes) -> None:
     )
     print(output)
     assert "80 passed" in output  # tests of features that the driver lacks are skipped
-
-
-def test_the_examples_of_the_manual_run(openstack: Packages, nodes: EtcdNodes) -> None:
-    code = "\n".join(examples("docs/reference/etcd.md")).replace("8080", str(nodes.port))
-    assert openstack.run("-c", code).splitlines() == ["[b'blue']", "lock acquired"]
