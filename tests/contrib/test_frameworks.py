@@ -17,7 +17,7 @@ from tests.cluster.harness import real_cluster, wait_for
 from tests.contrib.environment import Environment
 from tests.contrib.servers import USER, Server
 from tests.project.runner import ROOT
-from tests.project.test_readme import examples
+from tests.project.test_readme import blocks, examples
 
 pytestmark = pytest.mark.slow
 PACKAGES = (
@@ -267,6 +267,34 @@ def test_schedulers_with_a_fixed_clock(environment: Environment) -> None:
     ):
         (environment.folder / f"{name}.example").write_text(code)
     environment.run("-m", "pytest", "-q", "--timeout=120", str(cases))
+
+
+def test_commands_of_the_schedules_page(
+    environment: Environment, raftcoord_cluster: MemoryCluster, tmp_path: Path
+) -> None:
+    program, beat, _, _, listing = blocks("docs/guides/schedules.md")
+    program = program.replace("localhost:8080", raftcoord_cluster.address)
+    program = program.replace("redis://localhost", "memory://")
+    (tmp_path / "shop.py").write_text(program.replace("crontab(hour=4, minute=0)", "1"))
+    variables = {
+        "PATH": str(environment.folder / "bin"),
+        "RAFTCOORD_NODES": raftcoord_cluster.address,
+    }
+
+    def is_listed() -> bool:
+        output = subprocess.check_output(listing, shell=True, env=variables, text=True)
+        return bool(re.search(rf"shop +report +started .*:{process.pid}", output))
+
+    with subprocess.Popen(f"exec {beat}", shell=True, cwd=tmp_path, env=variables) as process:
+        try:
+            wait_for(is_listed, "a run of the report")
+        finally:
+            process.kill()
+
+
+def test_frameworks_page_has_no_untested_block() -> None:
+    """The tests select six programs by position, and the line of the crontab."""
+    assert (len(examples(PAGE)), len(blocks(PAGE))) == (6, 7)
 
 
 def test_schedulers_repeat_no_run_when_the_leader_is_killed(

@@ -27,7 +27,8 @@ from tests.contrib import servers
 from tests.contrib.environment import Environment
 from tests.project.leftovers import left_open
 from tests.project.runner import ROOT
-from tests.project.test_readme import node
+from tests.project.test_first_use import User
+from tests.project.test_readme import blocks, node
 
 __all__ = ["node"]
 
@@ -130,9 +131,22 @@ def test_example_says_how_to_start_a_cluster(name: str, python: str, tmp_path: P
     assert "raftcoord local up" in line
 
 
+@pytest.mark.slow
+def test_commands_of_the_page_run(python: str, tmp_path: Path) -> None:
+    servers.programs()
+    user = User(tmp_path)
+    user.environment["PATH"] = f"{Path(python).parent}{os.pathsep}{os.environ['PATH']}"
+    shutil.copytree(EXAMPLES, user.folder, dirs_exist_ok=True)
+    try:
+        for block in blocks("docs/guides/examples.md"):
+            user.run(block.replace("local up", f"local up --port {user.port}"))
+    finally:
+        user.run("raftcoord local down", None)
+
+
 def test_page_links_every_example_and_names_its_packages() -> None:
     page = (ROOT / "docs" / "guides/examples.md").read_text()
-    assert all(f"(examples/{path.name})" in page for path in EXAMPLES.glob("*.py"))
+    assert all(f"(../examples/{path.name})" in page for path in EXAMPLES.glob("*.py"))
     for text in (page, (EXAMPLES / SAGA).read_text()):
         (line,) = re.findall(r"pip install (.*)", text)
         assert line.replace("'", "").split() == packages(SAGA)

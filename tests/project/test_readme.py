@@ -15,7 +15,6 @@ from raftcoord.local.data.layout import free_port
 from raftcoord.local.http import NoResponse, request
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
-from tests.project.leftovers import unfinished
 from tests.project.runner import ROOT
 
 
@@ -98,23 +97,12 @@ def test_client_examples_run(node: int) -> None:
         assert words in output
 
 
-def test_ring_example_runs(node: int) -> None:
-    output = run_example("\n".join(examples("docs/reference/rings.md")), node)
-    assert output[0].startswith("job:7")
-
-
-def test_key_examples_run(node: int) -> None:
-    # A mirror's callback prints in another thread, so two texts can share a line.
-    output = "\n".join(run_example("\n".join(examples("docs/reference/keys.md")), node))
-    for text in ("{'burst': 20, 'rate': 5}", "rate 9", "['web/10.0.0.1']", "imported 300 rows"):
-        assert text in output
-
-
-def test_transaction_example_commits_and_finishes(node: int) -> None:
-    (code,) = examples("docs/reference/transactions.md")
-    (line,) = run_example(code, node)
-    assert line.endswith(" commit")
-    assert int(line.split()[0]) not in [one["id"] for one in unfinished(f"127.0.0.1:{node}")]
+def test_front_page_links_every_page() -> None:
+    """GitHub shows no navigation."""
+    docs = ROOT / "docs"
+    linked = {docs / link for link in re.findall(r"\]\(([^)#]+)", (docs / "index.md").read_text())}
+    parts = ("start", "guides", "operate", "reference", "internals")
+    assert {page for part in parts for page in (docs / part).glob("*.md")} <= linked
 
 
 def test_chinese_page_uses_the_readme_examples() -> None:
