@@ -87,6 +87,13 @@ async def test_watches_from_the_start_follow_the_move_to_a_random_version():
             assert await is_cancelled(await etcd.watch(key=b"a", start_revision=foreign))
             assert (await server.get(f"/v1/keys:watch?since={foreign}")).status >= 400
 
+        for compacted, resumable in ((2, 2), (1_000, server.machine.key_store.history.oldest + 1)):
+            await etcd("kv/compaction", revision=compacted)
+            message = await etcd.watch(key=b"a", start_revision=1)
+            await message()
+            assert (await message())["compact_revision"] == str(resumable)
+            assert await event_of(await etcd.watch(key=b"a", start_revision=resumable))
+
 
 @pytest.mark.parametrize(("level", "limit"), [(4, 32 * MIB), (5, 8 * MIB)])
 @in_loop

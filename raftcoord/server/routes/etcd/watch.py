@@ -7,6 +7,7 @@ of a watcher that is more than 1,000 revisions behind.
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final
@@ -193,8 +194,14 @@ class Watch:
                 yield event, len(change.new) + len(packed)
 
     def _cancel_as_compacted(self) -> StreamMessage:
+        """Name the compacted revision, or a later one if the history no longer begins there."""
         keys = self._context.machine.key_store
-        return self.cancel(compact_revision=str(max(keys.compacted, keys.history.oldest + 1)))
+        revision = max(keys.compacted, keys.history.oldest + 1)
+        position = keys.history.position_after
+        with suppress(RevisionForgotten):  # positions, since a new cluster skips many revisions
+            if keys.compacted and position(keys.compacted - 1) == position(revision - 1):
+                revision = keys.compacted
+        return self.cancel(compact_revision=str(revision))
 
     def cancel(self, **fields: Any) -> StreamMessage:
         """Return the message that ends the watch, with further fields."""
