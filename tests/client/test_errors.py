@@ -20,7 +20,8 @@ ESCAPED = "a\\u202e\\u2028b"
 
 def manual() -> str:
     """Return the pages of the manual, and the docstrings of the clients' public classes."""
-    texts = [page.read_text() for page in (ROOT / "docs").rglob("*.md")]
+    pages = set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/reference/errors.md"}  # lists all
+    texts = [page.read_text() for page in pages]
     for package in ("sync", "aio"):
         for file in (ROOT / "raftcoord" / "client" / package).glob("*.py"):
             nodes = ast.walk(ast.parse(file.read_text()))

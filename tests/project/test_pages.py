@@ -81,6 +81,13 @@ def test_curl_examples_show_errors() -> None:
     assert [file for file in files if silent.search(file.read_text())] == []
 
 
+def test_only_the_page_on_upgrades_describes_earlier_versions() -> None:
+    history = re.compile(r"feature\s+level|\blevel\s+\d|\b0\.[12]\.0", re.I)
+    texts = {page.name: text for page in PAGES if history.search(text := page.read_text())}
+    written = {name for name, text in texts.items() if not text.startswith("<!-- generated")}
+    assert written == {"CHANGELOG.md", "upgrades.md"}
+
+
 def anchors(page: Path) -> set[str]:
     """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)", page.read_text(), re.M)
@@ -108,6 +115,7 @@ def test_site_builds(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     routes = (site / "reference/routes/index.html").read_text()
     assert all(path in routes for path in ("/v1/locks/{name}/acquire", "hold_at_least"))
+    assert 'class="mermaid"' in (site / "start/concepts/index.html").read_text()
     locks = (site / "reference/python/locks/index.html").read_text()
     assert 'id="raftcoord.client.Lock.acquire"' in locks, "inherited methods are missing"
     assert "HeldLock" not in locks, "a private constructor is shown"
