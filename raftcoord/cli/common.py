@@ -8,6 +8,7 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any, NoReturn
 from urllib.parse import urlencode
 
@@ -239,6 +240,21 @@ def getter(*fields: str) -> Callable[[Any], Any]:
         return record
 
     return get_field
+
+
+def time_of_day(age: float | None, *, full: bool = False) -> str | None:
+    """Return when an age in seconds began, by this machine's clock and time zone.
+
+    Args:
+        full: include date and zone. Otherwise: `14:05:09` for today, or else `11-24T14:05`.
+    """
+    if age is None:
+        return None
+    now = datetime.now(UTC).astimezone()
+    then = (now - timedelta(seconds=age)).astimezone()
+    if full:
+        return then.isoformat(timespec="seconds")
+    return then.strftime("%H:%M:%S" if then.date() == now.date() else "%m-%dT%H:%M")
 
 
 def next_waiters(record: Any) -> list[str]:

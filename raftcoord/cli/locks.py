@@ -22,6 +22,7 @@ from raftcoord.cli.common import (
     getter,
     next_waiters,
     show,
+    time_of_day,
     tls_options,
     warn,
     with_client,
@@ -206,7 +207,7 @@ _COLUMNS: dict[str, Callable[[Any], object]] = {
     "waiting": getter("queue"),
     "next": next_waiters,
 }
-_HOLDER = {
+_HOLDER: dict[str, Callable[[Any], object]] = {
     "owner": getter("owner"),
     "token": getter("token"),
     "mode": getter("mode"),
@@ -214,4 +215,5 @@ _HOLDER = {
     "ends in (s)": getter("expires_in"),
     "session": getter("session"),
     "meta": getter("meta"),
+    "since": lambda holder: time_of_day(holder.get("held_for")),
 }

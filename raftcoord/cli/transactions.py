@@ -23,6 +23,8 @@ from raftcoord.cli.common import (
     getter,
     pages,
     show,
+    time_of_day,
+    warn,
     with_client,
 )
 from raftcoord.cli.postgres import recover
@@ -116,21 +118,30 @@ def _find(client: Client, name: str, *, by_key: bool) -> Record:
     help="Filter by state. undoing: aborted, with work left to undo. lost: open in the backup that"
     " the cluster was restored from; listed only with this filter.",
 )
+@click.option(
+    "--outcome",
+    type=click.Choice(["commit", "abort"]),
+    help="Filter by decision, finished or not. abort includes sagas that were refused and undone.",
+)
 @AS_JSON
 @with_client
-def list_transactions(client: Client, prefix: str | None, state: str | None, as_json: bool) -> None:
+def list_transactions(
+    client: Client, prefix: str | None, state: str | None, outcome: str | None, as_json: bool
+) -> None:
     """List transactions, oldest first, or only those whose key starts with PREFIX.
 
     `step` is the participant that the transaction waits for; of several, the one with the most
     failed `tries`. `next` is the time until its next attempt. `detail` is the last error, or else
-    the outcome. Empty columns are omitted.
+    the outcome. `began` is in local time. Empty columns are omitted.
     """
-    records = readable_entries(client, "transactions", prefix or "", state=state)
+    records = readable_entries(client, "transactions", prefix or "", state=state, outcome=outcome)
     records.sort(key=getter("id"))
     if as_json:
         show(records, as_json, {})
     else:
         _print_table([_summary(record) for record in records])
+        if state == "aborted" and outcome is None:
+            warn("fully undone transactions are `finished`; list all aborts with --outcome abort")
 
 
 def _print_table(rows: list[dict[str, object]]) -> None:
@@ -162,6 +173,7 @@ def _summary(record: Record) -> dict[str, object]:
         "state": _state(record),
         "step": f"{step} +{len(others)}" if others else step,
         "age": _duration(record.get("age")),
+        "began": time_of_day(record.get("age")),
         "tries": callback.get("attempts"),
         "next": _next_attempt(callback),
         "detail": callback.get("error") or _last_failure(record, part) or _outcome(record),
@@ -190,6 +202,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         ask=record.get("ask"),
         step=record.get("step"),
         age=_duration(record.get("age")),
+        began=time_of_day(record.get("age"), full=True),
         time_left=_duration(record.get("expires_in")),
         options=_json(record, "options"),
         meta=_json(record, "meta"),
@@ -213,12 +226,13 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
 
 
 def _attempt(attempt: Record) -> str:
-    """Describe an attempt, such as `2m3s ago: undo failed with 503: try later`."""
+    """Describe an attempt, such as `14:05:09, 2m3s ago: undo failed with 503: try later`."""
     what = {None: "vote", "commit": "commit", "abort": "undo"}[attempt["decision"]]
     status = f" with {attempt['status']}" if attempt["status"] else ""
     text = f": {attempt['text']}" if attempt["text"] else ""
     outcome = "failed" if attempt["failed"] else "in progress" if attempt["ongoing"] else "done"
-    return f"{_duration(attempt['ago'])} ago: {what} {outcome}{status}{text}"
+    ago = attempt["ago"]
+    return f"{time_of_day(ago)}, {_duration(ago)} ago: {what} {outcome}{status}{text}"
 
 
 @tx.command()

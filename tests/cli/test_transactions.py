@@ -1,12 +1,17 @@
 """`raftcoord tx` with sagas that need an operator."""
 
+import time
 from collections.abc import Iterator
+from datetime import UTC, datetime
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, _NamedTextIOWrapper
 
-from raftcoord.cli import main
+from raftcoord.cli import common, main
+from raftcoord.client import Client
 from raftcoord.commands import (
+    AcquireLock,
     AttemptReport,
     BeginTransaction,
     CallbackNote,
@@ -27,6 +32,18 @@ from tests.server.operations.stuck_sagas import (
     begin_working_saga,
     stuck_sagas,
 )
+
+
+@pytest.fixture(autouse=True)
+def clock() -> Iterator[None]:
+    """Let commands see 14:05:30.9 on 24 November, eight hours east of UTC."""
+    now = datetime(2026, 11, 24, 6, 5, 30, 900_000, UTC)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(common, "datetime", Mock(now=lambda zone: now))
+        patch.setenv("TZ", "CST-8")
+        time.tzset()
+        yield
+    time.tzset()
 
 
 @pytest.fixture
@@ -50,11 +67,34 @@ def lines(output: str) -> list[str]:
 
 def test_ls_shows_the_failing_step(cli: Cli) -> None:
     _, opened, undoing = lines(cli.run("tx", "ls"))
-    assert opened == f"{OPEN} order/open open payment 2d0h 580 4m50s {ERROR}"
-    assert undoing == f"{UNDOING} order/undo undoing payment +1 2d0h 580 4m50s {ERROR}"
+    assert opened == f"{OPEN} order/open open payment 2d0h 11-22T14:05 580 4m50s {ERROR}"
+    assert undoing == f"{UNDOING} order/undo undoing payment +1 2d0h 11-22T14:05 580 4m50s {ERROR}"
     assert lines(cli.run("tx", "ls", "order/o"))[1:] == [opened]
     assert lines(cli.run("tx", "ls", "--state", "undoing"))[1:] == [undoing]
-    assert lines(cli.run("tx", "ls", "--state", "lost"))[1:] == ["1 order/lost lost payment 2d0h"]
+    assert lines(cli.run("tx", "ls", "--state", "lost"))[1:] == [
+        "1 order/lost lost payment 2d0h 11-22T14:05"
+    ]
+
+
+def test_ls_finds_an_undone_saga_by_its_outcome(cli: Cli) -> None:
+    begin = BeginTransaction(("a",), DAY, key="refused", ask="in_order")
+    cli.here.do(lambda server: apply(server, begin))
+    with Client(cli.here.address) as client:
+        vote = {"participant": "a", "vote": "abort"}
+        client._core.request("POST", f"/v1/transactions/{UNDOING + 1}/votes", vote)
+        client._core.request("POST", f"/v1/transactions/{UNDOING + 1}/acks", {"participant": "a"})
+    found = [(one["key"], one["state"]) for one in cli.json("tx", "ls", "--outcome", "abort")]
+    assert found == [("order/undo", "aborted"), ("refused", "finished")]
+    assert cli.json("tx", "ls", "--outcome", "commit") == []
+    assert cli.json("tx", "ls", "--outcome", "abort", "--state", "lost") == []
+    assert "--outcome abort" in cli.run("tx", "ls", "--state", "aborted")
+    assert len(cli.json("tx", "ls", "--state", "aborted")) == 1
+
+
+def test_show_gives_the_local_time_of_an_age(cli: Cli) -> None:
+    assert "began 2026-11-22T14:05:30+08:00" in lines(cli.run("tx", "show", "order/open"))
+    cli.here.do(lambda server: apply(server, AcquireLock("a", "w", ttl=60_000)))
+    assert "14:05:30" in cli.run("lock", "get", "a")
 
 
 @pytest.mark.usefixtures("terminal")
@@ -82,7 +122,7 @@ def test_show_finds_a_saga_by_id_or_key(cli: Cli) -> None:
 
 def test_attempts_are_shown_with_and_without_a_url(cli: Cli) -> None:
     shown = lines(cli.run("tx", "show", "order/undo"))
-    assert "attempt 1m30s ago: undo failed with 503: <b>closed" in shown
+    assert "attempt 14:04:00, 1m30s ago: undo failed with 503: <b>closed" in shown
     begin = BeginTransaction(("charge",), DAY, key="steps/1", ask="in_order")
     failure = ReportFailure(UNDOING + 1, "charge", AttemptReport(text="OSError: \x1b[2J"))
     cli.here.do(lambda server: [apply(server, command) for command in (begin, failure)])
