@@ -127,14 +127,14 @@ def test_sorting_covers_all_pages_and_survives_a_reload(
     expect(names.nth(1)).to_be_focused()
 
 
-def test_each_lock_takes_one_line(window: Open, cluster: MemoryCluster) -> None:
+def test_each_lock_takes_one_line_or_two_on_a_phone(window: Open, cluster: MemoryCluster) -> None:
     page = visit(window(), cluster, "locks?prefix=job/")
     rows = page.locator("tbody tr")
     expect(rows).to_have_count(50)
     expect(rows.first.get_by_title(f"{OWNER}1")).to_be_visible()
-    for width in (1200, 800, 360):
+    for width, height in ((1200, 42), (800, 42), (360, 60)):
         page.set_viewport_size({"width": width, "height": 740})
-        assert max(rows.evaluate_all("rows => rows.map(row => row.offsetHeight)")) < 42
+        assert max(rows.evaluate_all("rows => rows.map(row => row.offsetHeight)")) < height
 
 
 def test_each_token_stands_beside_its_holder(

@@ -50,6 +50,7 @@ def test_pages_follow_when_the_leader_is_killed(
     # A page does not fail over while a dialog is open.
     at_leader.get_by_role("button", name=f"Hand over: {leader}").click()
     expect(filtered.get_by_text("No name has this prefix")).to_be_visible()
+    expect(filtered.locator(".health")).to_have_text("Healthy")
     cluster.run("kill", leader)
     # Another node's page shows the new leader and the unreachable node.
     expect(beside.locator(".node.leader")).not_to_contain_text(leader)
@@ -66,6 +67,8 @@ def test_pages_follow_when_the_leader_is_killed(
     expect(at_leader).to_have_url(re.compile(r"/#/$"))
     expect(filtered.get_by_text(f"{leader} did not respond, so")).to_be_visible()
     expect(filtered).to_have_url(re.compile(r"/#/locks\?prefix=a%2F&sort=waiting$"))
+    expect(filtered.locator(".health")).to_contain_text("problem")
+    expect(filtered.locator(".trouble")).to_contain_text(leader)
 
     # An isolated node warns that its state may be stale.
     last = next(node for node in urls if node not in (leader, first))
@@ -73,3 +76,4 @@ def test_pages_follow_when_the_leader_is_killed(
     expect(beside.get_by_role("heading", name="Cut off from the majority")).to_be_visible()
     beside.get_by_role("link", name="Locks", exact=True).click()
     expect(beside.get_by_text("This page shows its last known state")).to_be_visible()
+    expect(beside.locator(".health")).to_have_text("Cut off")

@@ -1,11 +1,12 @@
 """The console's report of problems, in a real browser."""
 
-from playwright.sync_api import expect
+from playwright.sync_api import Route, expect
 
 from raftcoord.commands import AcquireLock
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
-from tests.console.test_page import Open, visit
+from tests.console.test_page import SECTIONS, Caller, Open, sign_in, visit
+from tests.console.test_teams import create_team
 from tests.server.operations.stuck_sagas import ERROR, apply, stuck_sagas
 
 
@@ -31,3 +32,37 @@ def test_a_cut_list_of_holders_is_marked(window: Open, raftcoord_cluster: Memory
     expect(page.locator("main")).to_contain_text("over 16 holders")
     page.get_by_role("button", name="Release: read").click()
     expect(page.locator("dialog")).to_contain_text("h2, and over 13 more")
+
+
+def test_every_page_shows_the_health(window: Open, raftcoord_cluster: MemoryCluster) -> None:
+    page = visit(window(), raftcoord_cluster, "locks")
+    expect(page.locator(".health")).to_have_text("1 warning")
+    expect(page.locator(".trouble")).to_have_count(0)
+    raftcoord_cluster.do(stuck_sagas)
+    for path in (*(f"#/{one}" for one in (*SECTIONS[1:], "once", "capacity", "locks/a")), "docs"):
+        page.goto(f"http://{raftcoord_cluster.address}/{path}")
+        expect(page.locator(".health")).to_contain_text("problems")
+        expect(page.locator(".trouble")).to_be_visible()
+    page.route("**/v1/status", lambda route: route.abort())
+    expect(page.locator(".health")).to_have_text("No response")
+
+
+def test_a_team_sees_a_dead_node_without_reading_the_cluster(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    begun = Caller(raftcoord_cluster)("POST", "access:begin", body={"identity": "root"})
+    admin, opened = Caller(raftcoord_cluster, begun["credential"]), window()
+    page = visit(opened, raftcoord_cluster, "locks")
+    sign_in(page, create_team(admin, raftcoord_cluster, "shop"))
+    expect(page.get_by_role("row", name="shop/lock")).to_be_visible()
+    expect(page.locator(".health")).to_have_text("Available")
+    status = admin("GET", "status") | {"peers": {"n9": {"connected": False, "http": ""}}}
+
+    def lose_a_node(route: Route) -> None:
+        route.fulfill(json=status)
+
+    page.route("**/v1/status", lose_a_node)
+    expect(page.locator(".trouble")).to_contain_text("n9")
+    page.get_by_role("link", name="Health: 1 problem").click()
+    expect(page.get_by_role("heading", name="Something is wrong")).to_be_visible()
+    assert not [one for one in opened.requests if "/v1/cluster" in one.url]

@@ -111,16 +111,16 @@ def test_reader_of_one_prefix_pages_through_its_keys(
     admin("PUT", "identities", "ann", body={"roles": ["shop"]})
     opened = window()
     page = opened.page
-    page.goto(f"http://{raftcoord_cluster.address}/#/keys")
+    page.goto(f"http://{raftcoord_cluster.address}/#/keys?view=flat")
     sign_in(page, admin("POST", "identities", "ann", "credentials")["credential"])
     rows = page.locator("tbody tr")
     expect(rows).to_have_count(50)
     expect(page.get_by_role("button", name="New key")).to_be_disabled()
     page.get_by_role("button", name="Next").click()
     expect(rows).to_have_count(2)
-    for width in (1200, 360):
+    for width, height in ((1200, 48), (360, 60)):
         page.set_viewport_size({"width": width, "height": 740})
-        assert rows.first.evaluate("row => row.offsetHeight") < 48, "more than one line"
+        assert rows.first.evaluate("row => row.offsetHeight") < height, "the name wraps"
     page.get_by_role("link", name=names[-1]).click()
     expect(page.get_by_role("region", name="Value")).to_have_text("51")
     expect(page.get_by_role("button", name="Edit")).to_be_disabled()

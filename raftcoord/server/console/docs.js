@@ -2,7 +2,8 @@
 
 import { draw, h } from "./dom.js";
 import { top } from "./frame.js";
-import { curl, send } from "./node.js";
+import { Gone, Refused, ask, curl, send } from "./node.js";
+import { loadCluster } from "./parts/indicator.js";
 import { state } from "./state.js";
 import { latency, t } from "./texts.js";
 
@@ -17,6 +18,8 @@ const FIRST = [
   "cluster",
 ];
 const ENDLESS = ["/watch", ":watch", "/v1/stream", "/v1/snapshot"];
+/** Milliseconds between two checks of the cluster's health. */
+const EVERY = 2_000;
 
 let api = null;
 let wanted = "";
@@ -281,8 +284,24 @@ function pretty(text) {
   }
 }
 
+async function pollHealth() {
+  try {
+    if (document.hidden) return;
+    state.status = await ask("GET", "/v1/status");
+    state.gone = null;
+    await loadCluster();
+  } catch (error) {
+    if (error instanceof Gone) state.gone ??= performance.now();
+    else if (!(error instanceof Refused)) throw error;
+  } finally {
+    setTimeout(pollHealth, EVERY);
+  }
+  draw(document.getElementById("top"), top("api", render));
+}
+
 render();
 [api, state.status] = await Promise.all(
   ["/openapi.json", "/v1/status"].map(async (path) => (await send("GET", path)).json()),
 );
 render();
+pollHealth();

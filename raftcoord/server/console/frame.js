@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { credential, signIn } from "./node.js";
+import { firstProblem, indicator } from "./parts/indicator.js";
 import { state } from "./state.js";
 import { changeLanguage, number, say, t } from "./texts.js";
 
@@ -10,6 +11,7 @@ const SECTIONS = [
   "",
   "locks",
   "elections",
+  "once",
   "keys",
   "rings",
   "transactions",
@@ -27,11 +29,11 @@ export function top(shown, changed) {
       "a",
       { class: "brand", href: "/" },
       h("img", { src: "/console/icon.svg", alt: "", width: "26", height: "26" }),
-      h("b", null, "raftcoord"),
-      name && h("span", { class: "name" }, name),
+      h("div", null, h("b", null, "raftcoord"), name && h("span", { class: "name" }, name)),
     ),
     h("nav", { "aria-label": t("sections") }, links(shown)),
-    h("div", { class: "switches" }, switches(changed)),
+    h("div", { class: "switches" }, indicator(), switches(changed)),
+    shown !== "" && firstProblem(),
   ];
 }
 

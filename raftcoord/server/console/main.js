@@ -3,7 +3,7 @@
 import { draw, h, printable } from "./dom.js";
 import { follow } from "./feed.js";
 import { signInForm, top } from "./frame.js";
-import { Gone, Refused, ask, credential, look } from "./node.js";
+import { Gone, Refused, ask, credential } from "./node.js";
 import { other, seek, way } from "./others.js";
 import { Capacity } from "./pages/capacity.js";
 import { Cluster } from "./pages/cluster.js";
@@ -14,8 +14,10 @@ import * as locks from "./pages/locks.js";
 import { count } from "./pages/rates.js";
 import * as rings from "./pages/rings.js";
 import * as sessions from "./pages/sessions.js";
+import * as slots from "./pages/slots.js";
 import * as transactions from "./pages/transactions.js";
 import { announce, closeDialog, whyNot } from "./parts/dialog.js";
+import { loadCluster } from "./parts/indicator.js";
 import { href, readRoute, route, setQuery } from "./router.js";
 import { may, state } from "./state.js";
 import { clock, duration, say, t } from "./texts.js";
@@ -32,6 +34,7 @@ const SECTIONS = new Map(
     "": { list: new Cluster() },
     locks,
     elections,
+    once: slots,
     keys,
     rings,
     transactions,
@@ -138,17 +141,8 @@ async function pollNode() {
   if (leader !== undefined && leader !== state.status.leader) {
     announce(state.status.leader ? t("now-leads", { node: state.status.leader }) : t("no-leader"));
   }
-  try {
-    state.access = await look("/v1/access");
-    state.locked = false;
-  } catch (error) {
-    if (!(error instanceof Refused && error.status === 401)) throw error;
-    state.locked = true;
-  }
-  if (!state.locked && may("read", "cluster")) {
-    state.cluster = await ask("GET", "/v1/cluster");
-    await count();
-  }
+  await loadCluster();
+  if (state.cluster) await count();
 }
 
 let running = false;

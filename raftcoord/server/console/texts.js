@@ -80,5 +80,14 @@ export function latency(seconds) {
 
 /** Format a time of day. */
 export function clock(date) {
-  return date.toLocaleTimeString(language, { hour12: false });
+  return date.toLocaleTimeString(language, { hourCycle: "h23" });
+}
+
+/** Format a time of day, with its date unless that is today. */
+export function moment(date) {
+  const now = new Date();
+  if (date.toDateString() === now.toDateString()) return clock(date);
+  const year = date.getFullYear() === now.getFullYear() ? undefined : "numeric";
+  const time = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+  return date.toLocaleString(language, { year, month: "short", day: "numeric", ...time });
 }

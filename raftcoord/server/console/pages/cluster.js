@@ -6,7 +6,7 @@ import { action, whyNot } from "../parts/dialog.js";
 import { may, state } from "../state.js";
 import { number, say, t } from "../texts.js";
 import { events } from "./events.js";
-import { healthy, wrong } from "./health.js";
+import { healthy, problemsOf, wrong } from "./health.js";
 import { rates } from "./rates.js";
 
 export class Cluster {
@@ -17,7 +17,7 @@ export class Cluster {
   show() {
     const { status, cluster } = state;
     if (!status) return h("p", { class: "empty" }, t("loading"));
-    const problems = cluster ? wrong([...cluster.problems, ...cluster.warnings]) : [];
+    const problems = wrong([...problemsOf(status, cluster), ...(cluster?.warnings ?? [])]);
     return [
       h(
         "section",
@@ -31,6 +31,7 @@ export class Cluster {
             headline(status, cluster),
           ),
           h("p", null, leads(status)),
+          state.access && !may("read", "cluster") && h("p", null, t("health-partial")),
           cluster?.tolerated_failures >= 0 &&
             h("p", null, t("tolerates", { n: cluster.tolerated_failures })),
         ),
@@ -156,7 +157,8 @@ export const page = (text, http) => h("a", { href: `${location.protocol}//${http
 function headline(status, cluster) {
   if (status.cut_off) return t("cut-off");
   if (!status.leader) return t("no-leader");
-  return t(healthy(status, cluster) ? "all-is-well" : "not-all-is-well");
+  if (!healthy(status, cluster)) return t("not-all-is-well");
+  return t(cluster ? "all-is-well" : "available");
 }
 
 function leads({ leader, term, node, cut_off }) {

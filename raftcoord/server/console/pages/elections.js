@@ -2,11 +2,21 @@
 
 import { h } from "../dom.js";
 import { ask, path } from "../node.js";
-import { age, full, holder, json, quiet, rest, sessionLink, shortLink } from "../parts/cells.js";
+import {
+  age,
+  ago,
+  full,
+  holder,
+  json,
+  quiet,
+  rest,
+  sessionLink,
+  shortLink,
+} from "../parts/cells.js";
 import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { List, emptyState, example, examplePath } from "../parts/lists.js";
-import { t } from "../texts.js";
+import { say, t } from "../texts.js";
 import { WAITING, queueOf } from "./locks.js";
 
 const CAMPAIGN = { owner: "me", ttl: 60, value: "10.0.0.1" };
@@ -62,11 +72,11 @@ function term({ leader, last }, read) {
 
 function valueOf({ value, value_token, value_ago }, read) {
   if (value === null) return null;
-  const origin = { time: age(value_ago, read), token: String(value_token) };
+  const origin = { time: ago(value_ago, read), token: String(value_token) };
   return section(
     "value",
     h("pre", { class: "card value" }, JSON.stringify(value, null, 2)),
-    h("p", { class: "note" }, t("value-set", origin)),
+    h("p", { class: "note" }, say("value-set", origin)),
   );
 }
 

@@ -49,7 +49,7 @@ export function events() {
 function event({ kind, path, data, at, key }) {
   const slash = path.indexOf("/");
   const [section, name] = [path.slice(0, slash), path.slice(slash + 1)];
-  const about = section === "once" ? short(name) : shortLink(section, name); // slots have no page
+  const about = shortLink(section, name);
   const words = { ...data, name: about, reason: reasonOf(data.reason), state: stateOf(data) };
   for (const word of ["owner", "slot"]) if (word in data) words[word] = short(data[word]);
   const notice = has(`event.${kind}`) ? say(`event.${kind}`, words) : [kind, " ", about];

@@ -22,7 +22,11 @@ const RANGE_COLUMNS = [
   { name: "range", cell: positions },
   { name: "share", kind: "number tablet", cell: ({ share }) => percent(share) },
   { name: "owed-by", kind: "main", cell: ({ from }) => short(from) },
-  { name: "next-owner", kind: "text", cell: ({ to }) => (to ? short(to) : quiet(t("nobody"))) },
+  {
+    name: "next-owner",
+    kind: "text tablet",
+    cell: ({ to }) => (to ? short(to) : quiet(t("nobody"))),
+  },
 ];
 
 function positions({ first, last }) {

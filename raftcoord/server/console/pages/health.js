@@ -1,7 +1,7 @@
 // Translates the node's English problem messages into the user's language.
 
-import { printable } from "../dom.js";
-import { link } from "../parts/cells.js";
+import { h, printable } from "../dom.js";
+import { href } from "../router.js";
 import { has, say, t } from "../texts.js";
 
 /** Patterns for the messages of `operations/`; the groups become {a}, {b}, and so on. */
@@ -151,6 +151,9 @@ const LINKS = {
   "long-undoing": { a: "transactions" },
 };
 
+/** Render a link to an entry. It names the console's path, because /docs shows problems too. */
+const link = (section, name) => h("a", { class: "name", href: `/${href(section, name)}` }, name);
+
 /** Render the translated problems. */
 export function wrong(problems) {
   return problems.map((problem) => {
@@ -169,6 +172,17 @@ export function wrong(problems) {
   });
 }
 
+/** Return the problems. Without the permission to read `cluster`, the public status shows some. */
+export function problemsOf({ node, leader, ready, full, peers }, cluster) {
+  if (cluster) return cluster.problems;
+  const apart = Object.keys(peers).filter((name) => !peers[name].connected);
+  return [
+    ...apart.map((name) => `${name} is not connected to ${node}`),
+    leader && !ready && `${node} has not caught up with ${leader} yet`,
+    full && `the disk of ${node} is full: it rejects writes`,
+  ].filter(Boolean);
+}
+
 /** Return whether the node knows of no problem. */
 export const healthy = (status, cluster) =>
-  Boolean(status.leader && status.ready && !cluster?.problems.length);
+  Boolean(status.leader && status.ready && !problemsOf(status, cluster).length);

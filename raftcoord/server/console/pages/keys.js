@@ -1,40 +1,92 @@
-// Keys: a list by prefix, and one key with its value.
+// Keys: a list by folder or prefix, and one key with its value.
 //
 // The pages poll. A watch of keys would hold another of the browser's six connections to the node.
 
 import { h } from "../dom.js";
 import { lookText, path } from "../node.js";
-import { link, quiet, rest, shortLink } from "../parts/cells.js";
+import { link, quiet, rest, short, shortLink } from "../parts/cells.js";
 import { Detail, facts } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { List, emptyState, example } from "../parts/lists.js";
-import { backTo, href } from "../router.js";
-import { may, state } from "../state.js";
+import { backTo, href, route, withQuery } from "../router.js";
+import { may, mayList, state } from "../state.js";
 import { say, size, t } from "../texts.js";
 import { creation, deletion, editing } from "./editor.js";
 import { parseEntry } from "./values.js";
 
+/** Bytes of each value that the list loads. */
+const PREVIEW = 120;
+
+const isFlat = () => route.query.get("view") === "flat";
+
+/** Split a key or prefix after each slash. */
+const segments = (name) => name.match(/[^/]*\/|[^/]+/g) ?? [];
+
 export const list = new List("keys", {
   named: true,
   id: ({ key }) => key,
-  query: () => ({ values: false }),
-  controls: create,
+  query: () => ({ preview: PREVIEW, delimiter: isFlat() ? null : "/" }),
+  entries: ({ folders = [], keys }) => [...folders.map((key) => ({ key, isFolder: true })), ...keys],
+  controls: () => [views(), create()],
+  note: breadcrumbs,
   empty() {
     const first = example("PUT", path("keys", `${list.prefix()}greeting`), { value: "hi" });
     return emptyState(t("no-keys"), first);
   },
   columns: [
-    { name: "key", kind: "main", cell: ({ key }) => shortLink("keys", key) },
-    { name: "size", kind: "number", cell: (entry) => size(entry.size), sortBy: (one) => one.size },
+    { name: "key", kind: "main", cell: nameOf },
+    { name: "value", kind: "text", cell: ofKey(preview) },
+    { name: "size", kind: "number", cell: ofKey((one) => size(one.size)), sortBy: (one) => one.size },
     {
       name: "key-version",
       kind: "number tablet",
-      cell: ({ version }) => String(version),
+      cell: ofKey(({ version }) => String(version)),
       sortBy: ({ version }) => version,
     },
-    { name: "ends", kind: "tablet", cell: lifetime },
+    { name: "ends", kind: "tablet", cell: ofKey(lifetime) },
   ],
 });
+
+/** Return a cell that is empty for a folder. */
+function ofKey(cell) {
+  return (entry, read) => !entry.isFolder && cell(entry, read);
+}
+
+function nameOf({ key, isFolder }) {
+  if (!isFolder && isFlat()) return shortLink("keys", key);
+  const to = isFolder ? withQuery({ prefix: key }) : href("keys", key);
+  return [isFolder && h("i", { class: "folder" }), short(segments(key).at(-1), to, key)];
+}
+
+function preview(entry) {
+  if (entry.preview === undefined) return quiet(t("binary"));
+  const text = entry.size > PREVIEW ? `${entry.preview}…` : entry.preview;
+  return h("code", { title: text }, text);
+}
+
+function views() {
+  const choice = (text, view, isCurrent) =>
+    h("a", { href: withQuery({ view }), "aria-current": isCurrent && "true" }, text);
+  return h(
+    "nav",
+    { class: "choice", "aria-label": t("key-view") },
+    choice(t("by-folder"), null, !isFlat()),
+    choice(t("flat"), "flat", isFlat()),
+  );
+}
+
+/** Render the folders that lead to the prefix, as links if the user may list them. */
+function breadcrumbs() {
+  const folders = segments(list.prefix()).filter((one) => one.endsWith("/"));
+  if (!folders.length) return null;
+  const crumb = (text, depth) => {
+    const prefix = folders.slice(0, depth).join("");
+    const isLink = prefix !== list.prefix() && mayList("keys", prefix);
+    return h(isLink ? "a" : "span", { class: "name", href: isLink && withQuery({ prefix }) }, text);
+  };
+  const props = { key: "path", class: "note path", "aria-label": t("folder-path") };
+  return h("nav", props, [t("top-folder"), ...folders].map(crumb));
+}
 
 export const detail = new Detail("keys", {
   fetch: async (name) => parseEntry(await lookText(path("keys", name))),

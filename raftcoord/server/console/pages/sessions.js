@@ -21,7 +21,7 @@ export const list = new List("sessions", {
   empty: () => emptyState(t("no-sessions"), example("POST", "/v1/sessions", { ttl: 60 })),
   columns: [
     { name: "session", cell: ({ id }) => link("sessions", id) },
-    { name: "about", kind: "main", cell: ({ meta }) => json(meta) },
+    { name: "about", kind: "text", cell: ({ meta }) => json(meta) },
     {
       name: "ttl",
       kind: "number time tablet",

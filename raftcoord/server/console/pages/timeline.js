@@ -1,7 +1,7 @@
 // The steps of a saga, or the participants of another transaction, each with its attempts.
 
 import { h } from "../dom.js";
-import { age, badge, full, json } from "../parts/cells.js";
+import { ago, badge, full, json } from "../parts/cells.js";
 import { left } from "../state.js";
 import { duration, t } from "../texts.js";
 
@@ -87,12 +87,12 @@ function step(name, part, status, read) {
   );
 }
 
-function attempt({ decision, ago, failed, ongoing, status, text }, read) {
+function attempt({ decision, ago: seconds, failed, ongoing, status, text }, read) {
   const outcome = failed ? "attempt-failed" : ongoing ? "attempt-ongoing" : "attempt-done";
   return h(
     "li",
     null,
-    h("small", null, t("ago", { time: age(ago, read) })),
+    h("small", null, ago(seconds, read)),
     h(
       "span",
       { class: failed ? "refusal" : null },

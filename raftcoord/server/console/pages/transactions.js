@@ -17,16 +17,21 @@ const FILTERS = ["open", "committed", "undoing", "aborted", "finished", "all", "
 const TONES = { committed: "warn", undoing: "warn", aborted: "idle", lost: "ill" };
 const BEGIN = { participants: ["orders-db", "stock-db"], timeout: 60 };
 
-const chosen = () => FILTERS.find((one) => one === route.query.get("state")) ?? FILTERS[0];
+const OUTCOMES = ["commit", "abort"];
+/** The filters that can match either outcome. Any other state implies its outcome. */
+const WITH_OUTCOMES = ["finished", "all"];
+
+const outcome = () => OUTCOMES.find((one) => one === route.query.get("outcome")) ?? null;
+const chosen = () =>
+  FILTERS.find((one) => one === route.query.get("state")) ?? (outcome() ? "all" : FILTERS[0]);
 const stateOf = (one) => (one.undoing ? "undoing" : one.state);
 const nameOf = ({ key, id }) => key ?? String(id);
 
 export const list = new List("transactions", {
   named: true,
   id: ({ id }) => id,
-  query: () => ({ state: chosen() === "all" ? null : chosen() }),
-  controls: filters,
-  note: () => chosen() === "lost" && h("p", { class: "note" }, t("lost-text")),
+  query: () => ({ state: chosen() === "all" ? null : chosen(), outcome: outcome() }),
+  note: () => [h("div", { key: "filters", class: "filters" }, states(), outcomes()), hint()],
   empty: () =>
     chosen() === "open"
       ? emptyState(t("no-transactions"), firstTransaction())
@@ -55,22 +60,56 @@ function firstTransaction() {
   return example("POST", "/v1/transactions", prefix ? { key: `${prefix}42`, ...BEGIN } : BEGIN);
 }
 
-function filters() {
+function states() {
   const choice = (wanted) => {
     const count = state.numbers?.[`transactions-${wanted}`];
+    const query = { state: wanted, outcome: WITH_OUTCOMES.includes(wanted) ? outcome() : null };
     return h(
       "a",
-      { href: withQuery({ state: wanted }), "aria-current": wanted === chosen() && "true" },
+      { href: withQuery(query), "aria-current": wanted === chosen() && "true" },
       t(`state.${wanted}`),
       count > 0 && h("small", null, number(count)),
     );
   };
-  return h("nav", { class: "choice", "aria-label": t("state") }, FILTERS.map(choice));
+  return choices(t("state"), FILTERS.map(choice));
+}
+
+function outcomes() {
+  const choice = (wanted) =>
+    h(
+      "a",
+      { href: withOutcome(wanted), "aria-current": wanted === outcome() && "true" },
+      wanted ? t(`decision.${wanted}`) : t("any-outcome"),
+    );
+  return choices(t("outcome"), [null, ...OUTCOMES].map(choice));
+}
+
+const choices = (label, links) =>
+  h("nav", { class: "choice", "aria-label": label }, h("span", null, label), links);
+
+function withOutcome(wanted) {
+  const keepsState = wanted === null || WITH_OUTCOMES.includes(chosen());
+  return withQuery({ outcome: wanted, state: keepsState ? chosen() : "all" });
+}
+
+function hint() {
+  if (chosen() === "lost") return h("p", { class: "note" }, t("lost-text"));
+  const all = h("a", { href: withOutcome("abort") }, t("all-aborts"));
+  return chosen() === "aborted" && h("p", { class: "note" }, say("aborted-text", { link: all }));
+}
+
+/** Return whether a request that is still needed fails. A vote is not, after the decision. */
+function isFailing(one) {
+  const isPending = ["open", "committed", "undoing"].includes(stateOf(one));
+  const isNeeded = ({ callback, attempts }) =>
+    callback || (isPending && attempts.at(-1).decision === one.decision);
+  return Object.values(one.participants).some((part) => lastError(part) && isNeeded(part));
 }
 
 /** Render the state. That of a finished transaction does not tell its decision. */
 function stateBadge(one) {
   const shown = stateOf(one);
+  if (isFailing(one)) return badge(t("state-failing", { state: t(`state.${shown}`) }), "ill");
   if (shown !== "finished") return badge(t(`state.${shown}`), TONES[shown]);
   const text = t("finished-with", { decision: t(`decision.${one.decision}`) });
   return badge(text, one.decision === "abort" ? "idle" : "");

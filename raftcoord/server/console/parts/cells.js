@@ -3,7 +3,7 @@
 import { h } from "../dom.js";
 import { href } from "../router.js";
 import { left, passed } from "../state.js";
-import { duration } from "../texts.js";
+import { duration, moment, t } from "../texts.js";
 
 /** Characters at the end of a name that stay visible; long names often differ only there. */
 const TAIL = 8;
@@ -15,14 +15,17 @@ export const full = (name) => h("span", { class: "name" }, name);
 export const link = (section, name, text = String(name)) =>
   h("a", { class: "name", href: href(section, name) }, text);
 
-/** Render a text on one line, shortened in the middle if necessary, as a link if `to` is set. */
-export function short(text, to) {
+/**
+ * Render a text on one line, shortened in the middle if necessary, as a link if `to` is set.
+ * `whole` is the full name, if the text is only a part of it.
+ */
+export function short(text, to, whole = text) {
   const characters = [...text];
   const cut = characters.length > 2 * TAIL ? -TAIL : Infinity;
   const parts = [characters.slice(0, cut), characters.slice(cut)];
   return h(
     to ? "a" : "span",
-    { class: "short", title: text, ...(to && { href: to, "aria-label": text }) },
+    { class: "short", title: whole, ...(to && { href: to, "aria-label": whole }) },
     parts.map((part) => h("span", null, part.join(""))),
   );
 }
@@ -57,8 +60,22 @@ export const meter = (text, part, low = false) =>
     h("i", { style: { "--part": Math.min(1, part).toFixed(3) } }),
   );
 
-/** Format an age in seconds that was read at time `read`, as of now. */
-export const age = (seconds, read) => seconds !== undefined && duration(seconds + passed(read));
+/** Render an age in seconds that was read at time `read`, as of now, and when it began. */
+export const age = (seconds, read) =>
+  seconds !== undefined && [duration(seconds + passed(read)), " ", timeOfDay(seconds, read)];
+
+/** Do the same as `age`, in the form "5 s ago". */
+export const ago = (seconds, read) => [
+  t("ago", { time: duration(seconds + passed(read)) }),
+  " · ",
+  timeOfDay(seconds, read),
+];
+
+/** Render the start of an age by the browser's clock: the cluster records no time of day. */
+function timeOfDay(seconds, read) {
+  const date = new Date(Date.now() - (performance.now() - read) - seconds * 1000);
+  return h("time", { datetime: date.toISOString(), title: date.toString() }, moment(date));
+}
 
 /** Format a remaining time in seconds that was read at time `read`, as of now. */
 export const rest = (seconds, read) => seconds !== undefined && duration(left(seconds, read));

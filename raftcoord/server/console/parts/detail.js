@@ -39,12 +39,7 @@ export class Detail {
     const { entry, read, refused } = loaded ?? {};
     const message = loaded ? (refused ?? t(`missing.${this.what}`)) : t("loading");
     return [
-      h(
-        "a",
-        { class: "back", href: backTo(this.what) },
-        h("span", { "aria-hidden": "true" }, "← "),
-        t(this.what),
-      ),
+      backLink(this.what),
       h(
         "div",
         { class: "head detail" },
@@ -54,6 +49,12 @@ export class Detail {
       entry ? this.body(entry, read) : h("p", { class: "empty card" }, message),
     ];
   }
+}
+
+/** Render the link from an entry to the list of its section. */
+export function backLink(what) {
+  const arrow = h("span", { "aria-hidden": "true" }, "← ");
+  return h("a", { class: "back", href: backTo(what) }, arrow, t(what));
 }
 
 /** Render an object from the keys of texts to values, except for the empty values. */

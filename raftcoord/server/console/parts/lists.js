@@ -20,19 +20,22 @@ const MAX_REQUESTS = 26;
 
 export class List {
   /**
-   * @param what locks, elections, keys, rings, sessions or transactions
+   * @param what locks, elections, once, keys, rings, sessions or transactions
    * @param options.columns see `table.js`. The first has the name or id that the node orders by.
    * @param options.id returns that name or id of an entry
    * @param options.empty renders the page if there is no entry
    * @param options.named whether the node can filter by prefix
    * @param options.size entries per page
    * @param options.query returns further query parameters for the node
+   * @param options.source returns the API path; by default that of `what`
+   * @param options.entries returns the entries of a response; by default its field `what`
    * @param options.extend takes the entries from the node and returns them with more data
    * @param options.controls renders further controls beside the heading
    * @param options.note renders a text above the entries
    */
   constructor(what, options) {
-    Object.assign(this, { what, size: SIZE }, options);
+    const defaults = { size: SIZE, source: () => path(what), entries: (page) => page[what] };
+    Object.assign(this, { what }, defaults, options);
     /** Last result of `load`: {page, entries, next, read}, or {refused}. */
     this.loaded = null;
     /** The URL's query at the last load. */
@@ -103,8 +106,8 @@ export class List {
     const query = { limit, prefix: this.named ? this.prefix() : null, ...this.query?.() };
     const found = { entries: [], next: after, read: performance.now() };
     for (let n = 0; n < MAX_REQUESTS && found.entries.length < wanted; n++) {
-      const page = await look(`/v1/${this.what}`, { ...query, after: found.next });
-      found.entries.push(...page[this.what]);
+      const page = await look(this.source(), { ...query, after: found.next });
+      found.entries.push(...this.entries(page));
       found.next = page.next;
       if (!page.next) break;
     }

@@ -4,8 +4,9 @@
 // - `name` is the key of its heading's text, and identifies it in the URL.
 // - `cell(entry, read)` renders it; `read` is the time at which the entry was read.
 // - `kind` has its CSS classes. The columns "main" and "text" share the free width, and "number"
-//   and "acts" are aligned right. A table with one line per row shows "text" and "tablet" columns
-//   from the width of a tablet on, and "desktop" columns from that of a desktop.
+//   and "acts" are aligned right. A table with one line per row shows "tablet" columns from the
+//   width of a tablet on, and "desktop" columns from that of a desktop. On a phone, the one "text"
+//   column that is left becomes a second line.
 // - `sortBy(entry)` returns a number or undefined, if a list can be sorted by the column.
 
 import { h } from "../dom.js";
