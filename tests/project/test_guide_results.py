@@ -28,7 +28,7 @@ def test_ring_example_hands_over_with_a_higher_token(port: int) -> None:
 
 def test_key_examples_read_what_they_wrote(port: int) -> None:
     expected = ["{'burst': 20, 'rate': 5}", "rate 9", "['web/10.0.0.1']", "imported 300 rows"]
-    assert run_guide("keys", port) == expected
+    assert run_guide("keys", port) == [*expected, "['jobs/done/7', 'jobs/todo/7']"]
 
 
 def test_transaction_example_commits_and_finishes(port: int) -> None:
