@@ -106,7 +106,8 @@ class Watchers:
         self._lengths[len(watch.prefix)] += 1
 
     def remove(self, watch: Cursor[Any]) -> None:
-        """Unregister a watch."""
+        """Unregister a watch. Its cancelled reader may still be waiting."""
+        self._forget(watch)
         if watch in self._open:
             self.places.release(self._open.pop(watch))
             self._lengths[len(watch.prefix)] -= 1

@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from h2 import events
 from h2.config import H2Configuration
@@ -67,6 +67,10 @@ class _H2(H2Connection):
         # Blocked streams must not use up the connection's window, which h2 renews when half of it
         # has been consumed.
         self.increment_flow_control_window(2 * MAX_STREAMS * STREAM_WINDOW)
+
+    def _receive_goaway_frame(self, frame: object) -> tuple[list[Any], list[events.Event]]:
+        """Let open calls finish (RFC 9113 §6.8), which h2 would forbid. The client then closes."""
+        return [], []
 
 
 class _RateLimit:
@@ -135,8 +139,6 @@ class GrpcConnection(Http2Protocol):
                 await self.pacer.next_turn()
                 for event in self._parse(data):
                     self._on_event(event)
-        except ConnectionResetError:
-            self._close()
         except _Excess as error:
             self._close(ErrorCodes.ENHANCE_YOUR_CALM, str(error))
         except ProtocolError as error:
@@ -182,8 +184,6 @@ class GrpcConnection(Http2Protocol):
         elif isinstance(event, events.RemoteSettingsChanged):
             self._settings.count(self._loop.time())
             self._wake_senders()
-        elif isinstance(event, events.ConnectionTerminated):
-            raise ConnectionResetError
 
     def _wake_senders(self) -> None:
         for stream, _ in self._calls.values():

@@ -8,7 +8,6 @@ earlier one would lose events at the next reconnect; one with an older revision 
 import asyncio
 from contextlib import closing
 from itertools import count
-from typing import Final
 
 from raftcoord.errors import Overloaded, RaftcoordError
 from raftcoord.server.grpc.calls import Call, failed
@@ -17,7 +16,7 @@ from raftcoord.server.routes.etcd.encoding import Body
 from raftcoord.server.routes.etcd.watch import NO_WATCH, Watch
 from raftcoord.server.routes.etcd.wire import Code, Failure, header
 
-PROGRESS_INTERVAL: Final = 0.01
+MIN_PAUSE, MAX_PAUSE = 0.005, 0.25
 """Seconds between checks whether all watches have caught up. A watch that skips the changes of
 other keys sends nothing that could trigger the check."""
 
@@ -105,12 +104,14 @@ class _WatchStream:
             self._tasks.create_task(self._report_progress())
 
     async def _report_progress(self) -> None:
+        pause = MIN_PAUSE
         while self._progress_requests:
             if all(watch.is_current() for watch in self._watches.values()):
                 await self._send_without_id()
                 self._progress_requests -= 1
             else:
-                await asyncio.sleep(PROGRESS_INTERVAL)
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, MAX_PAUSE)
 
     async def _send_without_id(self, **fields: object) -> None:
         head = header(self._call.context)

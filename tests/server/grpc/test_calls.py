@@ -7,6 +7,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from hyperframe.frame import GoAwayFrame
 
 from cluster.harness.grpc_client import connected
 from raftcoord.server.app import build
@@ -280,12 +281,22 @@ async def test_client_that_reads_no_socket_is_disconnected(monkeypatch):
 
 @in_loop
 async def test_idle_timeout_spares_an_open_stream(monkeypatch):
-    monkeypatch.setattr(connection, "KEEP_ALIVE", 0.5)
     async with serving() as (server, client), connected(server.port) as idle:
         await create(client.open("Watch"), key=b"a")
-        idle.flush()
+        await put(idle, b"b")
+        await until(lambda: server.active_requests == 1)
+        loop = asyncio.get_running_loop()
+        monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + connection.KEEP_ALIVE + 1)
         assert await idle.goaway == ""
         assert await put(client, b"a")
+
+
+@in_loop
+async def test_call_outlasts_the_goaway_of_its_client():
+    async with serving() as (_, client):
+        call = await client.start("Put", {"key": b"a"})
+        client.transport.write(GoAwayFrame().serialize())
+        assert await call.receive()
 
 
 @in_loop

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from cluster.harness.grpc_client import connected
+from raftcoord.commands import Span
 from raftcoord.server.routes.etcd import watch
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count
@@ -123,3 +124,27 @@ async def test_watch_ends_with_its_permission_and_the_stream_with_its_credential
             await admin("DELETE", "/v1/identities/app")
             await admin("PUT", "/v1/keys/b", {"value": 1})
             assert (await status(stream.receive()))[0] == Code.UNAUTHENTICATED
+
+
+@in_loop
+async def test_write_is_applied_between_the_close_of_a_watch_and_the_end_of_its_task():
+    async with served() as server:
+        watches = server.gateway.watches.of_keys
+        cursor = watches.open(Span.of_key(b"a"), watches.revision, "")
+        reader = asyncio.create_task(cursor.next(60))
+        await until(lambda: watches.is_waiting(cursor))
+        cursor.close()
+        revision = await Etcd(server).put(b"b")
+        assert watches.revision == revision
+        reader.cancel()
+
+
+@in_loop
+async def test_progress_does_not_move_a_future_watch_backwards():
+    async with serving() as (_, client):
+        start = await put(client, b"b") + 2
+        await create(stream := client.open("Watch"), key=b"a", start_revision=start)
+        await stream.send({"progress_request": {}})
+        assert "created" in await create(stream, key=b"c")
+        await put(client, b"b")
+        assert (await stream.receive())["header"]["revision"] == start - 1

@@ -29,7 +29,7 @@ from raftcoord.commands import (
     ReadKeys,
     Span,
 )
-from raftcoord.errors import RaftcoordError, RevisionForgotten
+from raftcoord.errors import OutcomeUnknown, RaftcoordError, RevisionForgotten
 from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.records import ABSENT, Entry, unpack
 from raftcoord.server.context import AppContext, reauthorize
@@ -42,6 +42,7 @@ ROWS_PER_YIELD: Final = 64
 WITHDRAWAL_ATTEMPTS, WITHDRAWAL_PAUSE = 30, 1.0
 """Attempts to delete the key of a failed call, and the seconds between them."""
 
+_LEFT_BEHIND: Final = "the key %r of a failed call may stay in its queue until its lease ends"
 _withdrawals: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 
 
@@ -143,7 +144,9 @@ class Queue:
     async def _withdraw(self, key: bytes, written: asyncio.Task[KeysCommitted]) -> None:
         try:
             reply = await written
-        except RaftcoordError:
+        except RaftcoordError as error:
+            if isinstance(error, OutcomeUnknown):  # without its version, no deletion is safe
+                _log.warning(_LEFT_BEHIND, key)
             return
         if (entry := self.entry(key)).version != reply.version:
             return
@@ -154,7 +157,7 @@ class Queue:
         is_unchanged = Comparison(Span.of_key(key), "version", "=", (reply.version,))
         command = CommitKeys((Choice((is_unchanged,), (deletion,)),))
         if not await self._submit_with_retries(command):
-            _log.warning("the key %r of a failed call stays in its queue until its lease ends", key)
+            _log.warning(_LEFT_BEHIND, key)
 
     async def _submit_with_retries(self, command: CommitKeys) -> bool:
         gateway = self._context.gateway

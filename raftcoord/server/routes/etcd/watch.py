@@ -138,8 +138,11 @@ class Watch:
         return None if self.is_cancelled else stream_error(error)
 
     def is_current(self) -> bool:
-        """Return whether the reader has taken all events that this node has, and waits for more."""
-        return self._is_reading and self._watch.reached >= self._context.machine.key_store.version
+        """Return whether the reader has taken all events that this node has, and waits for more.
+
+        A watch that starts in the future is not current: it must not resume from the present.
+        """
+        return self._is_reading and self._watch.reached == self._context.machine.key_store.version
 
     async def _of_batch(self, changes: list[KeyChange]) -> list[StreamMessage]:
         """Return the messages of a batch. Only its last revision can be large."""
