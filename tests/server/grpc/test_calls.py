@@ -288,7 +288,7 @@ async def test_idle_timeout_spares_an_open_stream(monkeypatch):
         loop = asyncio.get_running_loop()
         monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + connection.KEEP_ALIVE + 1)
         assert await idle.goaway == ""
-        assert await put(client, b"a")
+        assert await client("Status")
 
 
 @in_loop
