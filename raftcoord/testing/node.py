@@ -10,10 +10,12 @@ from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.operations.leader_duties import advance_payload
 
-Fault = Literal["no-leader", "overloaded", "storage-full", "lost", "answer-lost", "silent"]
+Fault = Literal[
+    "no-leader", "overloaded", "storage-full", "no-disk", "lost", "answer-lost", "silent"
+]
 """Fault injected into a proposal.
 
-- `no-leader`, `overloaded`, `storage-full`: rejected.
+- `no-leader`, `overloaded`, `storage-full`, `no-disk`: rejected.
 - `lost`: not executed, and reported as unknown.
 - `answer-lost`: executed, and reported as unknown.
 - `silent`: executed, and never reported.
@@ -89,7 +91,7 @@ class LocalNode:
         fault = self.faults.popleft() if self.faults else None
         if not self.has_leader:
             done(refused("no-leader"))
-        elif fault in ("no-leader", "overloaded", "storage-full"):
+        elif fault in ("no-leader", "overloaded", "storage-full", "no-disk"):
             done(refused(fault))
         elif fault == "lost":
             done(unknown("the proposal was lost"))

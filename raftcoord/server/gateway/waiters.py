@@ -57,7 +57,7 @@ from raftcoord.server.gateway.shared_limit import SharedLimit
 CANCEL_TIMEOUT = 30.0
 """Timeout in seconds of each cancel attempt, and the period in which retries may start."""
 CANCEL_PAUSE = 0.5
-"""Seconds before retrying a cancel that failed with Overloaded or StorageFull."""
+"""Seconds before retrying a cancel that failed with Overloaded, StorageFull or NotReady."""
 LINGER = 5.0
 """Seconds for which an acquire with an idempotency key outlives its connection. Within this time
 the client can retry through any node and keep its place in the queue.
@@ -337,14 +337,14 @@ class LockWaiters:
     def _send(
         self, cancel: CancelAcquire, caller: Caller, on_done: OnDone, deadline: float
     ) -> None:
-        """Send a cancel, retrying while the node is overloaded or its storage is full.
+        """Send a cancel, retrying while the node is overloaded or its disk is full or hangs.
 
         The client does not know of the grant, which would otherwise last for the whole lease.
         """
 
         def attempted(outcome: CommandOutcome) -> None:
             reply = outcome.reply if isinstance(outcome, CommandResult) else outcome
-            retryable = isinstance(reply, Overloaded | StorageFull)
+            retryable = isinstance(reply, Overloaded | StorageFull | NotReady)
             if retryable and not self.closing and self.loop.time() + CANCEL_PAUSE < deadline:
                 self._send_later(cancel, caller, on_done, deadline, outcome)
             else:

@@ -145,7 +145,7 @@ async def test_a_grant_after_a_disconnect_is_released(wait: int) -> None:
         assert len(server.gateway.submissions) == 0
 
 
-@pytest.mark.parametrize("refusal", ["storage-full", "overloaded"])
+@pytest.mark.parametrize("refusal", ["storage-full", "overloaded", "no-disk"])
 @in_loop
 async def test_a_rejected_cancel_is_retried(monkeypatch, refusal) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
