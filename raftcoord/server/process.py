@@ -190,6 +190,10 @@ async def _serve(config: Config, start: Start) -> None:
         if config.stop_wait:
             await _completes(process.restarts.wait_to_stop(config.stop_wait), stop_now)
         await process.stop()
+    # A second signal may be too late to end the wait. It must not make this exit look like a crash.
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.remove_signal_handler(number)
+        signal.signal(number, signal.SIG_IGN)
     _log.info("%s: stopped", config.id)
 
 

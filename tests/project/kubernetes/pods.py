@@ -140,7 +140,8 @@ class Pod:
             self.execute(*self._container["lifecycle"]["preStop"]["exec"]["command"])
             self.process.terminate()
             deadline = self.deleted_at + self._spec["terminationGracePeriodSeconds"]
-            assert self.process.wait(deadline - time.monotonic()) == 0
+            status = self.process.wait(deadline - time.monotonic())
+            assert status == 0, f"{self.name} exited with {status}"
         for process in (self.process, self._sandbox):
             process.kill()
             process.wait()

@@ -26,6 +26,7 @@ from raftcoord.server.config.config import development
 from raftcoord.server.connections.listening import bind
 from raftcoord.server.operations.collector import loading
 from tests.cluster.own_nodes import NodeProcess, request
+from tests.project.runner import ROOT
 
 PROCESS_TIMEOUT = 60.0
 
@@ -75,6 +76,18 @@ def test_a_single_node_keeps_its_state_across_restarts(started: Any, tmp_path: P
     while request(port, "/v1/status")[1]["leader_http"] != f"127.0.0.1:{port}":
         assert time.monotonic() < until, "the new port is recorded"
         time.sleep(0.02)
+
+
+def test_a_signal_during_the_exit_leaves_the_status_at_zero(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "raftcoord", "serve", "--dev", f"--port={free_port(1)}"]
+    options = {"cwd": tmp_path, "env": {**os.environ, "PYTHONPATH": str(ROOT)}, "text": True}
+    with subprocess.Popen(command, stderr=subprocess.PIPE, **options) as node:
+        for text in ("listening at", ": stopped"):
+            assert any(text in line for line in node.stderr)
+            node.terminate()
+        while node.poll() is None:
+            node.terminate()
+    assert node.returncode == 0
 
 
 def test_data_is_loaded_without_the_garbage_collector() -> None:
