@@ -19,6 +19,7 @@ from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.http2 import PREFACE_START, Handover, Http2Protocol
+from raftcoord.server.connections.input_queue import InputQueue
 from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
@@ -54,12 +55,14 @@ class Connection(RequestHandler):
 
     __slots__ = (
         "_app",
+        "_deferred",
         "_finished_count",
         "_first_bytes",
         "_handle",
         "_head_timer",
         "_http2",
         "_input_ended",
+        "_inputs",
         "_last_body",
         "_places",
         "_request",
@@ -68,7 +71,9 @@ class Connection(RequestHandler):
         "is_spare",
     )
 
-    def __init__(self, server: Server, app: HttpApp, places: SharedLimit, handle: Handle) -> None:
+    def __init__(
+        self, server: Server, app: HttpApp, places: SharedLimit, inputs: InputQueue, handle: Handle
+    ) -> None:
         super().__init__(
             server,
             loop=asyncio.get_running_loop(),
@@ -79,6 +84,8 @@ class Connection(RequestHandler):
         )
         self._app = app
         self._places = places
+        self._inputs = inputs
+        self._deferred = b""  # input that waits in `inputs`
         self._handle = handle
         self._first_bytes: bytes | None = b""  # None once they cannot be HTTP/2's preface
         self._http2: Http2Protocol | None = None
@@ -101,6 +108,22 @@ class Connection(RequestHandler):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
+        # aiohttp calls this with no data to resume its parser.
+        if data and self._deferred:  # waiting longer would need a limit on the buffer
+            self._deferred += data
+            self._process_deferred()
+        elif not data or self._inputs.admit():
+            self._process(data)
+        else:
+            self._deferred = data
+            self._inputs.defer(self._process_deferred)
+
+    def _process_deferred(self) -> None:
+        data, self._deferred = self._deferred, b""
+        if data:
+            self._process(data)
+
+    def _process(self, data: bytes) -> None:
         if self._first_bytes is not None:
             first = self._first_bytes + data
             if first.startswith(PREFACE_START):
@@ -137,6 +160,7 @@ class Connection(RequestHandler):
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether the connection stays open for responses."""
+        self._process_deferred()
         self._input_ended = True
         if self._request is not None:
             self._request.input_ended = True

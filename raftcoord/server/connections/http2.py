@@ -12,14 +12,13 @@ from typing import Final, NamedTuple
 
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.streaming import LINGER
 
 _log = logging.getLogger("raftcoord.door")
 
 PREFACE_START: Final = b"PRI "
 WARNING_INTERVAL: Final = 60.0
 """Minimum seconds between warnings about rejected clients."""
-LINGER: Final = 2.0
-"""Seconds that a rejected client has to read the reason."""
 _SETTINGS, _GOAWAY, _HTTP_1_1_REQUIRED = 0x4, 0x7, 0xD
 
 

@@ -15,6 +15,7 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.server.connections.connection import Connection, Handle
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
+from raftcoord.server.connections.input_queue import InputQueue
 from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
@@ -58,9 +59,15 @@ class ReadingConnection(Connection):
     )
 
     def __init__(
-        self, server: Server, app: HttpApp, places: SharedLimit, handle: Handle, heads: HeadReader
+        self,
+        server: Server,
+        app: HttpApp,
+        places: SharedLimit,
+        inputs: InputQueue,
+        handle: Handle,
+        heads: HeadReader,
     ) -> None:
-        super().__init__(server, app, places, handle)
+        super().__init__(server, app, places, inputs, handle)
         self._heads = heads
         self._boundaries = BoundaryTracker(heads)
         self._worker: asyncio.Task[None] | None = None
@@ -89,9 +96,9 @@ class ReadingConnection(Connection):
 
     # Input.
 
-    def data_received(self, data: bytes) -> None:
-        if not data:  # aiohttp calls this with no data to resume its parser
-            super().data_received(data)
+    def _process(self, data: bytes) -> None:
+        if not data:
+            super()._process(data)
         elif self._is_serving:
             self._buffer(data)
         elif not self._incomplete:
@@ -146,7 +153,7 @@ class ReadingConnection(Connection):
 
     def _pass_to_aiohttp(self, data: bytes) -> None:
         self._boundaries.feed(data)
-        super().data_received(data)
+        super()._process(data)
 
     def _flush_incomplete(self) -> None:
         for data in self._pop_incomplete():
@@ -174,7 +181,7 @@ class ReadingConnection(Connection):
             if self._buffer_full and not self._buffered and self.transport is not None:
                 self._buffer_full = False
                 self.transport.resume_reading()
-            self.data_received(data)
+            self._process(data)
 
     # Output.
 

@@ -17,6 +17,7 @@ from raftcoord.server.connections.admission import Admission
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import HeadReader
+from raftcoord.server.connections.input_queue import InputQueue
 from raftcoord.server.connections.reading import ReadingConnection, is_supported
 from raftcoord.server.connections.stream import StreamSocket
 from raftcoord.server.gateway.request_ids import given_id
@@ -61,13 +62,13 @@ class HttpServer(Server):
         self.app = app
         self.admission = Admission(limit, node)
         app.context.gateway.other_limits["limits.connections"] = lambda: self.admission.places
+        self._inputs = InputQueue(self._loop)
         self._per_address = per_address
         self._by_network: Counter[str] = Counter()
 
     def __call__(self) -> RequestHandler:
-        if self.heads is None:
-            return Connection(self, self.app, self.admission.places, self._handle)
-        return ReadingConnection(self, self.app, self.admission.places, self._handle, self.heads)
+        shared = (self, self.app, self.admission.places, self._inputs, self._handle)
+        return Connection(*shared) if self.heads is None else ReadingConnection(*shared, self.heads)
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
         """Enforce the connection limits."""

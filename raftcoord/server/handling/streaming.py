@@ -26,7 +26,7 @@ from raftcoord.server.handling.response import (
 EVENTS = "text/event-stream"
 SLOW_READER_TIMEOUT = 15.0
 LINGER = 2.0
-"""Seconds that a slow reader has to read the final error message."""
+"""Seconds that a client has to read the final error message."""
 DRAIN_INTERVAL = 0.01
 """Seconds between checks whether a slow reader has caught up."""
 
