@@ -37,6 +37,7 @@ class ArrivalResults:
         served: seconds from arrival to grant, for each granted request.
         refused: seconds from arrival to rejection, for each rejected request.
         late: the generator's own largest delay, in seconds.
+        unsent: number of requests that were overdue at the end, and still had no connection.
         unserved: number of requests that got no response.
     """
 
@@ -45,6 +46,7 @@ class ArrivalResults:
     released: list[float] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
     late: float = 0.0
+    unsent: int = 0
     unserved: int = 0
 
 
@@ -149,10 +151,10 @@ class Arrivals:
         await self._generate(rate, warmup)
         seen = self.seen = ArrivalResults()
         await self._generate(rate, seconds)
-        seen.unserved = sum(self.now() - came > OVERDUE for came in self._waiting)
+        seen.unsent = sum(self.now() - came > OVERDUE for came in self._waiting)
         self._waiting.clear()
         await self._drain()
-        seen.unserved += len(self._lines) - len(self._free)
+        seen.unserved = len(self._lines) - len(self._free)
         return seen
 
     async def _drain(self) -> None:

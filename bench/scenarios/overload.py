@@ -30,6 +30,7 @@ CONNECTIONS = 2_000
 SESSIONS, TTL = 100, 3.0
 WARMUP = 2.0
 """Seconds of load before the measurement."""
+UNSENT = "requests that found no free connection"
 LOADS = {"10 % of capacity": 0.1, "150 % of capacity": 1.5, "300 % of capacity": 3.0}
 
 
@@ -67,6 +68,8 @@ async def measure(
             seen = await arrivals.run(rate, seconds, WARMUP)
             found.append(Measured(rate, seconds, seen))
             errors.update(seen.errors)
+            if seen.unsent:
+                errors[UNSENT] += seen.unsent
             if seen.unserved:
                 errors["requests without a response"] += seen.unserved
     finally:
