@@ -11,6 +11,7 @@ from raftcoord.commands import KeyBounds, SessionBounds, Span
 from raftcoord.incremental import batches
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.routes.etcd.results import MAX_KEYS
+from raftcoord.server.routes.keys.reads import MAX_PREVIEW
 
 COUNTS = (20_000, 200_000)
 WATCHERS = 2
@@ -70,6 +71,9 @@ async def many_keys(run: Run) -> None:
             run.catch_up(follower)
         async with run.case(f"{count:,} keys: a list of all pages"):
             version = await _list(run, "bench/")
+        async with run.case(f"{count:,} keys: lists by folder, with previews"):
+            for delimiter in ("/", "5"):  # no folder, and folders of all sizes
+                await _list(run, "bench/", delimiter=delimiter, preview=MAX_PREVIEW)
         async with run.case(f"{count:,} keys: etcd's range of all, and of the most it returns"):
             everything = span("bench/")
             await run.send(Call(RANGE, body={**everything, "count_only": True}))
