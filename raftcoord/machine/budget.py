@@ -5,7 +5,7 @@ back if it raises. Nothing is ever evicted. A command that frees space or finish
 not checked (`Command.essential`), so a full cluster can always be emptied.
 
 - The last tenth of the budget is reserved for sessions and locks, including elections.
-- An owner may hold at most `SHARE` times the space that is still free. One that grows without bound
+- An owner must leave 1 byte free for every `SHARE` bytes that it holds. One that keeps growing
   thus stops at 8/9 of the space, a second one at 8/9 of the rest, and small owners keep working.
 - With access control, from level 5 on, the owners are the identities. Against the budget, each is
   counted across all features. Otherwise each feature has its own owners, such as slot names.
