@@ -35,6 +35,7 @@ class AddressMonitor:
         self._configured = configured
         self._at_start: dict[str, MemberAddress] | None = None
         self._announce_at = 0.0
+        self._dialed: set[str] = set()  # by `_dial_new_members`
         self._since: dict[str, float] = {}
         self._warned: dict[str, MemberAddress] = {}
 
@@ -74,12 +75,28 @@ class AddressMonitor:
         if self._me in differing and now >= self._announce_at and self._is_reachable():
             self._announce_at = now + ANNOUNCE_INTERVAL
             _announce(raft, differing[self._me])
+        self._dial_new_members(raft, has_moved=self._me in differing)
         self._since = {name: self._since.get(name, now) for name in differing}
         for name, address in self.lasting(raft).items():
             if self._warned.get(name) != address:
                 self._warned[name] = address
                 for text in differences(self._me, name, address, _recorded(raft)[name]):
                     _log.warning("%s", text)
+
+    def _dial_new_members(self, raft: Raft, *, has_moved: bool) -> None:
+        """Dial the configured members that the log lacks, while a moved node has no leader.
+
+        A leader that joined while this node was away may know only its old address.
+        """
+        core = raft.core
+        unknown = self._configured.keys() - core.history.current.members.keys()
+        is_searching = has_moved and raft.elections.leaderless() >= ANNOUNCE_INTERVAL
+        for name in sorted(unknown):
+            if is_searching:
+                core.net.add_peer(name, PeerAddress.read(self._configured[name].peer))
+            elif name in self._dialed:
+                core.net.drop_peer(name)  # an open connection to the leader stays
+        self._dialed = unknown if is_searching else set()
 
     def _is_reachable(self) -> bool:
         """Return False if this node has a loopback address although other members have real ones.

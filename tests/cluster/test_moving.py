@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -70,3 +72,24 @@ def test_two_of_three_move_one_by_one_and_the_third_fails(nodes: OwnNodes) -> No
         "the configuration of n1 gives n2 the HTTP",
     ]
     assert nodes.ask("n1", "/v1/locks/b/acquire", {"owner": "w", "ttl": 3600})[0] == 200
+
+
+def test_a_moved_node_finds_a_leader_that_joined_while_it_was_away(tmp_path: Path) -> None:
+    with closing(OwnNodes(tmp_path)) as nodes:
+        nodes.configure()
+        nodes.start(*NAMES, flags=("--init",))
+        nodes.ready(*NAMES)
+        nodes.stop("n3")
+        nodes.hosts["n4"] = "127.0.0.1"
+        nodes.move("n4")
+        nodes.configure(["n4"])
+        nodes.start("n4", flags=("--join",))
+        nodes.ready("n4")
+        wait_for(
+            lambda: nodes.command("cluster", "transfer", "n4").exit_code == 0, "n4 to be the leader"
+        )
+        nodes.move("n3")
+        nodes.configure(["n3"])
+        nodes.start("n3")
+        nodes.ready("n3")
+        wait_for(lambda: recorded(nodes), "the log to have the new address")

@@ -172,6 +172,7 @@ class FakeTransport(Transport):
         super().__init__(None, None, [])
         self.world, self.me = world, me
         self.counters: dict[str, int] = {}
+        self.dialed: set[str] = set()
 
     @property
     def connected(self) -> set[str]:
@@ -181,11 +182,12 @@ class FakeTransport(Transport):
     def connection(self, name: str) -> Link | None:
         return self.world.ends.get((self.me, name))
 
-    def add_peer(self, name: str, address: Any, incarnation: int) -> None:
-        """Do nothing: `World` manages the links."""
+    def add_peer(self, name: str, address: Any, incarnation: int | None = None) -> None:
+        """Only record the peer: `World` manages the links."""
+        self.dialed.add(name)
 
     def drop_peer(self, name: str) -> None:
-        """Do nothing: `World` manages the links."""
+        self.dialed.discard(name)
 
     def unreached(self) -> list[str]:
         """Return the peers with a cut link."""

@@ -6,6 +6,7 @@ import socket
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.addresses import REPORT_AFTER, AddressMonitor
@@ -119,12 +120,9 @@ def test_another_data_folder_does_not_move_a_member() -> None:
 def node(world: World, name: str, **changed: str) -> AddressMonitor:
     """Return the address monitor of a member configured with the `changed` peer addresses."""
     members = world[name].core.history.current.members
+    peers = {one: member.peer for one, member in members.items()} | changed
     return AddressMonitor(
-        name,
-        {
-            one: MemberAddress(changed.get(one, member.peer), member.http)
-            for one, member in members.items()
-        },
+        name, {one: MemberAddress(peer, f"{one}:2") for one, peer in peers.items()}
     )
 
 
@@ -188,6 +186,27 @@ def test_a_move_after_startup_is_not_reported_as_a_mismatch() -> None:
 
 
 # How members find each other.
+
+
+def test_a_moved_node_dials_unknown_members_until_it_has_a_leader() -> None:
+    """D joins while C is away. E is only in C's configuration file."""
+    world = led_by_a()
+    dialed = world["C"].core.net.dialed
+    moved = node(world, "C", C="new:1", D="D:1", E="E:1")
+    world.isolate("C")
+    before = world["A"].core.history.current
+    learner = replace(before.members["B"], peer="D:1", http="D:2", voter=False)
+    after = replace(before, members={**before.members, "D": learner})
+    world["A"].change_configuration(after, lambda _: None)
+    world.pump(rounds=60)
+    node(world, "C", D="D:1").check(world["C"])
+    assert dialed == {"A", "B"}, "the leader can reach a node that has not moved"
+    moved.check(world["C"])
+    assert dialed == {"A", "B", "D", "E"}
+    world.heal("C")
+    world.pump()
+    moved.check(world["C"])
+    assert dialed == {"A", "B", "D"}
 
 
 @on_each_loop
