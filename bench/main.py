@@ -31,7 +31,7 @@ from raftcoord.local.errors import ClusterError
 ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys")
 """Scenarios that would take minutes of a complete run."""
 QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200, keys=2_000)
-MANUAL = Plan(seconds=5, repeat=3, minutes=math.inf)
+MANUAL = Plan(seconds=10, repeat=3, minutes=math.inf)
 """Plan of `--manual`. It has no time limit, which would reduce the rounds."""
 
 NAMES = {**ALL, "stages": STAGES}
