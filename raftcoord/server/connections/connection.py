@@ -34,6 +34,8 @@ LINGER = 2.0
 HEAD_TIMEOUT = 10.0
 """Seconds from the first byte of a request to the end of its head. This keeps a client that sends
 one byte at a time from occupying a connection for long."""
+MAX_DEFERRED = 16 << 10
+"""Bytes of waiting input above which more input is parsed at once, so that flow control applies."""
 _QUOTATION = re.compile(r"""[\s:(]*(?:\n|(?:bytearray\(|\b)b['"]|(?<!\w)['"]).*""", re.DOTALL)
 """The end of a parser's message that quotes the input, which may be an Authorization line."""
 
@@ -109,9 +111,10 @@ class Connection(RequestHandler):
 
     def data_received(self, data: bytes) -> None:
         # aiohttp calls this with no data to resume its parser.
-        if data and self._deferred:  # waiting longer would need a limit on the buffer
+        if data and self._deferred:
             self._deferred += data
-            self._process_deferred()
+            if len(self._deferred) > MAX_DEFERRED:
+                self._process_deferred()
         elif not data or self._inputs.admit():
             self._process(data)
         else:

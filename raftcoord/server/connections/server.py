@@ -63,6 +63,7 @@ class HttpServer(Server):
         self.admission = Admission(limit, node)
         app.context.gateway.other_limits["limits.connections"] = lambda: self.admission.places
         self._inputs = InputQueue(self._loop)
+        self._stream_inputs = InputQueue(self._loop)
         self._per_address = per_address
         self._by_network: Counter[str] = Counter()
 
@@ -125,7 +126,7 @@ class HttpServer(Server):
         if response.upgrade or response.messages is not None:
             request.end_with_input()
         if response.upgrade:
-            return StreamSocket(app)
+            return StreamSocket(app, self._stream_inputs)
         if response.messages is not None or response.file is not None:
             response.headers += app.request_log.header(request)
             if response.file is not None:

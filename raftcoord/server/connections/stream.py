@@ -21,8 +21,8 @@ from aiohttp.web import BaseRequest, WebSocketResponse
 from multidict import CIMultiDict
 
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError
-from raftcoord.incremental import Incremental
 from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
+from raftcoord.server.connections.input_queue import InputQueue
 from raftcoord.server.handling import streaming
 from raftcoord.server.handling.auth import HEADER
 from raftcoord.server.handling.encoded import to_msgpack
@@ -31,8 +31,6 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response, date, encode_ahead, is_large
 
 MAX_FRAME = 1 << 20
-FRAMES_PER_ITERATION = 64
-"""Frames read from one client before yielding to the event loop."""
 WORK_PER_ITERATION = 32 << 10
 """Bytes of requests started before yielding to the event loop. A frame can hold 300,000."""
 REQUEST_WORK = 256
@@ -65,13 +63,19 @@ class Stream:
     """The requests of one WebSocket.
 
     Args:
+        inputs: limits the bursts of all streams together.
         authorization: the Authorization header of the handshake, or None.
     """
 
     def __init__(
-        self, app: HttpApp, transport: asyncio.Transport, authorization: str | None = None
+        self,
+        app: HttpApp,
+        inputs: InputQueue,
+        transport: asyncio.Transport,
+        authorization: str | None = None,
     ) -> None:
         self._app = app
+        self._inputs = inputs
         self._authorization = authorization
         self._headers = self._with_defaults({})
         self._transport = transport
@@ -83,11 +87,13 @@ class Stream:
         self._flush_scheduled = False
         self._bytes_written = self._work = 0
         self._checking_reader = False
+        self._burst_end: asyncio.Handle | None = None
+        self._reset_burst()
 
     # Requests.
 
-    def receive(self, data: bytes) -> Incremental[None]:
-        """Process a frame from the client. A step ends after each `WORK_PER_ITERATION`.
+    async def receive(self, data: bytes) -> None:
+        """Start the requests of a frame from the client.
 
         Raises:
             Malformed: the frame is invalid, or reuses the id of a request in progress.
@@ -97,7 +103,14 @@ class Stream:
         except (ValueError, RecursionError) as error:
             allowed = "an array of [id, method, target, body?, headers?]"
             raise Malformed(f"invalid frame: {error}", field="frame", allowed=allowed) from None
-        for frame in frames:
+        if self._burst_end is not None:
+            self._burst_end.cancel()  # a buffered frame arrives before it runs
+        for index, frame in enumerate(frames):
+            if self._burst_started == self._burst_admitted:
+                # The number of buffered frames is unknown, so assume that the burst doubles.
+                wanted = max(len(frames) - index, self._burst_started)
+                self._burst_admitted += await self._inputs.reserve(wanted)
+            self._burst_started += 1
             if frame.method == "CANCEL":
                 self._cancel(frame.id)
             elif frame.id in self._open:
@@ -108,7 +121,12 @@ class Stream:
             self._work += REQUEST_WORK + len(frame.body) + len(frame.target)
             if self._work >= WORK_PER_ITERATION:
                 self._work = 0
-                yield
+                await asyncio.sleep(0)
+                await self.drain()
+        self._burst_end = self._loop.call_soon(self._reset_burst)
+
+    def _reset_burst(self) -> None:
+        self._burst_started, self._burst_admitted = 0, 1
 
     def _start(self, frame: RequestFrame) -> None:
         request = self._open[frame.id] = Request(
@@ -312,11 +330,12 @@ def _frame_header(size: int) -> bytes:
 class StreamSocket(WebSocketResponse):
     """The response that upgrades a connection to a stream."""
 
-    def __init__(self, app: HttpApp) -> None:
+    def __init__(self, app: HttpApp, inputs: InputQueue) -> None:
         super().__init__(heartbeat=HEARTBEAT, max_msg_size=MAX_FRAME, compress=False)
         # The default Server header reveals the versions of aiohttp and Python.
         self.headers.update({"Date": date(), "Server": "raftcoord"})
         self._app = app
+        self._inputs = inputs
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter:
         """Complete the handshake, then serve the client until the connection closes."""
@@ -327,17 +346,11 @@ class StreamSocket(WebSocketResponse):
         transport = request.transport
         if transport is None:
             return writer
-        stream = Stream(self._app, transport, request.headers.get(HEADER))
+        stream = Stream(self._app, self._inputs, transport, request.headers.get(HEADER))
         try:
-            frames = 0
             while (message := await self.receive()).type is WSMsgType.BINARY:
-                for _ in stream.receive(message.data):
-                    await asyncio.sleep(0)
-                    await stream.drain()
+                await stream.receive(message.data)
                 await stream.drain()
-                frames += 1
-                if not frames % FRAMES_PER_ITERATION:  # receiving a buffered frame never yields
-                    await asyncio.sleep(0)
         except RaftcoordError as error:
             stream.close()
             asyncio.get_running_loop().call_later(streaming.LINGER, transport.abort)

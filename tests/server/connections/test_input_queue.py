@@ -7,12 +7,14 @@ import msgspec
 import pytest
 
 from raftcoord.server.connections import input_queue
+from raftcoord.server.connections.connection import MAX_DEFERRED
 from tests.server import harness
 from tests.server.connections.test_half_closed import LIVE, PUT, message
 from tests.server.connections.wire import Wire, run_until_idle
 from tests.server.harness import Harness, in_loop, served
 
 PER_TURN = 4
+STREAM_OK = msgspec.msgpack.encode(200)
 RELEASE = ("POST", "/v1/locks/a/release", {"owner": "w", "token": 1})
 UPGRADE = (
     b"GET /v1/stream HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
@@ -26,9 +28,10 @@ def parser(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(input_queue, "INPUTS_PER_TURN", PER_TURN)
 
 
-def frame(*request: object) -> bytes:
-    """Return a stream's frame with one request, and a mask of zeros."""
-    payload = msgspec.msgpack.encode([(1, *request)])
+def frame(*request: object, ids: range = range(1, 2)) -> bytes:
+    """Return a stream's frame with this request for each id, and a mask of zeros."""
+    payload = msgspec.msgpack.encode([(number, *request) for number in ids])
+    assert len(payload) < 126
     return bytes((0x82, 0x80 | len(payload), 0, 0, 0, 0)) + payload
 
 
@@ -58,6 +61,15 @@ async def fill_turn(server: Harness) -> list[Wire]:
     return wires
 
 
+async def responses_per_turn(wires: list[Wire], marker: bytes, turns: int = 100) -> list[int]:
+    """Return how often the server writes `marker` in each of the next turns."""
+    totals = [0]
+    for _ in range(turns):
+        await asyncio.sleep(0)
+        totals.append(sum(wire.written.count(marker) for wire in wires))
+    return [later - earlier for earlier, later in pairwise(totals)]
+
+
 @pytest.mark.parametrize("is_stream", [False, True])
 @in_loop
 async def test_a_burst_is_served_in_order_over_several_turns(is_stream: bool) -> None:
@@ -74,6 +86,94 @@ async def test_a_burst_is_served_in_order_over_several_turns(is_stream: bool) ->
         await close(server, wires)
     assert totals[-1] == len(wires)
     assert max(later - earlier for earlier, later in pairwise(totals)) <= 2 * PER_TURN
+
+
+@in_loop
+async def test_requests_in_several_chunks_do_not_bypass_the_limit() -> None:
+    async with served() as server:
+        wires = await connect(server, 10 * PER_TURN)
+        for wire in wires:
+            wire.send(LIVE[:9])
+            wire.send(LIVE[9:])
+        counts = await responses_per_turn(wires, b"HTTP/1.1 200")
+        await close(server, wires)
+    assert sum(counts) == len(wires)
+    assert max(counts) <= 2 * PER_TURN
+
+
+@in_loop
+async def test_streams_share_a_limit_on_requests() -> None:
+    async with served() as server:
+        wires = await connect(server, 3 * PER_TURN, is_stream=True)
+        for wire in wires:
+            wire.send(frame("GET", "/livez", ids=range(8)))
+            wire.send(frame("GET", "/livez", ids=range(8, 16)))
+        counts = await responses_per_turn(wires, STREAM_OK)
+        await close(server, wires)
+    assert sum(counts) == 16 * len(wires)
+    assert max(counts) <= 3 * PER_TURN
+
+
+@in_loop
+async def test_a_busy_stream_starts_many_requests_per_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(input_queue, "INPUTS_PER_TURN", 32)
+    async with served() as server:
+        wires = await connect(server, 32, is_stream=True)
+        for wire in wires:
+            wire.send(b"".join(frame("GET", "/livez", ids=range(n, n + 1)) for n in range(32)))
+        counts = await responses_per_turn(wires[-1:], STREAM_OK)
+        await close(server, wires)
+    assert sum(counts) == 32
+    assert len([count for count in counts if count]) <= 8
+
+
+@in_loop
+async def test_lone_requests_do_not_wait_for_the_bursts_of_other_streams() -> None:
+    async with served() as server:
+        *others, wire = wires = await connect(server, 10 * PER_TURN, is_stream=True)
+        for other in others:
+            other.send(frame("GET", "/livez", ids=range(8)))
+        while not others[-1].written:
+            await asyncio.sleep(0)
+        for _ in range(3):
+            wire.written.clear()
+            wire.send(frame("GET", "/livez"))
+            assert sum(await responses_per_turn([wire], STREAM_OK, turns=5)) == 1
+        assert others[-1].written.count(STREAM_OK) < 8
+        await close(server, wires)
+
+
+@in_loop
+async def test_lost_streams_do_not_block_the_queue() -> None:
+    async with served() as server:
+        *lost, last = wires = await connect(server, 3 * PER_TURN, is_stream=True)
+        for wire in wires:
+            wire.send(frame("GET", "/livez", ids=range(8)))
+        while not last.written:
+            await asyncio.sleep(0)
+        assert last.written.count(STREAM_OK) < 8
+        for wire in lost:
+            wire.abort()
+        await close(server, wires)
+    assert last.written.count(STREAM_OK) == 8
+
+
+@in_loop
+async def test_a_deferred_connection_has_one_place_and_a_limited_buffer() -> None:
+    async with served() as server:
+        (wire,) = await connect(server, 1)
+        others = await fill_turn(server)
+        queue = server.http_server._inputs._waiting
+        before = len(queue)
+        put = message("PUT", "/v1/keys/a", {"value": "x" * 4 * MAX_DEFERRED})
+        for start in range(0, len(put), 1000):
+            wire.send(put[start : start + 1000])
+            assert len(wire.protocol._deferred) <= MAX_DEFERRED
+        assert len(queue) == before + 1
+        while not wire.written:
+            await asyncio.sleep(0)
+        await close(server, [*others, wire])
+    assert wire.written.startswith(b"HTTP/1.1 200")
 
 
 @in_loop

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from bench.stream_client import Reply, StreamClient
-from raftcoord.incremental import finish
 from raftcoord.server.connections import stream
+from raftcoord.server.connections.input_queue import InputQueue
 from raftcoord.server.routes import sessions
 from tests.server.connections.wire import Wire
 from tests.server.harness import TIMEOUT, Harness, in_loop, sent, served, until
@@ -18,6 +18,10 @@ from tests.server.harness import TIMEOUT, Harness, in_loop, sent, served, until
 pytestmark = pytest.mark.usefixtures("each_level")
 
 TTL = {"ttl": 60}
+
+
+def open_stream(server: Harness, transport: asyncio.Transport) -> stream.Stream:
+    return stream.Stream(server.http_server.app, InputQueue(asyncio.get_running_loop()), transport)
 
 
 @asynccontextmanager
@@ -83,15 +87,15 @@ async def test_each_request_is_answered_as_over_http() -> None:
 async def test_a_release_takes_effect_even_if_it_is_given_up_at_once(end: str) -> None:
     async with served() as server:
         await server.acquire("a", "w")
-        requests = stream.Stream(server.http_server.app, Wire(server))
+        requests = open_stream(server, Wire(server))
         rows = [
             (1, "POST", "/v1/locks/a/release", {"owner": "w", "token": 1}),
             (2, "POST", "/v1/locks/b/acquire", {"owner": "w", **TTL}),
         ]
         if end == "cancel":
-            finish(requests.receive(msgspec.msgpack.encode([*rows, (1, "CANCEL"), (2, "CANCEL")])))
+            await requests.receive(msgspec.msgpack.encode([*rows, (1, "CANCEL"), (2, "CANCEL")]))
         else:
-            finish(requests.receive(msgspec.msgpack.encode(rows)))
+            await requests.receive(msgspec.msgpack.encode(rows))
             requests.close()
         await until(lambda: len(sent(server.node.entries)) == 4)  # with the acquire's cancellation
         assert not held(server, "a")
@@ -171,17 +175,17 @@ async def test_cancel_ends_a_wait_or_releases_its_grant() -> None:
 async def test_an_abandoned_grouped_grant_is_released(closing: bool) -> None:
     async with served() as server:
         wire = _Wire(closing=False)
-        connection = stream.Stream(server.http_server.app, cast(asyncio.Transport, wire))
+        connection = open_stream(server, cast(asyncio.Transport, wire))
         server.node.hold()
         body = {"owner": "w", **TTL}
         rows = [[number, "POST", f"/v1/locks/l{number}/acquire", body] for number in range(3)]
-        finish(connection.receive(msgspec.msgpack.encode(rows)))
+        await connection.receive(msgspec.msgpack.encode(rows))
         await until(lambda: bool(server.node.held))
         if closing:
             connection.close()
             wire.closing = True
         else:
-            finish(connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]])))
+            await connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
         server.node.resume()
         left = set() if closing else {"l0", "l2"}
         await until(
@@ -348,15 +352,15 @@ async def test_a_grant_with_an_unwritten_response_is_released(
     """The handler has finished, and only writing its response remains."""
     async with served() as server:
         wire = _Wire(closing)
-        connection = stream.Stream(server.http_server.app, cast(asyncio.Transport, wire))
-        finish(connection.receive(msgspec.msgpack.encode([[1, "POST", target, body]])))
+        connection = open_stream(server, cast(asyncio.Transport, wire))
+        await connection.receive(msgspec.msgpack.encode([[1, "POST", target, body]]))
         while not connection._ready:  # a ready response is written in the next loop iteration
             await asyncio.sleep(0)
         assert server.machine.locks.grants.table.rows
         if closing:
             connection.close()
         else:
-            finish(connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]])))
+            await connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
         await until(lambda: not server.machine.locks.grants.table.rows)
         if not closing:
             (frame,) = wire.written
