@@ -101,6 +101,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
         carried: whether the append contained entries.
         idle: no client is waiting at the sender, so its appends may be deferred.
         crowded: the sender's log grows faster than it writes snapshots. Older builds ignore it.
+        sync_seconds: the sender's `Core.sync_seconds`. Older builds neither send nor read it.
     """
 
     round: Number
@@ -113,6 +114,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
     carried: bool = False
     idle: bool = False
     crowded: bool = False
+    sync_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
 
 
 class SnapshotChunk(Message, frozen=True, tag="snapshot-chunk"):

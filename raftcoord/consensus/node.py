@@ -113,7 +113,7 @@ class Node:
         self._prepared = False
         self._join_requests = JoinRequests(settings)
         self._syncing = False
-        self._sync_began = 0.0
+        self._sync_began = self._last_sync_seconds = 0.0
         self._periods = 0  # since a sync began or ended; unlike a clock, it pauses with the process
         self._syncs = Timing()
         self._drained: asyncio.Future[None] | None = None
@@ -440,8 +440,10 @@ class Node:
             self._environment.run(job, self._synced)
 
     def _synced(self, _: Any, error: BaseException | None) -> None:
-        self._syncing, self._periods = False, 0
         now = self._environment.monotonic()
+        # The periods exclude the time for which the process was paused.
+        seconds = min(now - self._sync_began, (self._periods + 1) * PERIOD)
+        self._syncing, self._periods = False, 0
         self._syncs.add(now - self._sync_began)
         if now - self._sync_began > RECORD_THRESHOLD:
             self.raft.slowness.took("sync", self._sync_began, now)
@@ -450,6 +452,8 @@ class Node:
         if self._stopped:
             return
         raft = self.raft
+        raft.core.sync_seconds = max(seconds, self._last_sync_seconds)
+        self._last_sync_seconds = seconds
         try:
             raft.core.log.job_done(error)
             raft.replication.synced()
@@ -499,6 +503,8 @@ class Node:
 
     def _check_disk(self) -> None:
         """Detect a disk that neither fails nor responds, such as a detached network volume."""
+        if self._syncing:
+            self.core.sync_seconds = max(self.core.sync_seconds, self._periods * PERIOD)
         self._periods += 1
         waited = self._periods * PERIOD
         if not self._syncing and waited >= PROBE:

@@ -33,6 +33,8 @@ class PeerStatus:
             too, over three such timeouts.
         behind: why a member that responds lacks entries that are older than `SLOW`: it is "slow",
             or so slow that the leader's "memory" or "disk" could not keep them.
+        sync_seconds: its `NodeStatus.sync_seconds`. Only the leader knows that of another member,
+            and only if the member runs 0.4.0 or later.
     """
 
     connected: bool
@@ -45,6 +47,7 @@ class PeerStatus:
     full: bool | None = None
     answers: bool | None = None
     behind: Literal["slow", "memory", "disk"] | None = None
+    sync_seconds: float | None = None
 
 
 @dataclass(frozen=True)
@@ -62,6 +65,7 @@ class NodeStatus:
             while.
         disk_hangs: whether a write to its journal has been pending for seconds.
         disk: its disk space; None if that is unknown.
+        sync_seconds: duration of the longest of its journal's last two syncs and the pending one.
     """
 
     id: str
@@ -85,6 +89,7 @@ class NodeStatus:
     configured: dict[str, MemberAddress] = field(default_factory=dict)
     disk_hangs: bool = False
     disk: DiskUse | None = None
+    sync_seconds: float = 0.0
 
 
 def available_voters(status: NodeStatus) -> frozenset[str]:
@@ -139,6 +144,7 @@ def node_status(
         configured=configured,
         disk_hangs=core.disk_hangs,
         disk=disk if disk.free < UNLIMITED // 2 else None,
+        sync_seconds=core.sync_seconds,
     )
 
 
@@ -148,6 +154,7 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     status = PeerStatus(True, member.voter, member.peer, member.http)
     if name == core.me:
         lag = 0 if core.role == LEADER else None
+        status = replace(status, sync_seconds=core.sync_seconds)
         return replace(
             status, lag=lag, level=core.settings.supported_level, full=core.log.full, answers=True
         )
@@ -165,6 +172,7 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     lag = None if match is None else last - match
     full, answers = core.followers[name].full, name in raft.replication.responding_peers()
     status = replace(status, match=match, lag=lag, full=full, answers=answers)
+    status = replace(status, sync_seconds=core.followers[name].sync_seconds)
     if status.connected and not full and _lacks_old_entries(raft, name):
         return replace(status, behind=core.followers[name].outrun or ("slow" if answers else None))
     return status

@@ -109,6 +109,8 @@ class Core(Binding):
         self.crowding: Crowding = None
         self.disk_hangs = False
         """Whether a write to the journal has been pending for seconds; see `Raft.disk_hangs`."""
+        self.sync_seconds = 0.0
+        """Duration of the longest of the journal's last two syncs and the pending one."""
         self.bytes_since_snapshot = 0
         self.last_snapshot = (0, 0)
         """(index, revision) of the last snapshot."""

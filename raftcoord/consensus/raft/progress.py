@@ -23,6 +23,7 @@ class Progress:
         probing: the follower rejected an append, and gets one at a time until the logs match.
         full: the follower's disk was full at its last response.
         crowded: its log grew faster than its snapshots, at its last response; see `retention`.
+        sync_seconds: its `Core.sync_seconds` at its last response; None if that is unknown.
         echoed_round: highest round that the follower has echoed; see `reads`.
         sent_commit: the commit index that was last sent over the current connection.
         awaited_index: index of the last entry that the follower forwarded, until it commits;
@@ -49,6 +50,7 @@ class Progress:
     probing: bool = False
     full: bool = False
     crowded: bool = False
+    sync_seconds: float | None = None
     echoed_round: int = 0
     sent_commit: int = 0
     awaited_index: int = 0

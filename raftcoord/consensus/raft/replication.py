@@ -272,6 +272,7 @@ class Replication:
         if known:
             follower.heard_at = core.now()
         follower.full, follower.crowded = m.full, m.crowded
+        follower.sync_seconds = m.sync_seconds
         follower.echoed_round = max(m.round, follower.echoed_round)
         self._serve_reads()
         if m.digest is not None:
@@ -385,6 +386,7 @@ class Replication:
                 carried=carried,
                 idle=core.settings.deferral > 0 and not core.host.has_waiters(),
                 crowded=core.crowding is not None,
+                sync_seconds=core.sync_seconds,
             ),
         )
 
