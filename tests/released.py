@@ -23,8 +23,14 @@ class Release(NamedTuple):
     level: int
 
 
-RELEASES = (Release("1687404", 1), Release("44adf4c", 3), Release("8c0635a", 4))
-FIRST, V0_1_0B, LATEST = RELEASES[0], RELEASES[1], RELEASES[-1]
+RELEASES = (
+    Release("1687404", 1),
+    Release("44adf4c", 3),
+    Release("8c0635a", 4),
+    Release("70c1061", 5),
+)
+FIRST, V0_1_0B, V0_2_0, V0_3_0 = RELEASES
+LATEST = RELEASES[-1]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 
 RENAMED_BOUNDS = {
@@ -33,7 +39,7 @@ RENAMED_BOUNDS = {
     "KEY_ANSWER_BYTES": "IDEMPOTENCY_REPLY_BYTES",
     "KEY_MEMORY": "IDEMPOTENCY_RETENTION",
 }
-"""Name of a bound in a release → its name in this build."""
+"""Name of a bound before 0.3.0 → its name since then."""
 
 
 @cache

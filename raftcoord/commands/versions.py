@@ -165,7 +165,7 @@ LEVELS: Final = Levels(
         "transaction.failure": Change(1),
         "transaction.dtm-begin": Change(2, ("retention", "vote_attempts")),
     },
-    {  # level 5
+    {  # level 5: commit 70c1061
         "access.begin": Change(2, ("created",)),
         "credential.put": Change(2, ("created", "ttl")),
         "budget.set": Change(2, (), lambda command: "history" in command.limits),

@@ -17,7 +17,7 @@ class Team:
     """An identity with the rule `write * NAME/`, a session that holds a lock, and a transaction.
 
     Args:
-        all_transactions: whether it also has `write transactions`, which the releases require.
+        all_transactions: whether it also has `write transactions`, as required below level 5.
     """
 
     def __init__(

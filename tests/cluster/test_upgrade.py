@@ -17,7 +17,7 @@ import pytest
 
 from cluster.harness.waiting import PATIENCE
 from raftcoord.client import Client
-from raftcoord.commands import KEY_STORE, LEVELS, TRACKED
+from raftcoord.commands import KEY_STORE, LEVELS, TRACKED, TRANSACTION_PREFIXES
 from raftcoord.errors import Forbidden
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.local.http import NoResponse, Reply
@@ -244,8 +244,11 @@ def test_a_cluster_with_teams_is_upgraded_under_load(
         load.goes_on()
         for number in NUMBERS:
             shop.expect_excluded_from(bank)
-            with pytest.raises(Forbidden):
-                mall.begin("early")
+            if release.level < TRANSACTION_PREFIXES:
+                with pytest.raises(Forbidden):
+                    mall.begin("early")
+            else:
+                mall.finish(mall.begin(f"early-{number}"))
             exchange(cluster, number, new=True)
             load.goes_on()
         wait_for_level(cluster, NEWEST)

@@ -16,7 +16,7 @@ from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.servers import USER, Server
-from tests.released import LATEST, RELEASES, V0_1_0B, Release, released_build
+from tests.released import RELEASES, V0_1_0B, V0_2_0, Release, released_build
 
 Connect = Callable[[str], Connection]
 APPLICATIONS = "owner", "Web App", "member"
@@ -200,11 +200,11 @@ def test_either_build_begins_the_sagas_that_the_other_has_queued(
     db = connect(USER)
     if writer == "released":
         code = "postgres.saga(db, {'approval': None}, meta={'n': 7}, order='a')"
-        run_released(LATEST, code, shop, raftcoord_cluster)
+        run_released(V0_2_0, code, shop, raftcoord_cluster)
         postgres.recover(raftcoord_client, db, wait=0)
     else:
         with db.transaction():
             postgres.saga(db, {"approval": None}, meta={"n": 7}, order="a")
-        run_released(LATEST, "postgres.recover(client, db, wait=0)", shop, raftcoord_cluster)
+        run_released(V0_2_0, "postgres.recover(client, db, wait=0)", shop, raftcoord_cluster)
     ((number,),) = db.execute("select transaction from raftcoord.queue")
     assert raftcoord_client.transaction_state(number)["meta"] == {"n": 7}

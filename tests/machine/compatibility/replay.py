@@ -27,7 +27,7 @@ def slug_of(error: RaftcoordError) -> str:
 
 
 def owner_of_bound(name: str) -> object:
-    """Return the class or module that declares a bound. Releases have all of them in `bounds`."""
+    """Return the class or module that declares a bound. Before 0.3.0, all are in `bounds`."""
     classes = [kind for kind_name, kind in vars(commands).items() if kind_name.endswith("Bounds")]
     (owner,) = (owner for owner in (bounds, *classes) if hasattr(owner, name))
     return owner

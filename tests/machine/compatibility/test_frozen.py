@@ -9,11 +9,11 @@ from raftcoord.commands import LEVELS, AnyCommand
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.machine import budget, execution, founding, successor
 from raftcoord.machine import machine as state
-from raftcoord.machine.access import revocation
+from raftcoord.machine.access import changes, revocation
 from raftcoord.machine.keys import history
 from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
 from raftcoord.machine.requests import idempotency
-from raftcoord.machine.store import expiries
+from raftcoord.machine.store import expiries, payers
 from raftcoord.machine.transactions import transactions
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.story import tag_of
@@ -30,8 +30,11 @@ from tests.released import (
 
 PRINT_BOUNDS = """
 import json
+from raftcoord import commands
 from raftcoord.commands import bounds
-limits = {name: it for name, it in vars(bounds).items() if name.isupper() and name[0] != "_"}
+owners = [bounds, *(it for name, it in vars(commands).items() if name.endswith("Bounds"))]
+declared = [pair for owner in owners for pair in vars(owner).items()]
+limits = {name: it for name, it in declared if name.isupper() and name[0] != "_"}
 print(json.dumps(limits))
 """
 
@@ -101,6 +104,9 @@ def test_constants_that_shape_the_state_keep_their_released_values() -> None:
     assert (budget.SHARE, budget.RESERVE_PERCENT, budget.RETRY_AFTER) == (8, 10, 60)
     assert (budget.PRESSURE_PERCENT, budget.OVERDRAWN_PERCENT) == (75, 125)
     assert (history.DROPPED_AT_ONCE, history.MAX_CHANGES) == (16, 16_384)
+    assert (history.BYTES_PER_CHANGE, history.STUBS_DIVISOR, history.GRACE) == (160, 4, 5_000)
+    assert (budget.BUFFER_DIVISOR, budget.MIN_BUFFER, payers.ROW_BYTES) == (8, 4 << 20, 100)
+    assert (60_000, range(1 << 24, 1 << 30)) == (changes.TICK, founding.FIRST_VERSIONS)
     assert (idempotency.BUCKET, idempotency.ROUNDING, transactions.SHRUNK_AT_ONCE) == (64, 1_000, 8)
     assert (expiries.CHUNK, expiries.PRECISION, expiries.MAX_ROUNDING) == (32, 10, 1 << 16)
     assert (

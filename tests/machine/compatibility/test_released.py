@@ -14,6 +14,7 @@ import pytest
 from raftcoord.commands import (
     BATCHED,
     BUDGETED,
+    IDENTITY_SHARES,
     KEY_STORE,
     LEVELS,
     TRACKED,
@@ -55,7 +56,7 @@ from tests.machine.logs import Entry, LogMaker
 from tests.machine.resources.test_tracked import random_command
 from tests.machine.story import Story
 from tests.machine.test_stories import STORIES
-from tests.released import FIRST, RELEASES, RENAMED_BOUNDS, Release, released_build
+from tests.released import FIRST, RELEASES, RENAMED_BOUNDS, V0_3_0, Release, released_build
 
 REPLAY = Path(__file__).with_name("replay.py")
 SMALL = {
@@ -76,9 +77,10 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
     """Return the states and events that a release and this build get from each log.
 
     Args:
-        changed: new values of bounds, by their names in the releases.
+        changed: new values of bounds, by their names before 0.3.0.
     """
     renamed = {RENAMED_BOUNDS.get(name, name): value for name, value in changed.items()}
+    released = renamed if release.level >= V0_3_0.level else changed
     lines = [
         " ".join(f"{index},{term},{time},{data.hex()}" for index, term, time, data in log)
         for log in logs
@@ -93,7 +95,7 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
             timeout=60,
             check=True,
         ).stdout.splitlines()
-        for folder, limits in ((released_build(release), changed), (REPLAY.parents[3], renamed))
+        for folder, limits in ((released_build(release), released), (REPLAY.parents[3], renamed))
     ]
 
 
@@ -278,7 +280,10 @@ def test_random_sagas_leave_the_same_state(release: Release, level: int) -> None
 
 
 def budget_log(seed: int, level: int) -> list[Entry]:
-    """Return a random log of a new cluster that fills its budget, partly with idempotency keys."""
+    """Return a random log of a new cluster that fills its budget, partly with idempotency keys.
+
+    With an odd seed and a level that allows it, identities have shares and credentials expire.
+    """
     random, driver = Random(seed), Driver()
     log: list[Entry] = []
     rejections = 0
@@ -295,6 +300,12 @@ def budget_log(seed: int, level: int) -> list[Entry]:
     send(RaiseLevel(level))
     send(SetBudget({"memory": BudgetBounds.MEMORY_LIMIT_MIN}, shrink=bool(seed % 2)))
     send(PutRole("r", (Rule("read", "keys"), Rule("admin", "backups"))))
+    has_shares = level >= IDENTITY_SHARES and seed % 2
+    callers = ("ann", "ann", "eve") if has_shares else ("", "", "eve")
+    if has_shares:
+        send(PutRole("team", (Rule("write", "*", "1"), Rule("write", "transactions", "dtm/"))))
+        send(PutIdentity("eve", ("team",)))
+        send(BeginAccess("ann", "c", b"c", created=1))
     for number in range(1, 1_000):
         driver.time += random.choices(
             (0, 10, 700, 70_000, TransactionBounds.RETENTION), (99, 99, 90, 9, 1)
@@ -307,9 +318,14 @@ def budget_log(seed: int, level: int) -> list[Entry]:
             (AcquireLock(str(number), "w", ttl=60_000, meta={"pad": "x" * 3_000}), 3),
             (RecordBackup(number), 1),
         ]
+        if has_shares:
+            weighted += [
+                (PutCredential("eve", str(number), b"e", created=number, ttl=100_000), 1),
+                (JoinRing(str(number % 3), str(number % 7)), 1),
+            ]
         lane = f"{bounds.LANE_PREFIX}a:{max(1, number - random.choice((0, 0, 0, 9)))}"
         key = random.choice((None, None, lane, f"k{random.randrange(500)}"))
-        send(random.choices(*zip(*weighted, strict=True))[0], random.choice(("", "", "eve")), key)
+        send(random.choices(*zip(*weighted, strict=True))[0], random.choice(callers), key)
     assert rejections > 10
     return log
 
