@@ -101,8 +101,9 @@ SINCE = click.option(
     "since",
     metavar="CLUSTER",
     multiple=True,
-    help="A cluster that was restored or recovered after this state and is also being abandoned."
-    " Repeatable, oldest first; must be the same on all members.",
+    help="A cluster that an earlier restore or recovery created, from any backup, unless this state"
+    " descends from it. Without this, tokens can go backwards. Repeatable, oldest first; must be"
+    " the same on all members.",
 )
 LOST_TRANSACTIONS = """\
 The new cluster neither continues nor undoes the transactions that were open.

@@ -5,16 +5,19 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import click
 
+from raftcoord.cli.backups.hazards import hazards
 from raftcoord.cli.common import (
     LOST_TRANSACTIONS,
     OFFLINE,
     PLAINTEXT,
     SINCE,
+    echo,
     fail,
     refuse_as_root,
     require_new_name,
@@ -83,8 +86,7 @@ def recover(
             )
         require_new_name(settings.cluster, since)
         _check(data, settings, force=force)
-        _confirm(data, settings, yes=yes)
-        revision = found_cluster(data, since)
+        revision = found_cluster(data, since, partial(_confirm, data, settings, since, yes=yes))
     except RaftcoordError as error:
         fail(error)
     except OSError as error:
@@ -139,7 +141,9 @@ def _is_reachable(address: str) -> bool:
         return False
 
 
-def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
+def _confirm(
+    data: StoppedNodeData, settings: Config, since: Sequence[str], state: Successor, *, yes: bool
+) -> None:
     """Print the consequences of the recovery and require confirmation."""
     members = ", ".join(data.members.members)
     click.echo(
@@ -159,6 +163,8 @@ def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     click.echo(f"It becomes the initial state of a new cluster, {settings.cluster}:")
     names = {"node": settings.id, "cluster": data.cluster, "data": settings.data}
     click.echo(_CONSEQUENCES.format(doubtful=doubtful, **names))
+    for line in hazards(state, data.cluster, since, settings):
+        echo(line)
     if yes:
         return
     if not sys.stdin.isatty():
@@ -168,11 +174,16 @@ def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     click.confirm(f"Create {settings.cluster}?", abort=True)
 
 
-def found_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
+def found_cluster(
+    data: StoppedNodeData,
+    since: Sequence[str] = (),
+    confirm: Callable[[Successor], None] = lambda _: None,
+) -> int:
     """Write the new cluster's initial data and return the old cluster's last included revision.
 
     Args:
-        since: abandoned clusters that were created from this state earlier.
+        since: abandoned clusters that this state does not descend from.
+        confirm: receives the old state before anything is written, and may raise to prevent that.
 
     Raises:
         DataDamaged, CannotApply, OSError: the data cannot be read, applied or written.
@@ -181,6 +192,7 @@ def found_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
     data.restore(certain)
     whole.restore(certain.pack())
     data.apply_uncommitted(whole)
+    confirm(whole)
     revision = whole.revision
     first = whole.found_after((data.cluster, *since), certain)
     data.found_cluster(first.chunks, index=first.applied, clock=first.clock)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import blake2b
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -13,6 +13,8 @@ from typing import BinaryIO, Final
 import aiohttp
 import click
 
+from raftcoord.cli.backups import pruning
+from raftcoord.cli.backups.hazards import ancestors, hazards
 from raftcoord.cli.common import (
     AS_JSON,
     LOST_TRANSACTIONS,
@@ -20,6 +22,8 @@ from raftcoord.cli.common import (
     OFFLINE,
     PLAINTEXT,
     SINCE,
+    duration,
+    echo,
     fail,
     getter,
     refuse_as_root,
@@ -68,19 +72,32 @@ def snapshot() -> None:
 
 @snapshot.command()
 @_FILE
+@click.option(
+    "--prune",
+    "max_age",
+    type=duration(),
+    metavar="DURATION",
+    help=f"First delete the files *{pruning.SUFFIX} in FILE's folder that are older than this, such"
+    f" as 7d, then the oldest until the backup fits. The {pruning.KEPT} newest valid ones always"
+    " stay. Give each cluster its own folder.",
+)
 @NODES
 @tls_options
 @AS_JSON
-def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
+def save(file: Path, max_age: float | None, nodes: str, ca: str | None, as_json: bool) -> None:
     """Save a backup to FILE.
 
     The backup contains all previously acknowledged writes; any node can provide it. FILE is
     replaced atomically after the backup has been verified. The cluster then records the time.
     """
     require_posix("os", "O_DIRECTORY")
+    if max_age is not None and file.suffix != pruning.SUFFIX:
+        raise click.UsageError(
+            f"--prune would never delete {file}: end its name with {pruning.SUFFIX}"
+        )
     temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
-        found, revision, url = _from_any(parse_addresses(nodes), ca, temporary)
+        found, revision, url = _from_any(parse_addresses(nodes), ca, temporary, max_age)
         os.replace(temporary, file)
         _sync_folder(file.parent)
     except RaftcoordError as error:
@@ -115,7 +132,7 @@ def show_(file: Path, as_json: bool) -> None:
         found = _read(file, machine.restore)
     except RaftcoordError as error:
         fail(error)
-    counts = {
+    contents = {
         "locks": len(machine.locks.table),
         "sessions": len(machine.sessions.table),
         "rings": len(machine.rings.table),
@@ -124,8 +141,9 @@ def show_(file: Path, as_json: bool) -> None:
         "slots": len(machine.once.table),
         "identities": len(machine.access.identities),
         "keys": len(machine.key_store.table),
+        "ancestors": ancestors(machine),
     }
-    _show(file, found, machine.revision, counts, as_json)
+    _show(file, found, machine.revision, contents, as_json)
 
 
 @snapshot.command()
@@ -139,7 +157,8 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
 
     Run this once for every member of the new cluster, each with its own configuration, then start
     the members as usual. The new cluster has no lock holders or sessions. Its tokens, versions, ids
-    and revisions are far above any that the old cluster issued.
+    and revisions are far above any that the old cluster issued. After any earlier restore or
+    recovery, see --after.
     """
     require_posix("fcntl", "flock")
     try:
@@ -155,6 +174,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
+        lines = list(hazards(successor, former, since, settings))
         first = successor.found_after((former, *since))
         backups.make_data(
             RealEnvironment(),
@@ -170,6 +190,8 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
         fail(ConfigInvalid(f"the data cannot be written: {error}", field="node.data"))
     click.echo(f"{settings.data} begins with {former} as of revision {revision}")
     click.echo(LOST_TRANSACTIONS)
+    for line in lines:
+        echo(line)
 
 
 def _read(file: Path, take: Callable[[Iterable[bytes]], object]) -> Backup:
@@ -194,19 +216,26 @@ def _birth(settings: Config, found: Backup, since: Sequence[str]) -> int:
     return int.from_bytes(blake2b(whole, digest_size=6).digest()) or 1
 
 
-def _show(file: Path, found: Backup, revision: int, counts: dict[str, int], as_json: bool) -> None:
+def _show(
+    file: Path, found: Backup, revision: int, contents: Mapping[str, object], as_json: bool
+) -> None:
     record = {
         "file": str(file),
         "cluster": found.meta.cluster,
         "revision": revision,
         "bytes": found.size,
-        **counts,
+        **contents,
     }
     show(record, as_json, {field: getter(field) for field in record})
 
 
-def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup, int, str]:
+def _from_any(
+    urls: tuple[str, ...], ca: str | None, file: Path, max_age: float | None
+) -> tuple[Backup, int, str]:
     """Return the first complete backup that a node sends, its revision, and the node's URL.
+
+    Args:
+        max_age: as for `pruning.prune`; None deletes nothing.
 
     Raises:
         RaftcoordError: no node sent a valid backup.
@@ -216,8 +245,9 @@ def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup
     errors: list[RaftcoordError] = []
     tls = create_tls_context(ca, urls)
     for url in urls:
+        file.unlink(missing_ok=True)  # free the space of a failed download before pruning
         try:
-            asyncio.run(_download(url, tls, file))
+            asyncio.run(_download(url, tls, file, max_age))
             found = backups.read(str(file), lambda chunks: revisions.append(revision_of(chunks)))
             return found, revisions[-1], url
         except RaftcoordError as error:
@@ -227,7 +257,9 @@ def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup
     raise most_informative(errors)
 
 
-async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
+async def _download(
+    url: str, tls: ssl.SSLContext | None, file: Path, max_age: float | None
+) -> None:
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=CONNECT_TIMEOUT, sock_read=READ_TIMEOUT
     )
@@ -241,6 +273,8 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
             if message is None:
                 raise not_from_node(answer.status, answer.headers)
             raise error_of(message)
+        if max_age is not None:
+            await asyncio.to_thread(pruning.prune, file.parent, max_age, answer.content_length or 0)
         with _private(file) as out:
             async for data in answer.content.iter_chunked(1 << 20):
                 out.write(data)

@@ -50,14 +50,19 @@ class InitialState(NamedTuple):
 class Successor(Machine):
     """State machine that converts a restored backup into the state of a new cluster."""
 
+    @property
+    def last_token(self) -> int:
+        """Highest fencing token that this state has issued or skipped."""
+        return self._store.counters.get("token", 0)
+
     def found_after(
         self, clusters: Sequence[str], certain: "Successor | None" = None
     ) -> InitialState:
-        """Return the initial state of a new cluster, allowing for earlier restores of this state.
+        """Return the initial state of a new cluster, allowing for earlier restores.
 
         Args:
-            clusters: the original cluster, then each abandoned cluster that was restored from this
-                state. The new cluster issues higher numbers than all of them.
+            clusters: the original cluster, then each abandoned cluster that this state does not
+                descend from. The new cluster issues higher numbers than all of them.
             certain: as for `found_cluster`.
         """
         first = self.found_cluster(clusters[0], certain)

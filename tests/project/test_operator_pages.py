@@ -9,7 +9,6 @@ import shutil
 import stat
 import subprocess
 import sys
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -28,6 +27,7 @@ from raftcoord.errors import (
 )
 from raftcoord.server.app import ALL
 from raftcoord.server.process import NOT_PERMITTED
+from tests.cli.backups.files import write_backup
 from tests.project.hosts.site import Site
 from tests.project.hosts.steps import DOCS, blocks_of
 from tests.server.handling.test_access import ANY_IDENTITY, OPEN, QUERIES, body_of, named
@@ -116,16 +116,15 @@ def expect_only_backups_allowed(site: Site, credential: str) -> None:
 
 def add_old_backups(folder: Path) -> None:
     folder.mkdir()
-    for days in (6, 8):
-        file = folder / f"{days}-days.snap"
-        file.touch()
-        os.utime(file, (time.time() - days * DAY,) * 2)
+    for days in (4, 5, 6, 8):
+        write_backup(folder / f"{days}-days.snap", days_old=days)
 
 
 def new_backup_in(folder: Path) -> Path:
     """Check that the folder keeps a week of backups, and return the private one that was added."""
-    new, kept = sorted(folder.iterdir())
-    assert (kept.name, stat.S_IMODE(new.stat().st_mode)) == ("6-days.snap", 0o600)
+    new, *kept = sorted(folder.iterdir())
+    assert [file.name for file in kept] == ["4-days.snap", "5-days.snap", "6-days.snap"]
+    assert stat.S_IMODE(new.stat().st_mode) == 0o600
     assert re.fullmatch(r"\d{8}T\d{6}Z\.snap", new.name)
     return new
 
@@ -162,11 +161,24 @@ def expect_changed_configuration(site: Site) -> None:
     wait_for(lambda: any("worker-1" in log.read_text() for log in logs), "a line in an audit log")
 
 
+def is_accepted(site: Site, credential: str) -> bool:
+    status, text = request(site, credential.strip(), "GET", "/v1/access")
+    assert status in (200, 401), text
+    return status == 200
+
+
 def restore(site: Site) -> None:
     with site.client() as client, client.lock("a", ttl=60) as old:
         client.keys.put("after-backup", 1)
+    rotated = site.files / "worker-1.credential"
+    site.hosts["workstation"].run(
+        f"raftcoord access credential worker-1 > {rotated.name}", site.files
+    )
     site.follow("operate/runbooks.md", "Restore a backup")
+    site.settle()
+    assert not is_accepted(site, rotated.read_text())
     site.follow("operate/runbooks.md", "After a restore")
+    assert is_accepted(site, rotated.read_text())
     expect_state(site, {"before-backup"}, old.token)
 
 

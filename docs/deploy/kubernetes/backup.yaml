@@ -1,4 +1,4 @@
-# Saves a backup every hour, and deletes those older than a week. Apply it in the nodes' namespace.
+# Saves a backup every hour, and keeps a week of them, or as many as fit. Apply it in the nodes' namespace.
 # With access control, first store a credential that has only the rule `admin backups`:
 #     raftcoord access credential backup | kubectl create secret generic raftcoord-backup --from-file credential=/dev/stdin
 apiVersion: v1
@@ -41,8 +41,7 @@ spec:
                 - -ec
                 - |
                   name=`date -u +%Y%m%dT%H%M%SZ`
-                  raftcoord snapshot save "$name.snap"
-                  find . -maxdepth 1 -name "*.snap*" -mtime +6 -delete
+                  raftcoord snapshot save --prune 7d "$name.snap"
               env:
                 # With TLS: https://raftcoord:8080, and RAFTCOORD_CA with ca.crt of the Secret raftcoord-tls.
                 - name: RAFTCOORD_NODES

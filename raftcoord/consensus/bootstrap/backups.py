@@ -10,6 +10,7 @@ state at the same index, and none can be mistaken for a member of the old cluste
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
@@ -168,16 +169,23 @@ def read(path: str, take: Callable[[Iterable[bytes]], object]) -> Backup:
     Raises:
         DataMissing, DataDamaged, UnknownFormat: see `Snapshots.load`.
     """
-    reader = Reader(partial(RealFile, create=False, read_only=True), path)
-    try:
+    with _open(path) as reader:
         meta = reader.meta(None)
         chunks = reader.chunks()
         take(chunks)
         for _ in chunks:  # `take` may stop before the end of the file
             pass
         return Backup(meta, reader.offset, reader.crc)
-    finally:
-        reader.close()
+
+
+def read_meta(path: str) -> SnapshotMeta:
+    """Read only the metadata of a backup or a snapshot. Blocks, and raises like `read`."""
+    with _open(path) as reader:
+        return reader.meta(None)
+
+
+def _open(path: str) -> closing[Reader]:
+    return closing(Reader(partial(RealFile, create=False, read_only=True), path))
 
 
 def make_data(

@@ -191,6 +191,11 @@ class Access:
         left = None if lifetime is None else max(lifetime.expires - self._store.time, 0)
         return CredentialView(credential, self.created.get(credential), left)
 
+    def intended_end(self, credential: str) -> int | None:
+        """Return the Unix time in ms at which a lifetime would end if cluster time never paused."""
+        created, lifetime = self.created.get(credential), self.lifetimes.get(credential)
+        return None if created is None or lifetime is None else created + lifetime.ttl
+
     def present(self, table: Table[str, _R]) -> Iterable[tuple[str, _R]]:
         """Return the rows of a table, without those that the current entry has deleted."""
         if self._store.level < CREDENTIAL_LIFETIMES:

@@ -1,0 +1,82 @@
+"""Warnings about what has happened since a backup, which the backup itself cannot contain.
+
+All members must derive the same state from a backup, so a host's clock and files may only cause
+warnings. The operator can act on them until the new cluster starts.
+"""
+
+import glob
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.errors import RaftcoordError
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.successor import LEAP, Successor
+from raftcoord.server.config.config import Config
+from raftcoord.server.operations.capacity import duration
+
+
+def ancestors(state: Machine) -> list[str]:
+    """Return the clusters that the state's own cluster was restored from, oldest first."""
+    return [lost.cluster for lost in state.transactions.ancestors]
+
+
+def hazards(state: Successor, cluster: str, since: Sequence[str], config: Config) -> Iterator[str]:
+    """Yield the lines that an operator must read before starting the new cluster.
+
+    Args:
+        state: the restored state, before `found_after`.
+        cluster: the cluster that it comes from.
+        since: the values of `--after`.
+        config: the configuration of the new member.
+    """
+    known = [*ancestors(state), cluster]
+    leap = LEAP * (1 + len(since))
+    first_token = state.last_token + leap + 1
+    yield (
+        f"Tokens start at {max(first_token, config.first_token)}, after those of"
+        f" {', '.join([*known, *since])}. Any other cluster that was restored or recovered"
+        " earlier needs --after."
+    )
+    if config.first_token > first_token:
+        yield (
+            "! cluster.first_token sets that start, and --after does not raise it: if an earlier"
+            " cluster had this setting, raise it above that cluster's tokens."
+        )
+    for name in since:
+        if name in known:
+            yield (
+                f"! This state already includes {name}. Unless two clusters had that name,"
+                f" omit --after {name}, or a later restore can repeat the new cluster's tokens."
+            )
+    for folder, (name, index) in _moved_data(config.data).items():
+        # Log indexes leap with the tokens, so they also reveal a cluster whose name is reused.
+        if index > state.applied + leap - LEAP // 2:
+            yield (
+                f"! TOKENS CAN GO BACKWARDS: {folder} holds the restored cluster {name}. If that"
+                f" ever ran, start over on all members with a new name and --after {name}."
+            )
+    yield from _revived_credentials(state)
+
+
+def _moved_data(data: str) -> dict[Path, tuple[str, int]]:
+    """Return the cluster and a log index of each folder `DATA.*`, where the runbooks move data."""
+    found = {}
+    for file in sorted(glob.glob(f"{glob.escape(str(Path(data)))}.*/snapshots/*.snap")):
+        with suppress(RaftcoordError, OSError):  # damage is a common reason for a restore
+            meta = backups.read_meta(file)
+            found[Path(file).parents[1]] = meta.cluster, meta.index
+    return found
+
+
+def _revived_credentials(state: Machine) -> Iterator[str]:
+    access, now = state.access, time.time()
+    for public, credential in access.credentials.items():
+        end = access.intended_end(public)
+        if end is not None and (overdue := now - end / 1000) > 0:
+            yield (
+                f"! A credential of {credential.identity} expired {duration(overdue)} ago, but"
+                f" works again: run `raftcoord access revoke {public}` after the start."
+            )

@@ -1,0 +1,1 @@
+"""Tests of the safeguards around backups and restores."""

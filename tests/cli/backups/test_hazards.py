@@ -1,0 +1,98 @@
+"""`snapshot restore` warns of tokens that can go backwards, and of revived credentials."""
+
+import json
+import time
+from pathlib import Path
+
+import pytest
+
+from raftcoord.commands import (
+    LEVELS,
+    AcquireLock,
+    BeginAccess,
+    Envelope,
+    PutCredential,
+    RaiseLevel,
+    encode,
+)
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.environment import RealDisk
+from raftcoord.machine import Machine
+from tests.cli.backups.files import DAY, write_backup
+from tests.cli.test_access import run
+from tests.cli.test_recover import CONFIG
+from tests.machine.helpers import Driver, counters_of
+
+
+@pytest.fixture(autouse=True)
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # A command keeps the folder locked until its process exits.
+    monkeypatch.setattr(RealDisk, "lock", lambda *_: True)
+    monkeypatch.chdir(tmp_path)
+    Path("secret").write_text("0123456789abcdef0123456789abcdef")
+
+
+def backup_with(tokens: int) -> Path:
+    driver = Driver()
+    for number in range(tokens):
+        driver.do(AcquireLock(str(number), "w", ttl=60_000))
+    return write_backup(Path(f"{tokens}.snap"), driver.machine)
+
+
+def snapshot_in(data: str) -> Path:
+    (file,) = Path(data).glob("snapshots/*.snap")
+    return file
+
+
+def restore(file: Path, name: str, *flags: str) -> list[str]:
+    """Restore, check the printed token, and move the data to n1.NAME. Return the warnings."""
+    Path("node.toml").write_text(CONFIG.format(ports=range(8081, 8087)).replace("orders", name))
+    output = run("snapshot", "restore", str(file), "--config", "node.toml", *flags)
+    state = Machine()
+    backups.read(str(snapshot_in("n1")), state.restore)
+    assert f"start at {counters_of(state)['token'] + 1}," in output
+    Path("n1").rename(f"n1.{name}")
+    return [line for line in output.splitlines() if line.startswith("!")]
+
+
+@pytest.mark.parametrize("tokens", [1, 5, 9], ids=["older", "same", "newer"])
+def test_a_second_restore_of_any_backup_needs_after(tokens: int) -> None:
+    assert restore(backup_with(5), "second") == []
+    (warning,) = restore(backup_with(tokens), "third")
+    assert "--after second" in warning
+    assert restore(backup_with(tokens), "fourth", "--after", "second") == []
+
+
+def test_a_backup_of_the_restored_cluster_needs_no_after() -> None:
+    restore(backup_with(5), "second")
+    file = snapshot_in("n1.second")
+    assert json.loads(run("snapshot", "show", str(file), "--json"))["ancestors"] == ["orders"]
+    assert restore(file, "third") == []
+    (warning,) = restore(file, "fourth", "--after", "second")
+    assert "omit --after second" in warning
+
+
+def test_damaged_earlier_data_does_not_prevent_a_restore() -> None:
+    restore(backup_with(5), "second")
+    snapshot_in("n1.second").write_bytes(b"damaged")
+    assert restore(backup_with(5), "third") == []
+
+
+def test_a_first_token_that_overrides_after_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAFTCOORD_CLUSTER_FIRST_TOKEN", str(10**12))
+    Path("node.toml").write_text(CONFIG.format(ports=range(8081, 8087)))
+    file = write_backup(Path("a.snap"), cluster="first")
+    output = run("snapshot", "restore", str(file), "--config", "node.toml", "--after", "second")
+    assert f"start at {10**12}," in output
+    assert "! cluster.first_token" in output
+
+
+def test_credentials_that_expired_since_the_backup_are_named() -> None:
+    driver, created = Driver(), int(time.time() - 5 * DAY) * 1000
+    driver.do(RaiseLevel(LEVELS.highest))
+    driver.do(BeginAccess("ann", "lasting", b"1", created=created))
+    for name, days in (("ended", 2), ("current", 9)):
+        command = PutCredential("ann", name, b"2", created=created, ttl=days * DAY * 1000)
+        driver.apply(encode(Envelope("n2", 1, days, days, "ann", command)))
+    (warning,) = restore(write_backup(Path("a.snap"), driver.machine), "second")
+    assert all(part in warning for part in ("ann", "3 d", "revoke ended"))
