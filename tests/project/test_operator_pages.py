@@ -60,6 +60,7 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
         site.follow("operate/upgrades.md", "Upgrade")
         site.settle()
         site.follow("operate/runbooks.md", "Replace lost or damaged data")
+        change_secret(site)
         restore(site)
         expect_changed_configuration(site)  # all nodes have restarted by now
         recover(site)
@@ -161,10 +162,25 @@ def expect_changed_configuration(site: Site) -> None:
     wait_for(lambda: any("worker-1" in log.read_text() for log in logs), "a line in an audit log")
 
 
+def operator_credential(site: Site) -> str:
+    command = "raftcoord access operator --config /etc/raftcoord/node.toml > operator"
+    site.hosts["n1"].run(command, site.files)
+    return (site.files / "operator").read_text().strip()
+
+
 def is_accepted(site: Site, credential: str) -> bool:
     status, text = request(site, credential.strip(), "GET", "/v1/access")
     assert status in (200, 401), text
     return status == 200
+
+
+def change_secret(site: Site) -> None:
+    old = operator_credential(site)
+    assert is_accepted(site, old)
+    with site.client() as client, client.lock("a", ttl=600):  # raises if the lock is lost
+        site.follow("operate/security.md", "Change the secret")
+    assert not is_accepted(site, old)
+    assert is_accepted(site, operator_credential(site))
 
 
 def restore(site: Site) -> None:

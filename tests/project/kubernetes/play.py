@@ -243,6 +243,7 @@ class Play:
         self.scaling()
         self.restore()
         self.recover()
+        self.change_secret()
 
     def first_start(self) -> None:
         """Create the cluster, after one pod was deleted while it waited for the others."""
@@ -302,6 +303,15 @@ class Play:
     def recover(self) -> None:
         with self.maintenance("recovered", lost=["raftcoord-0", "raftcoord-1"]):
             self.set.pods["raftcoord-2"].execute(*documented("recover"))
+
+    def change_secret(self) -> None:
+        old = self.set.pods["raftcoord-0"].execute(*documented("access operator"))
+        self.scale_to_zero()
+        self.set.write_secret("raftcoord", {"secret": os.urandom(32).hex().encode()})
+        self.set.scale(3)
+        self.expect_voters()
+        with self.load("new secret"):
+            assert self.set.pods["raftcoord-0"].execute(*documented("access operator")) != old
 
     def scale_to_zero(self) -> None:
         """Stop all pods, and end the wait of those that the quorum needs."""
