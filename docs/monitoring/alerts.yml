@@ -57,11 +57,12 @@ groups:
           what_to_do: "`raftcoord cluster show` names the entry. Please report it with the node's log."
 
       - alert: RaftcoordProblems
-        expr: raftcoord_problems > 0
+        # One alert per code, so that a silence hides no other problem. Nodes before 0.4.0 report no codes.
+        expr: raftcoord_problems_by_code > 0 or (raftcoord_problems > 0 unless ignoring (code) raftcoord_problems_by_code)
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has been reporting a problem for 5 minutes."
+          summary: "{{ $labels.instance }} has been reporting a problem for 5 minutes{{ with $labels.code }}: {{ . }}{{ end }}."
           what_to_do: "Run `raftcoord cluster show` for details."
 
       - alert: RaftcoordChangesLeaders

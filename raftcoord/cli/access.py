@@ -25,7 +25,7 @@ from raftcoord.errors import OutcomeUnknown, RaftcoordError
 from raftcoord.kinds import Kind
 from raftcoord.server.config.config import load
 from raftcoord.server.handling.auth import operator_credential
-from raftcoord.server.operations import capacity
+from raftcoord.server.operations import health_problems
 
 
 @click.group()
@@ -72,7 +72,11 @@ def list_credentials(client: Client, as_json: bool) -> None:
     """List credentials with their time of creation and remaining lifetime."""
 
     def left(times: dict[str, Any]) -> str:
-        return "never" if times["expires_in"] is None else capacity.duration(times["expires_in"])
+        return (
+            "never"
+            if times["expires_in"] is None
+            else health_problems.duration(times["expires_in"])
+        )
 
     found = [
         {"identity": identity["name"], **times}

@@ -12,7 +12,7 @@ import click
 from raftcoord.cli.asking import Responses, View, ask_members
 from raftcoord.cli.can_stop import can_stop
 from raftcoord.cli.common import AS_JSON, echo, get, getter, show, warn, with_client
-from raftcoord.cli.reports import distinct_problems
+from raftcoord.cli.reports import distinct_records
 from raftcoord.client import Client, Unavailable
 from raftcoord.errors import Overloaded
 
@@ -64,7 +64,7 @@ def show_cluster(client: Client, as_json: bool) -> None:
 def _print_health(found: dict[str, Any]) -> None:
     if found.get("tolerated_failures", -1) >= 0:  # older nodes omit it
         echo(f"Voters that can fail without stopping writes: {found['tolerated_failures']}")
-    for problem in (*found["problems"], *found.get("warnings", ())):
+    for problem in (*found["problems"], *found["warnings"]):
         echo(f"! {problem}")
     for name, reason in found["unanswered"].items():
         warn(f"the problems that only {name} knows are missing: {reason}")
@@ -79,17 +79,17 @@ def _combined(responses: Responses) -> View:
     found = responses.freshest()
     views = [found, *(view for _, view in sorted(responses.views.items()) if view is not found)]
     silent = [member for member in found["members"] if member["id"] not in responses.views]
-    problems = [text for view in views for text in view["problems"]]
-    problems += [text for member in silent for text in _unanswered_problems(member, responses)]
+    noticed = [text for member in silent for text in _unanswered_problems(member, responses)]
+    problems = distinct_records([*views, {"problems": noticed}], "problem")
+    warnings = distinct_records(views, "warning")
     combined = found | {
-        "problems": distinct_problems(problems),
+        "problems": [record["text"] for record in problems],
+        "warnings": [record["text"] for record in warnings],
+        "problem_records": problems,
+        "warning_records": warnings,
         "unanswered": {one["id"]: responses.error_at(one["http"]).detail for one in silent},
     }
-    # Older nodes omit these two fields.
-    if "warnings" in found:
-        warnings = (text for view in views for text in view.get("warnings", ()))
-        combined["warnings"] = distinct_problems(warnings)
-    if "tolerated_failures" in found:
+    if "tolerated_failures" in found:  # older nodes omit it
         # A follower may know that it is not ready while the leader still counts it.
         combined["tolerated_failures"] = min(
             view["tolerated_failures"]

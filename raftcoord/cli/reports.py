@@ -1,7 +1,8 @@
 """Combination of the problems and errors of several nodes."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Literal
 
 from raftcoord.client.errors import Unavailable
 from raftcoord.errors import ClusterError, Forbidden, RaftcoordError, Unauthenticated
@@ -9,12 +10,26 @@ from raftcoord.errors import ClusterError, Forbidden, RaftcoordError, Unauthenti
 _DURATION = re.compile(r" for \d+ (?:s|min|h|d)\b")
 
 
-def distinct_problems(problems: Iterable[str]) -> list[str]:
-    """Return the problems without repetitions. Each node measures durations by itself."""
-    first: dict[str, str] = {}
-    for problem in problems:
-        first.setdefault(_DURATION.sub("", problem), problem)
-    return list(first.values())
+def distinct_records(
+    views: Iterable[Mapping[str, Any]], kind: Literal["problem", "warning"]
+) -> list[dict[str, Any]]:
+    """Return the problems or warnings of several nodes' /v1/cluster, without repetitions.
+
+    A node before 0.4.0 reports only texts. They come last, as records with the code None, and are
+    compared without their durations, which each node measures by itself.
+    """
+    found: dict[object, dict[str, Any]] = {}
+    covered: set[str] = set()
+    texts: list[str] = []
+    for view in views:
+        texts += view.get(f"{kind}s", ())
+        for record in view.get(f"{kind}_records", ()):
+            found.setdefault((record["code"], frozenset(record["subject"].items())), record)
+            covered.add(_DURATION.sub("", record["text"]))
+    for text in texts:
+        if (key := _DURATION.sub("", text)) not in covered:
+            found.setdefault(key, {"code": None, "subject": {}, "figures": {}, "text": text})
+    return list(found.values())
 
 
 def most_informative(errors: Sequence[RaftcoordError]) -> RaftcoordError:

@@ -17,7 +17,7 @@ from raftcoord.cli.common import (
     show,
     tls_options,
 )
-from raftcoord.cli.reports import distinct_problems, most_informative
+from raftcoord.cli.reports import distinct_records, most_informative
 from raftcoord.client import Unavailable
 from raftcoord.client.transport.addresses import (
     create_tls_context,
@@ -68,10 +68,8 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
     }
     show(found, as_json, columns)
     if not as_json:
-        kinds = ("problems", "warnings")
-        texts = (text for kind in kinds for one in found for text in one.get(kind, ()))
-        for problem in distinct_problems(texts):
-            echo(f"! {problem}")
+        for record in distinct_records(found, "problem") + distinct_records(found, "warning"):
+            echo(f"! {record['text']}")
     if not any(map(_can_serve, found)):
         if refusals := [error for error in errors if isinstance(error, CallerError)]:
             raise SystemExit(most_informative(refusals).exit_code)
@@ -90,6 +88,7 @@ def _health(read: Callable[[str, str], Any], url: str) -> dict[str, Any]:
         "problems": view["problems"],
         "warnings": view.get("warnings", []),  # older nodes omit these two
         "tolerated_failures": view.get("tolerated_failures"),
+        **{key: view[key] for key in ("problem_records", "warning_records") if key in view},
     }
 
 

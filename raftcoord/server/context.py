@@ -37,6 +37,7 @@ from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Surveyor
 from raftcoord.server.operations.capacity import Capacity
 from raftcoord.server.operations.expiry import Expiry
+from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
@@ -75,7 +76,7 @@ class AppContext:
         slow: requests that take longer than this many seconds are logged; 0 disables it.
         stalls_since: returns the causes of delays at this node since a time of `requests.now`.
         traces: creates tracing spans; None if disabled.
-        extra_problems: returns descriptions of this node's problems outside consensus.
+        extra_problems: returns this node's problems outside consensus.
         extra_warnings: returns this node's advice that is no problem yet.
         expiries: returns the expiries of the certificates that this node depends on.
         health: ages at which problems are reported.
@@ -97,8 +98,8 @@ class AppContext:
     slow: float = 0.0
     stalls_since: Callable[[float], dict[str, float]] = lambda began: {}
     traces: Traces | None = None
-    extra_problems: Callable[[], list[str]] = list
-    extra_warnings: Callable[[], list[str]] = list
+    extra_problems: Callable[[], list[HealthProblem]] = list
+    extra_warnings: Callable[[], list[HealthProblem]] = list
     require_reached: Callable[[], Awaitable[None]] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
     callback_attempts: Mapping[tuple[str, str], int] = field(default_factory=dict)

@@ -35,6 +35,7 @@ from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.capacity import Capacity
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
 from raftcoord.server.operations.collector import limit_passes, loading
+from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
@@ -323,7 +324,7 @@ class Process:
             etcd_protocol=config.http.etcd,
         )
 
-    def _problems(self) -> list[str]:
+    def _problems(self) -> list[HealthProblem]:
         """Return this node's problems outside consensus."""
         found = self._certificate_health.problems() + self.memory.problems()
         found += self.http_server.admission.problems()

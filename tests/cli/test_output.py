@@ -15,10 +15,11 @@ from click.testing import CliRunner
 
 from raftcoord.cli import main, members, views
 from raftcoord.cli.asking import ask_members
-from raftcoord.cli.reports import distinct_problems
+from raftcoord.cli.reports import distinct_records
 from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
 from raftcoord.local.data.layout import free_port
+from raftcoord.server.operations.health_problems import HealthProblem, report
 from tests.certificates import CertificateFolder
 from tests.cli.test_views import Cli
 from tests.client.harness import InspectedCluster
@@ -137,7 +138,15 @@ def test_the_failure_of_each_unreachable_node_is_reported(tmp_path: Path) -> Non
 
 def test_a_problem_that_two_nodes_time_differently_is_shown_once() -> None:
     texts = [f"transaction {at} has been open for {age}" for at in (1, 2) for age in ("9 s", "2 h")]
-    assert distinct_problems(texts) == texts[::2]
+    assert [one["text"] for one in distinct_records([{"problems": texts}], "problem")] == texts[::2]
+
+
+def test_problems_are_compared_by_code_and_subject_and_with_older_nodes_by_text() -> None:
+    lags = [HealthProblem("member-lags", member=one, count=n) for one in "ab" for n in (1, 2)]
+    backups = [HealthProblem("backup-overdue", seconds=seconds) for seconds in (8, 9)]
+    views = [{"problems": [backups[0].text, "other"]}, report([*lags, backups[1]], [])]
+    found = [record["text"] for record in distinct_records(views, "problem")]
+    assert found == [lags[0].text, lags[2].text, backups[1].text, "other"]
 
 
 @pytest.mark.parametrize("flags", [(), ("--json",)])

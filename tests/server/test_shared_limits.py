@@ -1,22 +1,19 @@
 """While one identity holds all that it can get of a shared limit, another one is still served."""
 
-import re
 from contextlib import AsyncExitStack
+from typing import Any
 
 import pytest
 
-from tests.console.test_texts import SCRIPTS
 from tests.server.handling.test_access import ApiClient, identity
 from tests.server.harness import in_loop, served
 from tests.server.node_limits import NODE_LIMITS
 from tests.server.shared_limits import SharedLimit, Team
 from tests.server.state_limits import STATE_LIMITS
 
-CONSOLE_PATTERNS = re.findall(r'\[\s*"[\w-]+",\s*/\^(.+)\$/', SCRIPTS["pages/health.js"])
 
-
-async def problems(caller: ApiClient) -> list[str]:
-    return (await caller("GET", "/v1/cluster")).json()["problems"]
+async def problems(caller: ApiClient) -> list[dict[str, Any]]:
+    return (await caller("GET", "/v1/cluster")).json()["problem_records"]
 
 
 @pytest.mark.parametrize("limit", STATE_LIMITS + NODE_LIMITS, ids=lambda limit: limit.name)
@@ -34,9 +31,8 @@ async def test_full_share_leaves_room_and_is_reported(limit: SharedLimit) -> Non
         await limit.fill(greedy)
         await limit.first(modest)
 
-        naming = [text for text in await problems(admin) if text.startswith("identity ")]
+        shares = [one for one in await problems(admin) if one["code"].startswith("share-")]
+        naming = [one["text"] for one in shares]
         assert any(limit.named in text for text in naming) if limit.named else not naming, naming
-        for text in naming:
-            (match,) = filter(None, (re.fullmatch(it, text) for it in CONSOLE_PATTERNS))
-            assert match[1] == "greedy"
-        assert not any("identity greedy" in text for text in await problems(modest.call))
+        assert all(one["subject"]["identity"] == "greedy" for one in shares)
+        assert "greedy" not in str(await problems(modest.call))

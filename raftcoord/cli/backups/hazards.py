@@ -15,7 +15,7 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.successor import LEAP, Successor
 from raftcoord.server.config.config import Config
-from raftcoord.server.operations.capacity import duration
+from raftcoord.server.operations.health_problems import duration
 
 
 def ancestors(state: Machine) -> list[str]:

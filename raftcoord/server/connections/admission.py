@@ -17,6 +17,7 @@ from typing import Final
 from raftcoord.errors import Overloaded
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
+from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.door")
 
@@ -45,10 +46,7 @@ class Admission:
         self._spare: dict[Connection, asyncio.Transport] = {}  # the oldest comes first
         self._rejected_at = self._warned_at = -inf
         self._now = asyncio.get_running_loop().time
-        self._problem = (
-            f"{node} has reached its limit of {limit} connections, and rejects new ones: close"
-            " unused ones, or raise limits.connections and the open-file limit (ulimit -n)"
-        )
+        self._problem = HealthProblem("connection-limit", node=node, count=limit)
 
     @property
     def regular(self) -> int:
@@ -92,9 +90,9 @@ class Admission:
 
     def error(self) -> Overloaded:
         """Return the error for a request on a spare connection."""
-        return Overloaded(self._problem, reason="connections", limit=self._limit)
+        return Overloaded(self._problem.text, reason="connections", limit=self._limit)
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[HealthProblem]:
         """Return the problem of a node that is at its limit, or has just been."""
         is_recent = self._now() - self._rejected_at < REPORT_FOR
         return [self._problem] if not self.free or is_recent else []
@@ -102,4 +100,4 @@ class Admission:
     def _warn(self) -> None:
         if self._now() - self._warned_at >= WARNING_INTERVAL:
             self._warned_at = self._now()
-            _log.warning("%s", self._problem)
+            _log.warning("%s", self._problem.text)

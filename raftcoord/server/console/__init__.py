@@ -8,9 +8,12 @@ cluster data, so they need no authentication.
 - `parts/` has their components: lists, detail pages, tables and dialogs.
 """
 
+import json
 from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
+
+from raftcoord.server.operations.health_problems import TEMPLATES
 
 _MEDIA: Final = {
     ".html": b"text/html; charset=utf-8",
@@ -33,15 +36,20 @@ class File(NamedTuple):
     tag: str
 
 
-def _read(path: Path) -> File:
-    data = path.read_bytes()
-    return File(data, _MEDIA[path.suffix], f'"{sha256(data).hexdigest()[:20]}"')
+def _file(data: bytes, suffix: str) -> File:
+    return File(data, _MEDIA[suffix], f'"{sha256(data).hexdigest()[:20]}"')
+
+
+def _english_problems() -> File:
+    """Return the module with the English texts of the health problems, in the format of en.js."""
+    texts = {f"problem.{code}": template for code, template in TEMPLATES.items()}
+    return _file(f"export default {json.dumps(texts, indent=2)};\n".encode(), ".js")
 
 
 _FOLDER: Final = Path(__file__).parent
 FILES: Final = {
-    path.relative_to(_FOLDER).as_posix(): _read(path)
+    path.relative_to(_FOLDER).as_posix(): _file(path.read_bytes(), path.suffix)
     for path in sorted(_FOLDER.rglob("*"))
     if path.suffix in _MEDIA
-}
+} | {"problems.js": _english_problems()}
 """All files by their path below /console/."""

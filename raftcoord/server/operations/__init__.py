@@ -1,7 +1,7 @@
 """Monitoring and administration of a running node.
 
 - `metrics`, `request_metrics`: Prometheus metrics.
-- `health`: the problems reported by /v1/cluster.
+- `health`, `health_problems`: the checks behind /v1/cluster, and each problem's code and text.
 - `backlog`: owed handoffs, failing callbacks and the backup's age, for problems and metrics.
 - `capacity`: how long the memory budget lasts, and when to warn.
 - `shares`: the identities that hold their whole share of a limit.

@@ -37,7 +37,7 @@ class AuditFile(LineWriter):
         except OSError as error:
             text = f"audit.file ({path}) cannot be written: {error.strerror}"
             raise ConfigInvalid(text, field="audit.file") from error
-        super().__init__("audit log", descriptor, WRITE_DELAY)
+        super().__init__("audit-log", descriptor, WRITE_DELAY)
 
     def _notice(self, count: int) -> bytes:
         moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -17,6 +18,7 @@ from raftcoord.commands import BUDGETED
 from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Share, Usage
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.backlog import ROWS_PER_SECOND, SCAN_BATCH
+from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.capacity")
 
@@ -100,7 +102,7 @@ class Capacity:
         for outlook in shortages(self.outlooks(machine)):
             last = self._last_low.get(outlook.limit_name)
             if last is None or now - last > QUIET:
-                _log.warning("%s", describe(outlook))
+                _log.warning("%s", describe(outlook).text)
             self._last_low[outlook.limit_name] = now
 
     def outlooks(self, machine: Machine) -> list[Outlook]:
@@ -188,20 +190,19 @@ def shortages(outlooks: Iterable[Outlook]) -> list[Outlook]:
     return list(found.values())
 
 
-def describe(outlook: Outlook) -> str:
+def describe(outlook: Outlook) -> HealthProblem:
     """Return the problem of a feature that is low on memory."""
     name, left = outlook.usage.name, outlook.seconds_left
-    if left is None:
-        consequence = f"new ones can be rejected from {_REJECTED_PERCENT} % on"
-    elif left:
-        consequence = f"at the recent growth, the rest lasts for {duration(left)}"
-    else:
-        consequence = "new ones can be rejected now"
-    return (
-        f"{'idempotency keys' if name == 'idempotency' else name} use {int(outlook.fill * 100)} %"
-        f" of their space; {consequence}: `raftcoord budget` shows the largest owner, and"
-        f" `raftcoord budget set --{outlook.limit_name} SIZE` raises the limit"
+    problem = partial(
+        HealthProblem,
+        feature=name,
+        records="idempotency keys" if name == "idempotency" else name,
+        limit=outlook.limit_name,
+        percent=int(outlook.fill * 100),
     )
+    if left is None:
+        return problem("budget-low", limit_percent=_REJECTED_PERCENT)
+    return problem("budget-filling", seconds=left) if left else problem("budget-full")
 
 
 def large_shares(machine: Machine) -> list[Share]:
@@ -210,19 +211,12 @@ def large_shares(machine: Machine) -> list[Share]:
     return [it for it in shares if it.held >= NEARLY_FULL * (it.held + it.free)]
 
 
-def describe_share(share: Share) -> str:
+def describe_share(share: Share) -> HealthProblem:
     """Return the problem of an identity that holds nearly all that it can get."""
-    name, percent = share.limit_name, 100 * share.held // (share.held + share.free)
-    return (
-        f"identity {share.identity} holds {percent} % of the space open to it under the limit"
-        f" `{name}`, and can be rejected from {_REJECTED_PERCENT} % on: find out why it needs so"
-        f" much, or raise the limit with `raftcoord budget set --{name} SIZE`"
+    return HealthProblem(
+        "share-nearly-full",
+        identity=share.identity,
+        limit=share.limit_name,
+        percent=100 * share.held // (share.held + share.free),
+        limit_percent=_REJECTED_PERCENT,
     )
-
-
-def duration(seconds: float) -> str:
-    """Format a duration in the largest unit of which it has at least two."""
-    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"

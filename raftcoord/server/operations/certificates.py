@@ -23,6 +23,7 @@ from raftcoord.server.operations.expiry import (
     expiries_in,
     expiry_problems,
 )
+from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.tls")
 
@@ -75,7 +76,7 @@ class Certificates:
         self._node = node
         self._seen = _file_versions(files)
         self._contexts, self.expiries = _load_verified(files, node)
-        self._reload_error = ""
+        self._reload_error: HealthProblem | None = None
         self._warned: list[str] = []
         self._timer: asyncio.TimerHandle | None = None
 
@@ -91,8 +92,8 @@ class Certificates:
     def called(self) -> ssl.SSLContext:
         return self._contexts.called
 
-    def problems(self) -> list[str]:
-        """Return messages about a failed reload and about certificates that expire."""
+    def problems(self) -> list[HealthProblem]:
+        """Return the problems of a failed reload and of certificates that expire."""
         found = [self._reload_error] if self._reload_error else []
         return [*found, *expiry_problems(self._node, self.expiries)]
 
@@ -107,7 +108,8 @@ class Certificates:
 
     def _poll(self) -> None:
         self.watch()
-        warned, self._warned = self._warned, list(expiry_problems(self._node, self.expiries))
+        warned = self._warned
+        self._warned = [problem.text for problem in expiry_problems(self._node, self.expiries)]
         for problem in self._warned:
             if problem not in warned:
                 _log.warning("%s", problem)
@@ -120,12 +122,12 @@ class Certificates:
         except ConfigInvalid as error:
             if isinstance(error, NotValidNow) and error.early:
                 self._seen = []  # retry: the issuer's clock may be a few seconds ahead
-            refused = f"{self._node}: {error.detail}; the previous certificate stays in use"
-            if refused != self._reload_error:
-                _log.error("%s", refused)
+            refused = HealthProblem("certificate-rejected", node=self._node, error=error.detail)
+            if self._reload_error is None or refused.text != self._reload_error.text:
+                _log.error("%s", refused.text)
             self._reload_error = refused
         else:
-            self._reload_error = ""
+            self._reload_error = None
             _log.info("%s: new connections get the new certificate", self._node)
 
 
@@ -150,8 +152,8 @@ class CertificateHealth:
         """Return the expiry of each certificate."""
         return [*(self._own.expiries if self._own else ()), *self._of_callbacks]
 
-    def problems(self) -> list[str]:
-        """Return messages about a failed reload and about certificates that expire."""
+    def problems(self) -> list[HealthProblem]:
+        """Return the problems of a failed reload and of certificates that expire."""
         own = self._own.problems() if self._own else []
         return [*own, *expiry_problems(self._node, self._of_callbacks)]
 

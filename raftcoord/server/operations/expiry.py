@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcoord.machine.machine import Machine
+from raftcoord.server.operations.health_problems import HealthProblem
 
 WARNING: Final = 7 * 86_400
 """Seconds before expiry at which a certificate or credential becomes a problem."""
@@ -103,17 +104,18 @@ def expiries_in(file: str, path: str | None) -> list[Expiry]:
     return found
 
 
-def expiry_problems(node: str, expiries: Iterable[Expiry]) -> Iterator[str]:
-    """Yield a message for each certificate that has expired or soon will."""
+def expiry_problems(node: str, expiries: Iterable[Expiry]) -> Iterator[HealthProblem]:
+    """Yield a problem for each certificate that has expired or soon will."""
     now = time.time()
     for expiry in expiries:
         if now > expiry.at - WARNING:
             date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expiry.at))
-            ends = f"{'expired' if now > expiry.at else 'expires'} at {date}"
+            ends = "expired" if now > expiry.at else "expires"
             if expiry.is_own:
-                yield f"the certificate of {node} {ends}: renew it"
+                yield HealthProblem(f"certificate-{ends}", node=node, date=date)
             else:
-                yield f"{expiry.label} of {node} {ends}: replace it, or remove it if it is unused"
+                place = {"file": expiry.file, "position": str(expiry.position), "name": expiry.name}
+                yield HealthProblem(f"ca-{ends}", node=node, date=date, **place)
 
 
 def _name_and_end(der: bytes) -> tuple[str, float]:

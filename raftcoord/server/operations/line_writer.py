@@ -18,6 +18,8 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Final
 
+from raftcoord.server.operations.health_problems import HealthProblem
+
 MAX_BUFFER: Final = 4 << 20
 """Maximum bytes of queued lines."""
 PAUSE: Final = 1.0
@@ -26,17 +28,13 @@ BLOCKED_AFTER: Final = 5.0
 """Seconds for which a destination must have held up its lines to count as blocked."""
 CLOSE_TIMEOUT: Final = 2.0
 """Seconds to wait for the final write."""
-BLOCKED: Final = (
-    "the {name} of {node} is blocked, so lines can be lost: check its reader or its disk"
-)
-FAILING: Final = "the {name} of {node} cannot be written, so lines are lost: {error}"
 
 
 class LineWriter(ABC):
     """Queue and writer thread for the lines of one destination.
 
     Args:
-        name: the destination's name in problems, such as "audit log".
+        name: the start of its problems' codes, such as "audit-log".
         descriptor: the open destination.
         delay: seconds for which lines are collected for one write.
 
@@ -90,11 +88,12 @@ class LineWriter(ABC):
         self._thread.join(0 if self._is_blocked() else CLOSE_TIMEOUT)
         return not self._thread.is_alive() and self._is_writable()
 
-    def problems(self, node: str) -> list[str]:
+    def problems(self, node: str) -> list[HealthProblem]:
         """Return the problem of a destination that is blocked or fails."""
+        if self._is_blocked():
+            return [HealthProblem(f"{self._name}-blocked", node=node)]
         error = self._error
-        text = BLOCKED if self._is_blocked() else FAILING if error else ""
-        return [text.format(name=self._name, node=node, error=error)] if text else []
+        return [HealthProblem(f"{self._name}-fails", node=node, error=error)] if error else []
 
     @abstractmethod
     def _notice(self, count: int) -> bytes:

@@ -17,6 +17,7 @@ from raftcoord.commands import BUDGETED, KeyBounds
 from raftcoord.machine.budget import HISTORY, MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.capacity import NEARLY_FULL
+from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.capacity")
 
@@ -25,7 +26,6 @@ INTERVAL: Final = 2.0
 """Seconds between checks. Both the budget and a container's limit can change at any time."""
 _UNLIMITED: Final = 1 << 62
 """cgroup v1 shows no limit as 2**63, rounded down to a page."""
-_ADVICE: Final = "raise the limit, or lower the budget with `raftcoord budget set --memory SIZE`"
 
 
 def memory_needed(budget: int) -> int:
@@ -135,10 +135,10 @@ class MemoryLimit:
         news = (str(limit), self._budget(), self._history_limit(), bool(problems), bool(warnings))
         if news != self._logged:
             self._logged = news
-            for text in problems or warnings:
-                _log.log(logging.ERROR if problems else logging.WARNING, "%s", text)
+            for found in problems or warnings:
+                _log.log(logging.ERROR if problems else logging.WARNING, "%s", found.text)
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[HealthProblem]:
         """Return the warning about a budget that the limit cannot hold."""
         limit, budget = self.limit, self._budget()
         if limit is None or budget is None:
@@ -148,14 +148,11 @@ class MemoryLimit:
         if memory_needed(budget + excess) <= limit.usable:
             return []
         needed = ceil((memory_needed(budget + excess) + limit.reserved) / MIB)
-        also = f" (with --history {history // MIB}MiB)" if excess else ""
-        text = (
-            f"the memory limit of {self._node} is {limit}, but the budget of {budget // MIB} MiB"
-            f"{also} needs {needed} MiB: {_ADVICE}"
-        )
-        return [text]
+        code = "memory-below-history" if excess else "memory-below-budget"
+        sizes = {"budget_mib": budget // MIB, "history_mib": history // MIB, "needed_mib": needed}
+        return [self._problem(code, limit, **sizes)]
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[HealthProblem]:
         """Return the problem of a state that nears the limit, with no budget to stop it in time."""
         limit, machine = self.limit, self._machine
         is_bounded = self._budget() is not None and self._history_limit() is not None
@@ -167,11 +164,12 @@ class MemoryLimit:
         space = max(limit.usable - memory_needed(0), limit.size // 4)
         if memory_needed(used) - memory_needed(0) < NEARLY_FULL * space:
             return []
-        text = (
-            f"{self._node} can run out of memory: its limit is {limit}, and the state has grown to"
-            f" {used // MIB} MiB: {_ADVICE}"
+        return [self._problem("memory-nearly-full", limit, used_mib=used // MIB)]
+
+    def _problem(self, code: str, limit: Limit, **sizes: int) -> HealthProblem:
+        return HealthProblem(
+            code, node=self._node, source=limit.source, limit_mib=limit.size // MIB, **sizes
         )
-        return [text]
 
     def _history_limit(self) -> int | None:
         return self._machine.budget.limit(HISTORY)

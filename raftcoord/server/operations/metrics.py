@@ -34,6 +34,7 @@ from raftcoord.server.operations.health import (
     tolerated_failures,
     voters_of,
 )
+from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
 from raftcoord.server.operations.members import members_of
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
@@ -126,8 +127,15 @@ class _NodeCollector(Collector):
         yield from _handoffs(self._backlog.handoffs)
         yield from _maintenance(self._context)
         yield from _logs(self._context)
-        problems = problems_of(self._context, self._backlog)
-        yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
+        yield from _problems(problems_of(self._context, self._backlog))
+
+
+def _problems(problems: list[HealthProblem]) -> Iterator[Metric]:
+    yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
+    by_code = _labelled("problems_by_code", "Number of problems with each code", "code")
+    for code in PROBLEMS:
+        by_code.add_metric((code,), sum(problem.code == code for problem in problems))
+    yield by_code
 
 
 def _requests(context: MetricSources) -> Iterator[Metric]:

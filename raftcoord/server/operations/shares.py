@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 from raftcoord.commands import Need
 from raftcoord.machine.access.access import Access
 from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.health_problems import HealthProblem
 
 HIDDEN: Final = "(hidden)"
 """Replacement for a name that the caller has no permission to read."""
@@ -20,12 +21,9 @@ class FullShare(NamedTuple):
     identity: str
     setting: str
 
-    def describe(self, node: str) -> str:
+    def describe(self, node: str) -> HealthProblem:
         """Return the problem."""
-        return (
-            f"identity {self.identity} holds its whole share of {self.setting} on {node}, and gets"
-            " no more: find out why it needs so many, or raise that limit"
-        )
+        return HealthProblem("share-full", identity=self.identity, setting=self.setting, node=node)
 
 
 def full_shares(gateway: Gateway) -> list[FullShare]:

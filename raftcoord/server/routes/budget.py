@@ -27,6 +27,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.operations.capacity import Outlook
 from raftcoord.server.operations.health import memory_problems, warnings_of
+from raftcoord.server.operations.health_problems import report
 from raftcoord.server.operations.shares import may_name
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import budget as schemas
@@ -119,8 +120,7 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
                 "used": machine.key_store.history.size,
                 "limit": machine.budget.limit(HISTORY),
             },
-            "problems": list(memory_problems(context, caller)),
-            "warnings": warnings_of(machine),
+            **report(list(memory_problems(context, caller)), warnings_of(machine)),
         }
 
     return Response(*context.gateway.reads.stale(view), headers=NO_STORE + headers)

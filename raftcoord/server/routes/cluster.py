@@ -26,6 +26,7 @@ from raftcoord.server.operations.health import (
     tolerated_failures,
     warnings_of,
 )
+from raftcoord.server.operations.health_problems import report
 from raftcoord.server.operations.members import Members, members_of
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
@@ -69,8 +70,10 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
             for name, member in members_of(status).items()
         ],
         "tolerated_failures": tolerated_failures(status),
-        "problems": problems_of(context, backlog, request.caller.identity),
-        "warnings": warnings_of(context.machine) + context.extra_warnings(),
+        **report(
+            problems_of(context, backlog, request.caller.identity),
+            warnings_of(context.machine) + context.extra_warnings(),
+        ),
     }
     return Response(view, status.revision, headers=NO_STORE)
 

@@ -2,6 +2,8 @@
 
 from typing import TypedDict
 
+from raftcoord.server.schemas.cluster import HealthReport
+
 
 class LargestOwner(TypedDict):
     """An identity, slot name or ring, and the memory that it uses.
@@ -50,8 +52,8 @@ class HistoryUsage(TypedDict):
     limit: int | None
 
 
-class Budget(TypedDict):
-    """The memory budget and its use.
+class Budget(HealthReport):
+    """The memory budget and its use, with the problems of /v1/cluster that concern it.
 
     Attributes:
         enforced: false below feature level 4, where fixed limits apply instead.
@@ -60,8 +62,6 @@ class Budget(TypedDict):
         shrink: whether the oldest finished transactions lose their details when space is short.
         identities: the ten that use the most in all features together, largest first. It is empty
             without access control, and below feature level 5.
-        problems: those of /v1/cluster that concern the budget.
-        warnings: those of /v1/cluster that concern the budget.
     """
 
     enforced: bool
@@ -71,8 +71,6 @@ class Budget(TypedDict):
     features: list[FeatureUsage]
     identities: list[LargestOwner]
     history: HistoryUsage
-    problems: list[str]
-    warnings: list[str]
 
 
 class ExceededLimit(TypedDict):

@@ -152,14 +152,37 @@ class ClusterMember(TypedDict):
     http: _HttpAddress
 
 
-class Cluster(TypedDict):
+class HealthRecord(TypedDict):
+    """A problem or a warning. Records with the same code and subject report the same one.
+
+    Attributes:
+        code: its kind, such as `disk-full`.
+        subject: the names in the text, such as `node`; `(hidden)` if the caller may not read one.
+        figures: the numbers in the text, such as `seconds`.
+        text: an English sentence, whose wording can change.
+    """
+
+    code: str
+    subject: dict[str, str]
+    figures: dict[str, float]
+    text: str
+
+
+class HealthReport(TypedDict):
+    """Problems and warnings, as sentences and as records."""
+
+    problems: Annotated[list[str], means("one sentence for each problem; empty if all is well.")]
+    warnings: Annotated[list[str], means("advice that is no problem, such as to set a budget.")]
+    problem_records: Annotated[list[HealthRecord], means("`problems` with their codes.")]
+    warning_records: Annotated[list[HealthRecord], means("`warnings` with their codes.")]
+
+
+class Cluster(HealthReport):
     """The members and problems of the cluster, as `node` sees them.
 
     Attributes:
         tolerated_failures: the number of voters that can still fail without stopping writes;
             negative if a majority is missing.
-        problems: one sentence for each problem; empty if the cluster is healthy.
-        warnings: advice that is no problem, such as to set a memory budget.
     """
 
     cluster: str
@@ -171,8 +194,6 @@ class Cluster(TypedDict):
     level: _Level
     members: list[ClusterMember]
     tolerated_failures: int
-    problems: list[str]
-    warnings: list[str]
 
 
 class BackupRecorded(TypedDict):

@@ -86,7 +86,7 @@ def test_an_idle_node_notices_leaves_the_work_to_others_and_returns(
             sick._environment.held = []
             await until(lambda: not sick.has_leader and any(node.leads for node in nodes))
             [problem] = problems(sick.status(), [])
-            assert problem.startswith(f"the disk of {name} hangs")
+            assert problem.text.startswith(f"the disk of {name} hangs")
             assert f"{name}: the disk hangs" in caplog.text
             assert not sick.status().ready
             assert isinstance((await proposed(sick, b"elsewhere"))[0].error, NotReady)

@@ -301,7 +301,7 @@ def test_a_full_disk_drops_lines_until_it_recovers(
     monkeypatch.setattr(line_writer, "os", Namespace(**{**vars(os), "write": filling}))
     file.add(b'"lost"')
     until(lambda: file.dropped == 1)
-    assert file.problems("n1") == [
+    assert [problem.text for problem in file.problems("n1")] == [
         "the audit log of n1 cannot be written, so lines are lost: No space left on device"
     ]
     full[0] = False

@@ -194,4 +194,4 @@ async def every_memory_problem() -> list[str]:
         for use in (lambda seconds: 730, lambda seconds: 610 + seconds, lambda seconds: 800):
             slots.run(120, use)
             found += await problems(server)
-        return [*found, capacity.describe_share(Share("shop", "locks", 8, 1))]
+        return [*found, capacity.describe_share(Share("shop", "locks", 8, 1)).text]

@@ -13,6 +13,7 @@ from raftcoord.server.config.config import Config
 from raftcoord.server.config.sections import CallbacksConfig
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
 from raftcoord.server.operations.expiry import expiries_in, expiry_problems
+from raftcoord.server.operations.health_problems import HealthProblem
 from tests.certificates import DAY, CertificateFolder
 from tests.server.harness import in_loop, served
 from tests.server.operations.test_health import configure, metric
@@ -44,8 +45,8 @@ async def test_every_certificate_is_checked(
     append({"cert": files.cert, "ca": files.ca}.get(file, clients), authority(days).files()[0])
     health = CertificateHealth(NODE, Certificates(files, "n1"))
     (problem,) = health.problems()
-    assert problem.startswith('certificate 2 ("raftcoord development ')
-    assert f" in tls.{file}_file of n1 {verb} at " in problem
+    assert problem.text.startswith('certificate 2 ("raftcoord development ')
+    assert f" in tls.{file}_file of n1 {verb} at " in problem.text
     async with served() as server:
         configure(server, expiries=health.expiries)
         left = await metric(server, "certificate_expiry_seconds", file=f"tls.{file}_file")
@@ -60,7 +61,7 @@ def test_the_ca_file_of_callbacks_is_checked_if_they_use_tls(tmp_path: Path, mon
         CertificateHealth(replace(NODE, callbacks=CallbacksConfig((url,))), None).problems()
         for url in ("http://hooks.example/", "https://hooks.example/")
     )
-    assert (plain, " in SSL_CERT_FILE of n1 expires at " in secure[0]) == ([], True)
+    assert (plain, " in SSL_CERT_FILE of n1 expires at " in secure[0].text) == ([], True)
 
 
 def test_a_failed_start_names_the_expired_ca(tmp_path: Path) -> None:
@@ -79,8 +80,8 @@ def test_dates_match_those_of_cryptography_and_damage_is_skipped(tmp_path: Path)
     assert [(expiry.position, expiry.at) for expiry in found] == list(enumerate(ends, 2))
 
 
-def every_certificate_problem(folder: Path) -> list[str]:
-    """Return one message of each kind about certificates."""
+def every_certificate_problem(folder: Path) -> list[HealthProblem]:
+    """Return one problem of each kind about certificates."""
     files = CertificateFolder(folder).files("n1")
     append(files.ca, authority(2).files()[0])
     certificates = Certificates(files, "n1")

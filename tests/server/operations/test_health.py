@@ -193,8 +193,8 @@ async def test_names_that_the_caller_may_not_read_are_hidden() -> None:
         await server.request("PUT", "/v1/identities/monitor", {"roles": ["monitor"]}, admin)
         made = await server.request("POST", "/v1/identities/monitor/credentials", {}, admin)
         monitor = {"Authorization": f"Bearer {made.json()['credential']}"}
-        full, redacted = await problems(server, admin), await problems(server, monitor)
-        assert len(full) == len(redacted)
+        full, redacted = [(await server.get("/v1/cluster", one)).json() for one in (admin, monitor)]
+        assert len(full["problems"]) == len(redacted["problem_records"])
         for name in ("secret", "payment", ERROR):
             assert (name in str(full), name in str(redacted)) == (True, False)
         assert (await server.request("POST", "/v1/snapshot/saved", None, monitor)).status == 403

@@ -81,14 +81,14 @@ ALONE = {"peers": {"n2": member(connected=False), "n3": member()}}
     ],
 )
 def test_each_problem_has_a_message(changes: dict[str, Any], expected: list[str]) -> None:
-    found = problems(status(**changes), [])
+    found = [problem.text for problem in problems(status(**changes), [])]
     assert len(found) == len(expected)
     assert all(part in text for part, text in zip(expected, found, strict=True)), found
 
 
 def test_an_alarm_is_a_problem() -> None:
-    (message,) = problems(status(), [Alarm(7, "lock.acquire", "KeyError")])
-    assert all(part in message for part in ("entry 7", "lock.acquire", "KeyError"))
+    (problem,) = problems(status(), [Alarm(7, "lock.acquire", "KeyError")])
+    assert all(part in problem.text for part in ("entry 7", "lock.acquire", "KeyError"))
 
 
 class FakeNode:

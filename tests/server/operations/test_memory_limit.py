@@ -85,7 +85,7 @@ async def test_a_history_above_its_default_counts_like_the_budget() -> None:
         assert memory.warnings() == []
         apply(server, SetBudget({"history": 116 * MIB}))
         [warning] = memory.warnings()
-        assert "the budget of 128 MiB (with --history 116MiB) needs 812 MiB" in warning
+        assert "the budget of 128 MiB (with --history 116MiB) needs 812 MiB" in warning.text
 
 
 @in_loop
@@ -98,7 +98,7 @@ async def test_an_unlimited_history_is_a_problem_when_it_nears_the_limit(
         assert memory.warnings() + memory.problems() == []
         monkeypatch.setattr("raftcoord.machine.keys.history.History.size", 216 * MIB)
         [problem] = memory.problems()
-        assert "the state has grown to 201 MiB" in problem
+        assert "the state has grown to 201 MiB" in problem.text
 
 
 @in_loop

@@ -6,7 +6,7 @@ import { full, meter, quiet } from "../parts/cells.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { table } from "../parts/table.js";
 import { duration, has, number, size, t } from "../texts.js";
-import { wrong } from "./health.js";
+import { describe, recordsOf } from "./health.js";
 
 /** The account of the tables that belong to no feature. It has no limit of its own. */
 const OTHER = "other";
@@ -45,8 +45,8 @@ export class Capacity {
     return rows.length > 0 && h("section", { class: "identities" }, content);
   }
 
-  summary({ enforced, memory, used, shrink, problems, warnings }) {
-    const texts = wrong([...problems, ...warnings]);
+  summary({ enforced, memory, used, shrink, ...health }) {
+    const texts = [...recordsOf(health, "problem"), ...recordsOf(health, "warning")].map(describe);
     const values = { used: size(used), budget: memory && size(memory) };
     return h(
       "section",

@@ -6,7 +6,7 @@ import { action, whyNot } from "../parts/dialog.js";
 import { may, state } from "../state.js";
 import { number, say, t } from "../texts.js";
 import { events } from "./events.js";
-import { healthy, problemsOf, wrong } from "./health.js";
+import { describe, healthy, problemsOf, recordsOf } from "./health.js";
 import { rates } from "./rates.js";
 
 export class Cluster {
@@ -17,7 +17,7 @@ export class Cluster {
   show() {
     const { status, cluster } = state;
     if (!status) return h("p", { class: "empty" }, t("loading"));
-    const problems = wrong([...problemsOf(status, cluster), ...(cluster?.warnings ?? [])]);
+    const problems = [...problemsOf(status, cluster), ...recordsOf(cluster, "warning")];
     return [
       h(
         "section",
@@ -40,7 +40,7 @@ export class Cluster {
           h(
             "ul",
             { class: "problems" },
-            problems.map((problem) => h("li", null, problem)),
+            problems.map((problem) => h("li", null, describe(problem))),
           ),
       ),
       counts(),

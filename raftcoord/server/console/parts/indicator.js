@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { Refused, ask, look } from "../node.js";
-import { healthy, problemsOf, wrong } from "../pages/health.js";
+import { describe, healthy, problemsOf } from "../pages/health.js";
 import { may, state } from "../state.js";
 import { t } from "../texts.js";
 
@@ -49,7 +49,7 @@ export function firstProblem() {
   return h(
     "div",
     { key: "trouble", class: "trouble" },
-    h("p", null, wrong(problems.slice(0, 1))),
+    h("p", null, describe(problems[0])),
     h("a", { href: "/#/" }, t("health-details")),
   );
 }

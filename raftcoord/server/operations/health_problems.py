@@ -1,0 +1,206 @@
+"""The declaration of every health problem and warning: its code and its English text.
+
+Codes and the names in braces are public, like error types; the texts may change. To add a problem,
+declare it here, and translate it as `problem.CODE` in `console/zh.js`.
+"""
+
+from typing import Final
+
+from raftcoord.server.schemas.cluster import HealthRecord, HealthReport
+
+_SET_BUDGET: Final = "`raftcoord budget set --memory SIZE`"
+_MORE_MEMORY: Final = f"raise the limit, or lower the budget with {_SET_BUDGET}"
+_OUTRUN: Final = (
+    "of {node} cannot hold the entries that arrive while {member} catches up; speed up its link, or"
+    " write less for a while"
+)
+_CA: Final = 'certificate {position} ("{name}") in {file} of {node}'
+_REPLACE_CA: Final = "replace it, or remove it if it is unused"
+_BLOCKED: Final = "of {node} is blocked, so lines can be lost: check its reader or its disk"
+_FAILS: Final = "of {node} cannot be written, so lines are lost: {error}"
+_WAITS: Final = (
+    "for {seconds}: `raftcoord tx ls --state {state}` shows what it and any others wait for"
+)
+_USE: Final = "{records} use {percent} % of their space"
+_MORE_SPACE: Final = (
+    "`raftcoord budget` shows the largest owner, and `raftcoord budget set --{limit} SIZE` raises"
+    " the limit"
+)
+_BACK_UP: Final = "run `raftcoord snapshot save`, and check its schedule"
+
+PROBLEMS: Final = {
+    # Members.
+    "not-a-member": "{node} is not a member of the cluster, as far as it knows",
+    "cut-off": (
+        "{node} cannot reach a majority of the voters: it commits nothing and cannot tell whether"
+        " the others have a leader"
+    ),
+    "no-leader": (
+        "{node} knows no leader but reaches a majority: either an election is in progress, or"
+        " {node} was removed from the cluster"
+    ),
+    "catching-up": "{node} has not caught up with {leader} yet",
+    "member-disconnected": "{member} is not connected to {node}",
+    "member-silent": "{member} is connected to {node} and does not answer",
+    "member-lags": "{member} is {count} entries behind",
+    "member-behind-slow": (
+        "{member} is behind: it is catching up, or its link or disk is too slow for the writes"
+    ),
+    "member-behind-memory": "{member} is behind: the memory " + _OUTRUN,
+    "member-behind-disk": "{member} is behind: the disk " + _OUTRUN,
+    "no-spare-voter": (
+        "the cluster tolerates no further failure: of {voters} voters, only {available} are"
+        " available; do not stop any of them"
+    ),
+    "upgrade-unfinished": (
+        "the cluster stays at feature level {level} until {members} can support level {highest} too"
+    ),
+    "address-differs": (
+        "the configuration of {node} gives {member} the {kind} address {configured}; the cluster"
+        " has recorded {recorded}"
+    ),
+    "alarm": "entry {entry} hit a bug and was rolled back: {what}, {error}",
+    # A node's resources.
+    "disk-full": "the disk of {node} is full: it rejects writes",
+    "disk-nearly-full": (
+        "the disk of {node} is nearly full: the node needs {needed_mib} of the {limit_mib} MiB that"
+        " it can use; enlarge the disk, or delete data"
+    ),
+    "disk-hangs": (
+        "the disk of {node} hangs: the node counts for no majority until its write ends; check the"
+        " volume"
+    ),
+    "memory-nearly-full": (
+        "{node} can run out of memory: its limit is {limit_mib} MiB ({source}), and the state has"
+        " grown to {used_mib} MiB: " + _MORE_MEMORY
+    ),
+    "connection-limit": (
+        "{node} has reached its limit of {count} connections, and rejects new ones: close unused"
+        " ones, or raise limits.connections and the open-file limit (ulimit -n)"
+    ),
+    "log-blocked": "the log " + _BLOCKED,
+    "log-fails": "the log " + _FAILS,
+    "audit-log-blocked": "the audit log " + _BLOCKED,
+    "audit-log-fails": "the audit log " + _FAILS,
+    # Certificates and credentials.
+    "certificate-expires": "the certificate of {node} expires at {date}: renew it",
+    "certificate-expired": "the certificate of {node} expired at {date}: renew it",
+    "certificate-rejected": "{node}: {error}; the previous certificate stays in use",
+    "ca-expires": _CA + " expires at {date}: " + _REPLACE_CA,
+    "ca-expired": _CA + " expired at {date}: " + _REPLACE_CA,
+    "credentials-expire": (
+        "credentials near the end of their lifetime: {count}; the first is {credential} of"
+        " {identity}, which expires in {seconds}: replace each, then revoke it;"
+        " `raftcoord access credentials` shows all"
+    ),
+    # Rings. Ending the session of a process that still serves the keys would give them two owners.
+    "handoff-overdue": (
+        "member {member} (session {session}) of ring {ring} has owed a handoff for {seconds}, and"
+        " the keys that it lost have no owner: repair or stop its process; end its session only"
+        " after the process has stopped"
+    ),
+    "more-handoffs-overdue": "further ring members with an overdue handoff: {count}",
+    # Transactions.
+    "callbacks-fail": (
+        "transactions whose callbacks keep failing: {count}; the oldest is {transaction}, at"
+        " participant {participant} ({error}): repair the participant; `raftcoord tx ls` shows all"
+        " errors"
+    ),
+    "transaction-stays-open": "transaction {transaction} has been open " + _WAITS,
+    "transaction-stays-committed": (
+        "transaction {transaction} has been committed and unacknowledged " + _WAITS
+    ),
+    "transaction-stays-undoing": (
+        "transaction {transaction} has been undoing and unacknowledged " + _WAITS
+    ),
+    "transactions-lost": (
+        "transactions that a restore interrupted: {count}; list them with"
+        " `raftcoord tx ls --state lost`, finish or undo each by hand, then forget it"
+    ),
+    "transactions-nearly-full": (
+        "transactions use {percent} % of their size limit, at which new ones are rejected: repair"
+        " failing participants, or shorten the retention"
+    ),
+    # The budget, and shares of limits.
+    "budget-low": _USE + "; new ones can be rejected from {limit_percent} % on: " + _MORE_SPACE,
+    "budget-filling": _USE + "; at the recent growth, the rest lasts for {seconds}: " + _MORE_SPACE,
+    "budget-full": _USE + "; new ones can be rejected now: " + _MORE_SPACE,
+    "budget-needed": (
+        "the state has outgrown the default memory budget, and the cluster has none: set one with "
+        + _SET_BUDGET
+    ),
+    "share-nearly-full": (
+        "identity {identity} holds {percent} % of the space open to it under the limit `{limit}`,"
+        " and can be rejected from {limit_percent} % on: find out why it needs so much, or raise"
+        " the limit with `raftcoord budget set --{limit} SIZE`"
+    ),
+    "share-full": (
+        "identity {identity} holds its whole share of {setting} on {node}, and gets no more: find"
+        " out why it needs so many, or raise that limit"
+    ),
+    # Backups.
+    "no-backup": "no backup is recorded: " + _BACK_UP,
+    "backup-overdue": "no backup has been saved for {seconds}: " + _BACK_UP,
+}
+
+_BELOW: Final = (
+    "the memory limit of {node} is {limit_mib} MiB ({source}), but the budget of {budget_mib} MiB"
+)
+WARNINGS: Final = {
+    "no-budget": (
+        "the cluster has no memory budget, so its state can outgrow the nodes' memory: set one"
+        " with " + _SET_BUDGET
+    ),
+    "memory-below-budget": _BELOW + " needs {needed_mib} MiB: " + _MORE_MEMORY,
+    "memory-below-history": (
+        _BELOW + " (with --history {history_mib}MiB) needs {needed_mib} MiB: " + _MORE_MEMORY
+    ),
+}
+"""Advice that leaves the cluster healthy."""
+
+TEMPLATES: Final = PROBLEMS | WARNINGS
+
+
+class HealthProblem:
+    """A problem or a warning.
+
+    Args:
+        code: a key of `TEMPLATES`.
+        values: those that the template names. The strings are the subject, which tells problems
+            with one code apart, so pass an id as a string. The numbers are figures, which vary
+            with time and between nodes. The text shows the figure `seconds` as a duration.
+    """
+
+    def __init__(self, code: str, **values: str | float) -> None:
+        self.code = code
+        self.subject = {name: it for name, it in values.items() if isinstance(it, str)}
+        self.figures = {name: it for name, it in values.items() if not isinstance(it, str)}
+        if "seconds" in values:
+            values["seconds"] = duration(self.figures["seconds"])
+        self.text = TEMPLATES[code].format_map(values)
+
+    def __repr__(self) -> str:
+        return f"<HealthProblem {self.code}: {self.text}>"
+
+    def record(self) -> HealthRecord:
+        """Return the problem as the API shows it."""
+        figures = {name: round(figure, 3) for name, figure in self.figures.items()}
+        return {"code": self.code, "subject": self.subject, "figures": figures, "text": self.text}
+
+
+def report(problems: list[HealthProblem], warnings: list[HealthProblem]) -> HealthReport:
+    """Return the fields of a response that lists problems and warnings."""
+    return {
+        "problems": [problem.text for problem in problems],
+        "warnings": [warning.text for warning in warnings],
+        "problem_records": [problem.record() for problem in problems],
+        "warning_records": [warning.record() for warning in warnings],
+    }
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in the largest unit of which it has at least two."""
+    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
+        if seconds >= 2 * size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{seconds:.0f} s"

@@ -1,0 +1,107 @@
+"""Health problems as records with a code."""
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftcoord.commands import SetBudget
+from raftcoord.consensus.raft.retention import DiskUse
+from raftcoord.consensus.settings import MemberAddress
+from raftcoord.consensus.status import PeerStatus
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.store.alarms import Alarm
+from raftcoord.server.connections.admission import Admission
+from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
+from raftcoord.server.operations.shares import FullShare
+from raftcoord.testing.node import LocalNode
+from tests.server.handling.test_credential_lifetimes import every_credential_problem
+from tests.server.harness import in_loop, served
+from tests.server.operations.stuck_sagas import apply
+from tests.server.operations.test_capacity import every_memory_problem
+from tests.server.operations.test_expiry import every_certificate_problem
+from tests.server.operations.test_health import configure, every_state_problem, metric
+from tests.server.operations.test_members import member, status
+from tests.server.operations.test_memory_limit import checked
+
+
+@in_loop
+async def test_a_problem_has_a_record_and_a_gauge_with_its_code() -> None:
+    known = status(peers={"n2": member(lag=2_000), "n3": member(lag=3_000)})
+    async with served() as server:
+        configure(server, status=lambda: known)
+        view = (await server.get("/v1/cluster")).json()
+        assert view["problem_records"][0] == {
+            "code": "member-lags",
+            "subject": {"member": "n2"},
+            "figures": {"count": 2_000},
+            "text": view["problems"][0],
+        }
+        assert [record["code"] for record in view["warning_records"]] == ["no-budget"]
+        assert await metric(server, "problems_by_code", code="member-lags") == 2
+        assert await metric(server, "problems_by_code", code="disk-full") == 0
+
+
+def test_a_check_can_report_each_declared_problem(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A check that omits a value of its template would fail just when it is needed."""
+    reported, create = set(), HealthProblem.__init__
+
+    def note(problem: HealthProblem, code: str, **values: Any) -> None:
+        create(problem, code, **values)
+        reported.add(code)
+
+    monkeypatch.setattr(HealthProblem, "__init__", note)
+    every_problem()
+    every_disk_problem()
+    every_certificate_problem(tmp_path)
+    for every in (
+        every_state_problem,
+        every_memory_problem,
+        every_process_problem,
+        every_credential_problem,
+    ):
+        asyncio.run(every())
+    assert reported == TEMPLATES.keys()
+
+
+def every_disk_problem() -> list[HealthProblem]:
+    """Return each problem about a node's disk, and about members that are behind."""
+    peers = {cause: member(behind=cause) for cause in ("slow", "memory", "disk")}
+    low = status(disk=DiskUse(0, 1, 1), peers=peers)
+    return problems(low, []) + problems(status(disk_hangs=True), [])
+
+
+async def every_process_problem() -> list[HealthProblem]:
+    """Return each problem about a node's logs and limits."""
+    async with served() as server:
+        memory = checked(server, limit=512, budget=1_024, used=500)
+        found = memory.problems() + memory.warnings() + Admission(0, "n1").problems()
+        apply(server, SetBudget({"history": 1 << 30}))
+        found += memory.warnings()
+    found.append(FullShare("shop", "limits.max_lock_waiters").describe("n1"))
+    return found + [
+        HealthProblem(f"{name}-{state}", node="n1", error="Broken pipe")
+        for name in ("log", "audit-log")
+        for state in ("blocked", "fails")
+    ]
+
+
+def every_problem() -> list[HealthProblem]:
+    """Return at least one problem of each kind about the nodes."""
+    well = LocalNode(Machine()).status()
+    peers = {
+        "n2": PeerStatus(False, True, "a:1", "a:2", lag=5_000, full=True, level=well.known - 1),
+        "n3": PeerStatus(True, True, "a:3", "a:4", answers=False),
+    }
+    configured = {"n2": MemberAddress("b:1", "a:2")}
+    ill = replace(well, leader="n2", peers=peers, level=well.known - 1, configured=configured)
+    cut_off = replace(ill, leader=None, own=None)
+    electing = replace(well, leader=None, peers={})
+    states = (ill, replace(ill, ready=False), electing, cut_off)
+    bug = Alarm(7, "lock.acquire", "KeyError")
+    return [problem for state in states for problem in problems(state, [bug])]
