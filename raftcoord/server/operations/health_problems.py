@@ -9,7 +9,7 @@ from typing import Final
 from raftcoord.server.schemas.cluster import HealthRecord, HealthReport
 
 _SET_BUDGET: Final = "`raftcoord budget set --memory SIZE`"
-_MORE_MEMORY: Final = f"raise the limit, or lower the budget with {_SET_BUDGET}"
+_MORE_MEMORY: Final = f"give the node more memory, or lower the budget with {_SET_BUDGET}"
 _OUTRUN: Final = (
     "of {node} cannot hold the entries that arrive while {member} catches up; speed up its link, or"
     " write less for a while"

@@ -1,14 +1,18 @@
 """The memory that the system allows this node, compared with the memory budget.
 
-The kernel kills a process that exceeds its cgroup's limit, so the node can name that cause only
-beforehand. A budget that does not fit is a warning, because many clusters never come near theirs.
-It becomes a problem when the state approaches what the limit can hold.
+The kernel kills a process that exceeds its cgroup's limit or the machine's RAM, and throttles one
+above `memory.high` until it misses its heartbeats. The node can name these causes only beforehand.
+Swap does not count, because each snapshot reads the whole state.
+
+A budget that does not fit is a warning, because many clusters never come near theirs. It becomes a
+problem when the state approaches what the limit can hold.
 """
 
 import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import product
 from math import ceil
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
@@ -54,12 +58,14 @@ class Limit(NamedTuple):
 
 
 def read_limit(root: Path = Path("/")) -> Limit | None:
-    """Return the tightest limit; None if there is none.
+    """Return the tightest limit; None if the system shows none.
 
     Args:
         root: the folder that contains proc and sys.
     """
     limits = [*_cgroup_limits(root), *_resource_limits(root)]
+    if ram := _sizes(root / "proc/meminfo").get("MemTotal"):
+        limits.append(Limit(ram, "RAM"))
     return min(limits, key=lambda limit: limit.usable, default=None)
 
 
@@ -71,16 +77,17 @@ def _cgroup_limits(root: Path) -> Iterator[Limit]:
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
-            mount, name = root / "sys/fs/cgroup", "memory.max"
+            mount = root / "sys/fs/cgroup"
+            sources = {"memory.max": "cgroup", "memory.high": "cgroup's memory.high"}
         elif "memory" in controllers.split(","):
-            mount, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+            mount, sources = root / "sys/fs/cgroup/memory", {"memory.limit_in_bytes": "cgroup"}
         else:
             continue
         own = PurePosixPath(path.lstrip("/"))
-        for group in (own, *own.parents):
+        for group, name in product((own, *own.parents), sources):
             text = _read(mount / group / name).strip()
             if text.isdecimal() and int(text) < _UNLIMITED:
-                yield Limit(int(text), "cgroup")
+                yield Limit(int(text), sources[name])
 
 
 def _resource_limits(root: Path) -> Iterator[Limit]:
@@ -92,9 +99,14 @@ def _resource_limits(root: Path) -> Iterator[Limit]:
     ):
         size = resource.getrlimit(kind)[0]
         if 0 <= size < _UNLIMITED:
-            lines = map(str.split, _read(root / "proc/self/status").splitlines())
-            sizes = {it[0].rstrip(":"): int(it[1]) << 10 for it in lines if it[2:] == ["kB"]}
+            sizes = _sizes(root / "proc/self/status")
             yield Limit(size, source, sizes.get(counted, 0) - sizes.get(resident, 0))
+
+
+def _sizes(path: Path) -> dict[str, int]:
+    """Return the bytes of each line like "MemTotal: 1024 kB" (proc(5))."""
+    lines = map(str.split, _read(path).splitlines())
+    return {it[0].rstrip(":"): int(it[1]) << 10 for it in lines if it[2:] == ["kB"]}
 
 
 def _read(path: Path) -> str:

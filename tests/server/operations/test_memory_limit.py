@@ -42,10 +42,36 @@ def test_the_tightest_cgroup_limit_counts(
 ) -> None:
     monkeypatch.setattr("resource.getrlimit", lambda kind: (-1, -1))
     texts = {f"sys/fs/cgroup/{name}": f"{text}\n" for name, text in files.items()}
-    for name, text in {"proc/self/cgroup": groups, **texts}.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    assert read_limit(tmp_path) == (expected and Limit(expected, "cgroup"))
+    found = limit_in(tmp_path, {"proc/self/cgroup": groups, **texts})
+    assert found == (expected and Limit(expected, "cgroup"))
+
+
+@pytest.mark.parametrize(
+    ("high", "maximum", "expected"),
+    [
+        ("max", "max", Limit(2_048, "RAM")),
+        ("2049", "4096", Limit(2_048, "RAM")),
+        ("2047", "max", Limit(2_047, "cgroup's memory.high")),
+        ("2047", "2046", Limit(2_046, "cgroup")),
+    ],
+)
+def test_the_ram_and_memory_high_are_limits(
+    tmp_path: Path, high: str, maximum: str, expected: Limit
+) -> None:
+    files = {
+        "proc/meminfo": "MemTotal:    2 kB\nSwapTotal:   9 kB\nHugePages_Total:   0\n",
+        "proc/self/cgroup": "0::/system.slice/raftcoord.service",
+        "sys/fs/cgroup/system.slice/memory.high": high,
+        "sys/fs/cgroup/system.slice/raftcoord.service/memory.max": maximum,
+    }
+    assert limit_in(tmp_path, files) == expected
+
+
+def limit_in(root: Path, files: dict[str, str]) -> Limit | None:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    return read_limit(root)
 
 
 def checked(server: Harness, limit: int, budget: int, used: int) -> MemoryLimit:
