@@ -524,7 +524,7 @@ class RingInUse(StateError):
 
 
 class MemberNeeded(StateError):
-    """Removing this member would leave the cluster without a quorum.
+    """Removing this member would leave the cluster without a quorum, or with a slow one.
 
     Fields: member, voters (remaining), connected (among those).
     """

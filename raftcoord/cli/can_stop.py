@@ -2,7 +2,7 @@
 
 The problems of `cluster show` cannot tell: they include those of applications. The leader's view
 alone cannot either: it shows neither a follower's own state nor the connections among followers.
-The check therefore reads /v1/status of every member, which needs no credential, and uses only
+The check therefore reads /v1/status of every member, which needs no credential, and needs only
 fields that all released builds have. A member that cannot be asked does not count.
 
 The statuses are not from one instant, so under load the members always seem to differ. A member
@@ -13,12 +13,14 @@ import sys
 import time
 from collections.abc import Collection, Iterator
 from dataclasses import asdict, dataclass
+from math import ceil
 
 import click
 
 from raftcoord.cli.asking import Responses, View, ask_members
 from raftcoord.cli.common import AS_JSON, duration, echo, echo_json, with_client
 from raftcoord.client import Client
+from raftcoord.consensus.rules.slow_disks import DEFAULT_TTL, is_slow, supported_ttl
 from raftcoord.errors import Malformed
 from raftcoord.server.operations.majority import connected_majority, missing_connections
 
@@ -53,14 +55,23 @@ class Verdict:
     default=0,
     help="Repeat the check for this long, until it succeeds.",
 )
+@click.option(
+    "--ttl",
+    type=duration(),
+    default=DEFAULT_TTL,
+    help=f"The shortest lease that clients must keep. Default: {DEFAULT_TTL:g} s.",
+)
 @AS_JSON
 @with_client
-def can_stop(client: Client, members: tuple[str, ...], wait: float, as_json: bool) -> None:
+def can_stop(
+    client: Client, members: tuple[str, ...], wait: float, ttl: float, as_json: bool
+) -> None:
     """Check that the cluster keeps serving if these members stop together.
 
-    A majority of the voters must remain that are ready, have caught up, have disk space, and are
-    connected to each other. Without MEMBER, all members must be such voters, and any one of them
-    must be able to stop. Problems of applications, memory and backups do not count.
+    A majority of the voters must remain that are ready, have caught up, have disk space, sync fast
+    enough for --ttl, and are connected to each other. Without MEMBER, all members must be such
+    voters, and any one of them must be able to stop. Problems of applications, memory and backups
+    do not count.
 
     Asks every member, at --nodes or at the address that the others list; a member that does not
     answer does not count. Needs no credential. The check reserves nothing, so do not let two
@@ -76,7 +87,8 @@ def can_stop(client: Client, members: tuple[str, ...], wait: float, as_json: boo
         if is_last:
             responses.require_any()
         if responses.views:
-            verdict = judge(members, responses, earlier if earlier and earlier.views else responses)
+            previous = earlier if earlier and earlier.views else responses
+            verdict = judge(members, responses, previous, ttl)
             if verdict.safe or is_last:
                 break
         earlier = responses
@@ -95,13 +107,16 @@ def _addresses(status: View) -> dict[str, str]:
     return {name: peer["http"] for name, peer in status["peers"].items()}
 
 
-def judge(stopping: Collection[str], responses: Responses, earlier: Responses) -> Verdict:
+def judge(
+    stopping: Collection[str], responses: Responses, earlier: Responses, ttl: float
+) -> Verdict:
     """Decide whether members can stop.
 
     Args:
         stopping: their ids; empty for any one member of a cluster without obstacles.
         responses: the members' /v1/status.
         earlier: the previous round's, which each member must have caught up with.
+        ttl: seconds of the shortest lease that must survive.
 
     Raises:
         Malformed: the cluster has no such member.
@@ -117,7 +132,7 @@ def judge(stopping: Collection[str], responses: Responses, earlier: Responses) -
     unfit = {
         name: defect
         for name in sorted(votes)
-        if (defect := next(_defects(name, votes[name], responses, earlier), None))
+        if (defect := next(_defects(name, votes[name], responses, earlier, ttl), None))
     }
     views = {name: _connections(responses.views[name]) for name in votes if name not in unfit}
     obstacles = [f"{name} {text}" for name, text in unfit.items()] + missing_connections(views)
@@ -143,6 +158,9 @@ def judge(stopping: Collection[str], responses: Responses, earlier: Responses) -
         safe, reason = True, f"all {voters} members are healthy voters, and any one can stop"
     else:
         safe, reason = False, "with fewer than 3 voters, writes need all of them"
+    remaining = sorted(views.keys() - set(stopping))
+    if safe and (older := [one for one in remaining if "sync_seconds" not in responses.views[one]]):
+        reason += f" (disk speed unknown before version 0.4.0: {', '.join(older)})"
     return Verdict(latest["cluster"], latest["leader"], safe, reason, obstacles)
 
 
@@ -151,7 +169,9 @@ def _connections(status: View) -> frozenset[str]:
     return frozenset([status["node"], *(name for name in peers if peers[name]["connected"])])
 
 
-def _defects(name: str, is_voter: bool, responses: Responses, earlier: Responses) -> Iterator[str]:
+def _defects(
+    name: str, is_voter: bool, responses: Responses, earlier: Responses, ttl: float
+) -> Iterator[str]:
     """Yield the reasons why a member cannot be part of a majority, the most specific first."""
     latest, own = responses.freshest(), responses.views.get(name)
     listed = latest["peers"].get(name, {})
@@ -166,6 +186,11 @@ def _defects(name: str, is_voter: bool, responses: Responses, earlier: Responses
         yield "is a learner, and does not vote yet"
     if own["full"]:
         yield "has a full disk"
+    if is_slow(sync := own.get("sync_seconds", 0.0), ttl):
+        yield (
+            f"has a slow disk: a sync takes {sync * 1000:.0f} ms, so leases shorter than"
+            f" {ceil(supported_ttl(sync))} s can expire; repair it, or pass your clients' --ttl"
+        )
     if own["leader"] is None:
         yield f"knows no leader; {_SEE}"
     if own["term"] != latest["term"]:

@@ -53,12 +53,18 @@ def show_cluster(client: Client, as_json: bool) -> None:
         "lag": getter("lag"),
         "level": getter("knows_level"),
         "callers": getter("http"),
+        "sync": _sync_time,
     }
     show(found if as_json else found["members"], as_json, columns)
     if not as_json:
         _print_health(found)
     if found["problems"]:
         sys.exit(HAS_PROBLEMS)
+
+
+def _sync_time(member: dict[str, Any]) -> str | None:
+    seconds = member.get("sync_seconds")  # older nodes omit it
+    return None if seconds is None else f"{seconds * 1000:.1f}ms"
 
 
 def _print_health(found: dict[str, Any]) -> None:
@@ -124,7 +130,8 @@ def _unanswered_problems(member: dict[str, Any], responses: Responses) -> Iterat
 def remove(client: Client, member: str) -> None:
     """Remove a member permanently.
 
-    Stop the member first. Fails if the remaining members would have no quorum.
+    Stop the member first. Fails if the remaining members would have no quorum, or if the removal
+    would make writes wait for a slow disk.
     """
     client._core.request("DELETE", f"{_PATH}/members/{quote(member, safe='')}", once=True)
 

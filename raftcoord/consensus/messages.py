@@ -223,10 +223,11 @@ class Survey(Message, frozen=True, tag="survey"):
 
 
 class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
-    """Response to `Survey`. The sender lists itself if it has caught up and is not stopping."""
+    """Response to `Survey`. The sender lists itself unless it is behind, slow or stopping."""
 
     round: Number
     available: list[str]
+    sync_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
 
 
 class TooOld(Message, frozen=True, tag="too-old"):

@@ -24,15 +24,19 @@ class LeaderlessLog:
         self._warn_after = self._due = warn_after
 
     def check(self, raft: Raft) -> None:
-        """Log the warning if it is due."""
-        lasted = raft.elections.leaderless()
+        """Log the warning if it is due, and ask the voters whether their disks are the cause."""
+        core, lasted = raft.core, raft.elections.leaderless()
+        if lasted > core.settings.election_min:
+            raft.surveys.send(core.voters - {core.me})
         if lasted < self._warn_after:
             self._due = self._warn_after
         elif lasted >= self._due:
             self._due = lasted + REPEAT_INTERVAL
-            missing = ", ".join(raft.core.net.unreached()) or "none"
-            text = "%s has found no leader for %.0f s; not connected: %s"
-            _log.warning(text, raft.core.me, lasted, missing)
+            missing = ", ".join(core.net.unreached()) or "none"
+            syncs = raft.surveys.sync_times() | {core.me: core.sync_seconds}
+            disks = ", ".join(f"{name} {syncs[name] * 1000:.0f} ms" for name in sorted(syncs))
+            text = "%s has found no leader for %.0f s; not connected: %s; disk syncs: %s"
+            _log.warning(text, core.me, lasted, missing, disks)
 
 
 class StalledCommitLog:

@@ -33,8 +33,8 @@ class PeerStatus:
             too, over three such timeouts.
         behind: why a member that responds lacks entries that are older than `SLOW`: it is "slow",
             or so slow that the leader's "memory" or "disk" could not keep them.
-        sync_seconds: its `NodeStatus.sync_seconds`. Only the leader knows that of another member,
-            and only if the member runs 0.4.0 or later.
+        sync_seconds: its `NodeStatus.sync_seconds`. The leader knows that of another member, and
+            so does a node that has just surveyed it, if the member runs 0.4.0 or later.
     """
 
     connected: bool
@@ -162,6 +162,7 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     level = None if link is None else link.level
     status = replace(status, connected=name in core.net.connected, level=level)
     if core.role != LEADER:
+        status = replace(status, sync_seconds=raft.surveys.sync_times().get(name))
         responsive_peers = raft.elections.responsive_peers()
         return (
             status

@@ -327,7 +327,7 @@ class Process:
     def _problems(self) -> list[HealthProblem]:
         """Return this node's problems outside consensus."""
         found = self._certificate_health.problems() + self.memory.problems()
-        found += self.http_server.admission.problems()
+        found += self.http_server.admission.problems() + self.members.disks.problems()
         for writer in (log_writer(), None if self.audit is None else self.audit.file):
             if writer is not None:
                 found += writer.problems(self.config.id)
@@ -365,6 +365,7 @@ class Process:
             self.audit.client_request_id = self.gateway.client_request_id
         self.gateway.open(self.node, name, boot)
         self.capacity.open(self.machine, lambda: self.node.status().ready)
+        self.members.disks.open()
         limits, callbacks = self.config.limits, self.config.callbacks
         available = _connection_limit()
         concurrency = callback_concurrency(callbacks, available)
@@ -399,6 +400,7 @@ class Process:
         self.server.close()
         self.capacity.close()
         self.memory.close()
+        self.members.disks.close()
         if self.certificates is not None:
             self.certificates.close()
         await self.notifier.close()

@@ -9,6 +9,8 @@ from click.testing import CliRunner, Result
 
 from raftcoord.cli import main
 from raftcoord.client import Unavailable
+from raftcoord.client.options import TTL
+from raftcoord.consensus.rules.slow_disks import supported_ttl
 from raftcoord.errors import Overloaded, RaftcoordError
 
 
@@ -45,6 +47,7 @@ class Members:
             "revision": 7,
             "ready": True,
             "full": False,
+            "sync_seconds": 0.001,
             "problems": [],
             "warnings": [],
             "tolerated_failures": len(self.names) // 2,
@@ -81,6 +84,7 @@ def test_any_one_of_three_healthy_members_can_stop(members: Members) -> None:
 DEFECTS: dict[str, Callable[[Members], object]] = {
     "is not ready": lambda members: members["n3"].update(ready=False),
     "has a full disk": lambda members: members["n3"].update(full=True),
+    "has a slow disk: a sync takes 3000 ms": lambda members: members["n3"].update(sync_seconds=3),
     "knows no leader": lambda members: members["n3"].update(leader=None),
     "is in term 1": lambda members: members["n3"].update(term=1),
     "is a learner": lambda members: members["n3"].update(role="learner"),
@@ -110,6 +114,33 @@ def test_only_the_unfit_member_can_stop(members: Members, defect: str) -> None:
 def test_a_leader_that_is_not_ready_can_stop_but_no_follower(members: Members) -> None:
     members["n1"]["ready"] = False
     assert members.stoppable() == ["n1"]
+
+
+def test_a_leader_too_slow_for_the_default_ttl_needs_both_followers(members: Members) -> None:
+    limit = TTL / supported_ttl(1)
+    members["n1"]["sync_seconds"] = 0.99 * limit
+    assert members.stoppable() == members.names
+    members["n1"]["sync_seconds"] = 1.01 * limit
+    assert members.stoppable() == ["n1"]
+
+
+def test_if_all_disks_are_slow_a_stop_needs_long_leases(members: Members) -> None:
+    for name in members.names:
+        members[name]["sync_seconds"] = 3
+    assert members.stoppable() == []
+    assert members.run("can-stop", "n1", "--ttl", str(supported_ttl(3.1))).exit_code == 0
+
+
+def test_an_older_node_counts_and_is_named_as_unmeasured(members: Members) -> None:
+    del members["n3"]["sync_seconds"]
+    assert members.stoppable() == members.names
+    assert "0.4.0: n3" in members.run("can-stop", "n1").output
+    assert "0.4.0" not in members.run("can-stop", "n3").output
+
+
+def test_show_lists_sync_times(members: Members) -> None:
+    members["n1"]["members"][1]["sync_seconds"] = 0.25
+    assert "250.0ms" in members.run("show").stdout
 
 
 def test_the_leader_is_needed_if_one_follower_lacks_the_other(members: Members) -> None:

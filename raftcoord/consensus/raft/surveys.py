@@ -1,4 +1,4 @@
-"""Surveys: a member asks others which voters they reach.
+"""Surveys: a member asks others which voters they reach, and how long their syncs take.
 
 Raft's own messages show only the connections to the leader. Whether the followers could elect
 another one depends on the connections among them. A survey changes no state of Raft.
@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import Core
+from raftcoord.consensus.rules.slow_disks import is_slow
 from raftcoord.consensus.transport.peers import PeerNode, peer_node
 
 SURVEY_LEVEL = 4
@@ -16,6 +17,8 @@ SURVEY_LEVEL = 4
 TIMEOUT = 0.5
 """Seconds to wait for the responses. A probe that runs a survey must respond within a second."""
 POLL = 0.01
+FRESH = 2.0
+"""Seconds for which the sync time in a response counts as current."""
 
 
 class Surveys:
@@ -32,6 +35,7 @@ class Surveys:
         self.leaving = False
         self._round = 0
         self._answers: dict[str, msg.SurveyAnswer] = {}
+        self._answered_at: dict[str, float] = {}
 
     async def ask(self, members: Iterable[str]) -> dict[str, frozenset[str]]:
         """Return the available voters as seen by each of `members` that responds in time.
@@ -39,12 +43,8 @@ class Surveys:
         Every response was sent after this call began. Builds below `SURVEY_LEVEL` are not asked.
         """
         core = self._core
-        number = self._round = self._round + 1
-        links = filter(None, map(core.net.connection, sorted(members)))
-        asked = [link.id for link in links if link.level >= SURVEY_LEVEL]
-        for name in asked:
-            core.send(peer_node(name), msg.Survey(term=core.term, round=number))
-        core.host.wake()
+        asked = self.send(members)
+        number = self._round
         deadline = core.now() + TIMEOUT
         while True:
             views = {
@@ -56,18 +56,44 @@ class Surveys:
                 return views
             await asyncio.sleep(POLL)
 
+    def send(self, members: Iterable[str]) -> list[str]:
+        """Begin a survey, and return those of `members` that can be asked."""
+        core = self._core
+        self._round += 1
+        links = filter(None, map(core.net.connection, sorted(members)))
+        asked = [link.id for link in links if link.level >= SURVEY_LEVEL]
+        for name in asked:
+            core.send(peer_node(name), msg.Survey(term=core.term, round=self._round))
+        core.host.wake()
+        return asked
+
+    def sync_times(self) -> dict[str, float]:
+        """Return the sync time of each voter that has reported one within `FRESH`."""
+        since = self._core.now() - FRESH
+        return {
+            name: answer.sync_seconds
+            for name, answer in self._answers.items()
+            if answer.sync_seconds is not None and self._answered_at[name] > since
+        }
+
     def on_survey(self, node: PeerNode, m: msg.Survey) -> None:
         """Respond with the voters that this node could form a quorum with."""
         core = self._core
         available = self.available()
         # As leader, a node with entries left to apply would serve nothing until it has finished.
-        if self.leaving or core.commit - core.applied > core.settings.promote_within:
+        is_behind = core.commit - core.applied > core.settings.promote_within
+        if self.leaving or is_behind or is_slow(core.sync_seconds):
             available -= {core.me}
-        core.send(
-            node, msg.SurveyAnswer(term=core.term, round=m.round, available=sorted(available))
+        answer = msg.SurveyAnswer(
+            term=core.term,
+            round=m.round,
+            available=sorted(available),
+            sync_seconds=core.sync_seconds,
         )
+        core.send(node, answer)
 
     def on_survey_answer(self, node: PeerNode, m: msg.SurveyAnswer) -> None:
         """Keep a member's latest response."""
         if node.id in self._core.voters:
             self._answers[node.id] = m
+            self._answered_at[node.id] = self._core.now()

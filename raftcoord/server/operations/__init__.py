@@ -4,6 +4,7 @@
 - `health`, `health_problems`: the checks behind /v1/cluster, and each problem's code and text.
 - `backlog`: owed handoffs, failing callbacks and the backup's age, for problems and metrics.
 - `capacity`: how long the memory budget lasts, and when to warn.
+- `disk_monitor`: the members whose disks stay slow.
 - `shares`: the identities that hold their whole share of a limit.
 - `memory_limit`: whether the budget fits into the memory that the system allows.
 - `request_log`, `traces`: slow and failed requests, and OpenTelemetry spans.

@@ -6,6 +6,8 @@ from math import inf
 from typing import Protocol
 
 from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, BudgetBounds, Need, TransactionBounds
+from raftcoord.consensus.rules.slow_disks import delays_elections, majority_sync
+from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
 from raftcoord.kinds import Kind
 from raftcoord.machine.budget import MEMORY
@@ -124,12 +126,35 @@ def _disk_problems(status: NodeStatus) -> Iterator[HealthProblem]:
 def _node_problems(status: NodeStatus) -> Iterator[HealthProblem]:
     if status.own is None:
         yield HealthProblem("not-a-member", node=status.id)
-    if is_cut_off(status):
+    if status.leader is None and (disks := _election_problems(status)):
+        yield from disks
+    elif is_cut_off(status):
         yield HealthProblem("cut-off", node=status.id)
     elif status.leader is None:
         yield HealthProblem("no-leader", node=status.id)
     elif not status.ready and not status.full:
         yield HealthProblem("catching-up", node=status.id, leader=status.leader)
+
+
+def _election_problems(status: NodeStatus) -> list[HealthProblem]:
+    """Name the disks that delay an election, if every reachable majority includes one.
+
+    A voter whose disk hangs ignores elections, but still reports its sync time.
+    """
+    syncs = {
+        name: member.sync_seconds or 0.0
+        for name, member in members_of(status).items()
+        if member.voter and member.connected
+        if member.answers is not False or member.sync_seconds is not None
+    }
+    delays = partial(delays_elections, election_timeout=CoreSettings().election_min)
+    needed = majority_sync(syncs.values(), voters_of(status))
+    if needed == inf or not delays(needed):
+        return []
+    waits = partial(HealthProblem, "election-waits-for-disk", node=status.id)
+    return [
+        waits(member=name, sync_ms=round(it * 1000)) for name, it in syncs.items() if delays(it)
+    ]
 
 
 def is_cut_off(status: NodeStatus) -> bool:

@@ -39,6 +39,10 @@ PROBLEMS: Final = {
         "{node} knows no leader but reaches a majority: either an election is in progress, or"
         " {node} was removed from the cluster"
     ),
+    "election-waits-for-disk": (
+        "{node} knows no leader: elections wait for the disk of {member}, where a sync takes"
+        " {sync_ms} ms; check the volume, and start any voter that is down"
+    ),
     "catching-up": "{node} has not caught up with {leader} yet",
     "member-disconnected": "{member} is not connected to {node}",
     "member-silent": "{member} is connected to {node} and does not answer",
@@ -65,6 +69,10 @@ PROBLEMS: Final = {
     "disk-nearly-full": (
         "the disk of {node} is nearly full: the node needs {needed_mib} of the {limit_mib} MiB that"
         " it can use; enlarge the disk, or delete data"
+    ),
+    "disk-slow": (
+        "the disk of {node} is slow: a sync takes {sync_ms} ms, so leases shorter than {ttl} s can"
+        " expire if the majority needs this node; check the volume before you stop another node"
     ),
     "disk-hangs": (
         "the disk of {node} hangs: the node counts for no majority until its write ends; check the"

@@ -4,12 +4,13 @@ Only the leader performs these operations. Other nodes reject them and name the 
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Protocol
 
 from raftcoord.consensus.raft.pending import NO_LEADER_TEXT, Done, Outcome
 from raftcoord.consensus.rules.elections import is_quorum
+from raftcoord.consensus.rules.slow_disks import majority_sync
 from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.errors import (
     MemberNeeded,
@@ -21,9 +22,12 @@ from raftcoord.errors import (
     UnknownMember,
 )
 from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.disk_monitor import DiskMonitor
 
 REMOVE_TIMEOUT = 5.0
 """Seconds to wait for the outcome of a removal."""
+SLOWER = 1.5
+"""Factor by which a removal may slow down a majority that is slow already: equal disks vary."""
 
 
 class MembershipNode(Protocol):
@@ -46,9 +50,14 @@ def members_of(status: NodeStatus) -> dict[str, PeerStatus]:
 
 
 class Members:
-    """Operator actions on the cluster's membership."""
+    """Operator actions on the cluster's membership.
+
+    Attributes:
+        disks: knows the slow voters, on which a removal must not make the majority depend.
+    """
 
     def __init__(self, node: MembershipNode, gateway: Gateway) -> None:
+        self.disks = DiskMonitor(node.status)
         self._node = node
         self._gateway = gateway
 
@@ -61,13 +70,13 @@ class Members:
         Raises:
             NotLeader, NoLeader: this node is not the leader.
             UnknownMember: there is no such member.
-            MemberNeeded: the remaining voters would have no quorum.
+            MemberNeeded: the remaining voters would have no quorum, or only a slow one.
             NotReady: another membership change is in progress.
             OutcomeUnknown: the member may have been removed.
         """
         status = self._require_leader()
         _check_known(status, name)
-        _check_remaining_quorum(status, name)
+        _check_remaining_quorum(status, name, self.disks.slow)
         if name == status.id:
             # A leader that removes itself leaves the others without one for an election timeout.
             with suppress(OutcomeUnknown):  # only the transfer is in doubt; nothing was removed
@@ -146,14 +155,27 @@ def _check_known(status: NodeStatus, name: str) -> None:
         )
 
 
-def _check_remaining_quorum(status: NodeStatus, name: str) -> None:
-    """Raise MemberNeeded if the reachable voters would have no quorum without `name`."""
-    members = members_of(status)
-    voters = [one for one, member in members.items() if member.voter and one != name]
-    reachable = [one for one in voters if members[one].connected and members[one].answers]
+def _check_remaining_quorum(status: NodeStatus, name: str, slow: Mapping[str, float]) -> None:
+    """Raise MemberNeeded if the reachable voters would have no quorum, or a slower one.
+
+    Args:
+        name: the member to remove.
+        slow: the sync time of each member with a slow disk.
+    """
+    present = {one: member for one, member in members_of(status).items() if member.voter}
+    syncs = {one: slow.get(one, 0.0) for one, it in present.items() if it.connected and it.answers}
+    voters = [one for one in present if one != name]
+    reachable = [one for one in voters if one in syncs]
     if is_quorum(reachable, frozenset(voters)):
-        return
-    if voters:
+        after = majority_sync((syncs[one] for one in reachable), len(voters))
+        if after <= SLOWER * majority_sync(syncs.values(), len(present)):
+            return
+        slowest = next(one for one in reachable if syncs[one] == after)
+        text = (
+            f"{name} is needed: without it, each write would wait {after * 1000:.0f} ms for the"
+            f" disk of {slowest}, and leases could expire; repair that disk first"
+        )
+    elif voters:
         connected = f"only {', '.join(reachable)}" if reachable else "none"
         text = (
             f"{name} is needed: the remaining voters {', '.join(voters)} would have no majority"

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
+from raftcoord.consensus.rules.slow_disks import is_slow
 from raftcoord.consensus.status import NodeStatus, available_voters
 from raftcoord.errors import NotReady
 from raftcoord.server.gateway.gateway import Gateway
@@ -36,7 +37,7 @@ class Restarts:
     """The checks of `/readyz?reached=true` and `node.stop_wait`.
 
     Attributes:
-        successor: a member of the majority that `wait_to_stop` found, to take over as leader.
+        successor: the fastest member of the majority that `wait_to_stop` found, to lead next.
     """
 
     def __init__(self, node: Node, gateway: Gateway, environment: Environment) -> None:
@@ -108,10 +109,11 @@ class Restarts:
             # least one then sees that the other is leaving. If both do, the random pause decides.
             surveys.leaving = True
             views = await self._views_of_others(status)
+            syncs = surveys.sync_times()
             if majority := connected_majority(views, voters_of(status)):
-                return majority[0]
+                return min((syncs.get(name, 0.0), name) for name in majority)[1]
             surveys.leaving = False
-            if (obstacle := _obstacle(status, views)) != logged:
+            if (obstacle := _obstacle(status, views, syncs)) != logged:
                 logged = obstacle
                 _log.warning("%s keeps serving, because the quorum needs it: %s", status.id, logged)
             await asyncio.sleep(RETRY * self._environment.random())
@@ -131,11 +133,18 @@ def _is_too_old_to_ask(status: NodeStatus, name: str) -> bool:
     return peer is not None and peer.level is not None and peer.level < SURVEY_LEVEL
 
 
-def _obstacle(status: NodeStatus, views: Mapping[str, frozenset[str]]) -> str:
+def _obstacle(
+    status: NodeStatus, views: Mapping[str, frozenset[str]], syncs: Mapping[str, float]
+) -> str:
     """Describe why the other voters have no quorum."""
     present = sorted(name for name, view in views.items() if name in view)
     absent = [name for name, peer in status.peers.items() if peer.voter and name not in present]
-    reasons = [f"{name} is down, behind or stopping" for name in absent]
+    reasons = [
+        f"{name} has a slow disk"
+        if is_slow(syncs.get(name))
+        else f"{name} is down, behind or stopping"
+        for name in absent
+    ]
     reasons += missing_connections({name: views[name] for name in present})
     reasons += [f"{name} is a learner" for name, peer in status.peers.items() if not peer.voter]
     return "; ".join(reasons)

@@ -66,6 +66,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
                 "knows_level": member.level,
                 "peer": member.peer,
                 "http": member.http,
+                "sync_seconds": member.sync_seconds if member.connected else None,
             }
             for name, member in members_of(status).items()
         ],
@@ -91,9 +92,9 @@ def _role(status: NodeStatus, name: str, member: PeerStatus) -> Role | None:
 async def remove_member(context: AppContext, request: Request) -> Response:
     """Remove a member from the cluster.
 
-    It fails with `member-needed` unless a majority of the remaining voters is connected. If the
-    member is the leader, it transfers leadership and responds with `not-leader`; repeat the request
-    at the new leader.
+    It fails with `member-needed` unless a majority of the remaining voters is connected, or if the
+    removal would make writes wait for a slow disk. If the member is the leader, it transfers
+    leadership and responds with `not-leader`; repeat the request at the new leader.
     """
     members = _members(context, request)
     name = fields.name("id", request.names[0])

@@ -86,6 +86,7 @@ def _view(context: AppContext, status: NodeStatus) -> schemas.Status:
             }
             for alarm in context.machine.alarms
         ],
+        "sync_seconds": status.sync_seconds,
     }
 
 

@@ -106,6 +106,7 @@ class Status(TypedDict):
         last: the index of the last entry in its log.
         ready: whether it knows the leader and has caught up with it.
         full: whether its disk is full.
+        sync_seconds: the longest of its journal's last two syncs and the pending one.
         ancestors: the clusters that this one was restored from.
         clock: cluster time in seconds, in which leases are measured.
         knows_level: the highest feature level that this node supports.
@@ -133,6 +134,7 @@ class Status(TypedDict):
     peers: dict[str, Peer]
     counters: dict[str, int]
     alarms: list[Alarm]
+    sync_seconds: float
 
 
 class ClusterMember(TypedDict):
@@ -140,6 +142,7 @@ class ClusterMember(TypedDict):
 
     Attributes:
         role: `leader`, `follower`, `candidate` or `learner`; null if it is not connected.
+        sync_seconds: the recent duration of a sync of its journal.
     """
 
     id: str
@@ -150,6 +153,7 @@ class ClusterMember(TypedDict):
     knows_level: _KnownLevel
     peer: _PeerAddress
     http: _HttpAddress
+    sync_seconds: float | None
 
 
 class HealthRecord(TypedDict):

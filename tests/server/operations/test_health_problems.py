@@ -14,6 +14,7 @@ from raftcoord.consensus.status import PeerStatus
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.connections.admission import Admission
+from raftcoord.server.operations.disk_monitor import DiskMonitor
 from raftcoord.server.operations.health import problems
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.shares import FullShare
@@ -26,6 +27,7 @@ from tests.server.operations.test_expiry import every_certificate_problem
 from tests.server.operations.test_health import configure, every_state_problem, metric
 from tests.server.operations.test_members import member, status
 from tests.server.operations.test_memory_limit import checked
+from tests.server.operations.test_slow_disks import sampled, with_syncs
 
 
 @in_loop
@@ -73,7 +75,9 @@ def every_disk_problem() -> list[HealthProblem]:
     """Return each problem about a node's disk, and about members that are behind."""
     peers = {cause: member(behind=cause) for cause in ("slow", "memory", "disk")}
     low = status(disk=DiskUse(0, 1, 1), peers=peers)
-    return problems(low, []) + problems(status(disk_hangs=True), [])
+    slow = with_syncs(3, 3, 3, leader=None)
+    found = problems(slow, []) + sampled(DiskMonitor(lambda: slow)).problems()
+    return found + problems(low, []) + problems(status(disk_hangs=True), [])
 
 
 async def every_process_problem() -> list[HealthProblem]:

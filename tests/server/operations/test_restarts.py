@@ -1,6 +1,7 @@
 """The probe and the delayed stop that protect the quorum, on whole nodes in virtual time."""
 
 import asyncio
+import re
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -11,8 +12,10 @@ import pytest
 from chaos.simulation.cluster.members import PROMOTE_WITHIN
 from chaos.simulation.cluster.processes import Processes
 from raftcoord.commands import LEVELS, Levels, OpenSession
+from raftcoord.consensus.node import HANG, PROBE
 from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.errors import NotReady
+from raftcoord.server.operations.health import problems
 from raftcoord.server.operations.restarts import OLD_LEADER_WAIT
 from raftcoord.server.process import Process
 
@@ -76,6 +79,12 @@ class Cluster(Processes):
             self.run(1)
             yield
         self.run(1)
+
+    def set_sync(self, seconds: float, *names: str) -> None:
+        """Change the speed of disks, and wait until the idle nodes have measured it."""
+        for name in names:
+            self.hosts[name].env.sync = (seconds, seconds)
+        self.run(2 * (PROBE + HANG))
 
     def terminate(self, *names: str) -> None:
         """Stop nodes as SIGTERM does with `node.stop_wait`."""
@@ -319,3 +328,57 @@ def test_voter_waits_for_a_promotion_but_a_learner_does_not_wait(create: Create)
     cluster.up("n3")
     assert cluster.stops("n2")
     assert cluster.has_quorum()
+
+
+# Slow disks.
+
+
+@pytest.mark.parametrize(("slow", "stopping"), [("n1", "n2"), ("n3", "n2"), ("n3", "n1")])
+def test_stop_waits_for_a_slow_disk(
+    create: Create, slow: str, stopping: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = create()
+    cluster.set_sync(3, slow)
+    cluster.terminate(stopping)
+    assert not cluster.stops(stopping)
+    assert f"{slow} has a slow disk" in caplog.text
+    cluster.set_sync(0.001, slow)
+    assert cluster.stops(stopping)
+
+
+def test_an_idle_node_reports_a_slow_disk_but_no_single_slow_sync(create: Create) -> None:
+    cluster = create()
+    disk, reported = cluster.hosts["n1"].env, cluster["n1"].members.disks.problems
+    fast, disk.sync = disk.sync, (0.9 * HANG, 0.9 * HANG)
+    assert cluster.soon(lambda: cluster["n1"].node.status().sync_seconds > 1, 2 * PROBE)
+    disk.sync = fast
+    assert not cluster.soon(reported, 4 * PROBE)
+    cluster.set_sync(3, "n1")
+    assert cluster.soon(reported, 2 * PROBE)
+
+
+def test_the_slow_node_itself_stops(create: Create) -> None:
+    cluster = create()
+    cluster.set_sync(3, "n3")
+    cluster.terminate("n3")
+    assert cluster.stops("n3")
+
+
+def test_the_successor_has_the_fastest_disk(create: Create) -> None:
+    cluster = create()
+    cluster.set_sync(0.05, "n2")
+    cluster.call("n1", cluster["n1"].restarts.wait_to_stop(STOP_WAIT))
+    assert cluster["n1"].restarts.successor == "n3"
+
+
+@pytest.mark.parametrize("sync", [3, 600])
+def test_a_node_without_a_leader_names_the_disk_of_another(
+    create: Create, sync: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = create()
+    cluster.set_sync(sync, "n3")
+    cluster.kill("n1")
+    assert cluster.soon(lambda: "n2 has found no leader" in caplog.text, 2 * A_WHILE)
+    assert re.search(r"n2 has found no leader.* n3 \d{4,} ms", caplog.text)
+    first = problems(cluster["n2"].node.status(), [])[0]
+    assert (first.code, first.subject["member"]) == ("election-waits-for-disk", "n3")

@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { ask, path } from "../node.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { may, state } from "../state.js";
-import { number, say, t } from "../texts.js";
+import { latency, number, say, t } from "../texts.js";
 import { events } from "./events.js";
 import { describe, healthy, problemsOf, recordsOf } from "./health.js";
 import { rates } from "./rates.js";
@@ -70,7 +70,7 @@ export class Cluster {
   }
 
   node(cluster, member) {
-    const { id, connected, voter, lag, http } = member;
+    const { id, connected, voter, lag, http, sync_seconds: sync } = member;
     const here = id === cluster.node;
     const role = member.role ?? (connected ? "follower" : "gone");
     return h(
@@ -85,6 +85,7 @@ export class Cluster {
       ),
       h("p", null, here ? [http, " ", h("small", null, t("this-page"))] : page(http, http)),
       h("p", { class: "quiet" }, lagging(role, lag, cluster)),
+      sync > 0 && h("p", { class: "quiet" }, t("sync-time", { time: latency(sync) })),
       h(
         "div",
         { class: "acts" },
