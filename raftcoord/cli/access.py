@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import time
+from datetime import datetime
 from typing import Any, get_args
 from urllib.parse import quote
 
@@ -78,6 +80,11 @@ def list_credentials(client: Client, as_json: bool) -> None:
             else health_problems.duration(times["expires_in"])
         )
 
+    def intended_end(times: dict[str, Any]) -> str | None:
+        end: str | None = times.get("intended_end")  # nodes before 0.4.0 omit it
+        is_overdue = end is not None and datetime.fromisoformat(end).timestamp() < time.time()
+        return f"{end} (overdue: revoke it)" if is_overdue else end
+
     found = [
         {"identity": identity["name"], **times}
         for identity in pages(client, "identities")
@@ -90,6 +97,7 @@ def list_credentials(client: Client, as_json: bool) -> None:
         "credential": getter("id"),
         "created": getter("created"),
         "expires in": left,
+        "intended end": intended_end,
     }
     show(found, as_json, columns)
 

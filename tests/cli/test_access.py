@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -51,6 +52,16 @@ def test_credentials_are_listed_with_their_lifetimes(
     assert "90 d" in listed
     assert "never" in listed
     assert "leader" in run("status")
+
+
+def test_a_credential_that_outlasts_its_lifetime_is_marked(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ended, _ = (run("access", "credential", "admin", "--ttl", ttl) for ttl in ("1d", "3d"))
+    later = time.time() + 2 * 86_400  # cluster time lags behind, as after a restore
+    monkeypatch.setattr(time, "time", lambda: later)
+    (marked,) = [line for line in run("access", "credentials").splitlines() if "overdue" in line]
+    assert ended.partition(".")[0] in marked
 
 
 def test_status_distinguishes_denied_access_from_a_dead_node(

@@ -244,12 +244,18 @@ def _identity(context: AppContext, found: IdentityView) -> schemas.Identity:
 
 def _times(context: AppContext, public: str) -> schemas.CredentialTimes:
     found = context.machine.access.describe(public)
-    created = None if found.created is None else datetime.fromtimestamp(found.created / 1000, UTC)
     return {
         "id": public,
-        "created": None if created is None else f"{created:%Y-%m-%dT%H:%M:%SZ}",
+        "created": _date(found.created),
         "expires_in": None if found.expires_in is None else seconds_left(context, found.expires_in),
+        "intended_end": _date(context.machine.access.intended_end(public)),
     }
+
+
+def _date(unix_ms: int | None) -> str | None:
+    if unix_ms is None:
+        return None
+    return f"{datetime.fromtimestamp(unix_ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def _role(context: AppContext, found: RoleView) -> schemas.Role:

@@ -233,11 +233,14 @@ class CredentialTimes(TypedDict):
         id: its public part.
         created: the time of its creation (RFC 3339); null if that was below feature level 5.
         expires_in: seconds of cluster time that it has left; null if it never expires.
+        intended_end: its creation plus its lifetime (RFC 3339); null if it never expires. It
+            outlasts this time after a restore or an outage.
     """
 
     id: str
     created: str | None
     expires_in: float | None
+    intended_end: str | None
 
 
 class Access(TypedDict):
