@@ -166,7 +166,7 @@ class LimitsConfig:
     watches: int = _key(
         "count",
         "maximum open watches, without the reserve for other identities",
-        1_024,
+        6_144,
         low=1,
         high=100_000,
     )

@@ -121,11 +121,14 @@ class Watchers:
             future: asyncio.Future[None] = loop.create_future()
             # A watch that was woken but found the budget used up stays at the front.
             (self._queue.append if is_new else self._queue.appendleft)(future)
-            if not self._scheduled:
-                self._scheduled = True
-                loop.call_soon(self._wake_queued)
+            self._schedule_turn()
             await future
             is_new = False
+
+    def _schedule_turn(self) -> None:
+        if self._queue and not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._wake_queued)
 
     def _wake_queued(self) -> None:
         """Reset the budget and wake the next watches in the queue."""
@@ -134,9 +137,8 @@ class Watchers:
             future = self._queue.popleft()
             if not future.done():
                 future.set_result(None)
-        self._scheduled = bool(self._queue)
-        if self._scheduled:
-            asyncio.get_running_loop().call_soon(self._wake_queued)
+        self._scheduled = False
+        self._schedule_turn()
 
     def check_open(self) -> None:
         """Raise NotReady if the node is stopping."""
@@ -185,8 +187,8 @@ class Watchers:
     def _wake(self, waiting: dict[Cursor[Any], asyncio.Future[None]] | None, seen: int) -> None:
         for watch, future in (waiting or {}).items():
             watch.seen = max(watch.seen, seen)
-            if not future.done():
-                future.set_result(None)
+            self._queue.append(future)  # even waking thousands of tasks would stall the node
+            self._schedule_turn()
 
     def close(self) -> None:
         """End all watches because the node is stopping."""

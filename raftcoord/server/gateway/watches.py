@@ -9,7 +9,7 @@ from raftcoord.server.gateway.cursors import Cursor, Watchers, stopping
 from raftcoord.server.gateway.key_watches import KeyWatches
 from raftcoord.server.gateway.publishers import Publishers
 
-MAX_WATCHES = 1_024
+MAX_WATCHES = 6_144
 RING_WATCH_FACTOR = 4
 """Watches of rings that a node allows per watch of the feed. They share their work, and 1,000
 members with 1,000 readers need 3,000 of them."""
