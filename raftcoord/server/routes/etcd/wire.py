@@ -71,6 +71,11 @@ _ERRORS: Final = {
     "forbidden": (Code.PERMISSION_DENIED, "permission denied"),
 }
 """etcd's errors by our slug, or slug and reason. Patroni compares their exact text."""
+_DELETION_ADVICE: Final = (
+    "delete with a limit",
+    "delete in several commits with `raftcoord key delete --prefix PREFIX`",
+)
+"""The advice for a commit that is too large, and its replacement: etcd's deletion has no limit."""
 
 MAX_FIELDS, MAX_ITEMS = 32, 16_384
 """Fields of an object, and items of a body. A megabyte of them would take half a second."""
@@ -129,7 +134,7 @@ def _code_and_text(response: Response) -> tuple[Code, str]:
     if known is not None:
         return known[0], f"etcdserver: {known[1]}"
     code = fields.get("code") or _CODES.get(response.status, Code.INVALID_ARGUMENT)
-    return Code(code), fields["detail"]
+    return Code(code), fields["detail"].replace(*_DELETION_ADVICE)
 
 
 class Message:
