@@ -14,6 +14,7 @@ from urllib.parse import unquote
 from h2 import events
 from h2.connection import H2Connection
 
+from raftcoord.server.connections.http2 import HIGHEST_STREAM
 from raftcoord.server.grpc.messages import decode, encode
 from raftcoord.server.grpc.services import METHODS
 
@@ -23,6 +24,17 @@ _PATHS = {path.rpartition("/")[2]: path for path in METHODS}
 
 class Ended(Exception):
     """The end of a call. Its arguments are the code and the text; -1 if the connection ended."""
+
+
+class _H2(H2Connection):
+    has_shutdown_notice = False
+
+    def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[events.Event]]:
+        """Let open calls finish after a shutdown notice (RFC 9113 §6.8), which h2 would forbid."""
+        if frame.last_stream_id != HIGHEST_STREAM:
+            return super()._receive_goaway_frame(frame)
+        self.has_shutdown_notice = True
+        return [], []
 
 
 class GrpcCall:
@@ -91,7 +103,7 @@ class GrpcClient(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, metadata: dict[str, str]) -> None:
-        self.h2 = H2Connection()
+        self.h2 = _H2()
         self.h2.initiate_connection()
         self.h2.increment_flow_control_window(1 << 30)
         self.goaway: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()

@@ -11,7 +11,7 @@ from aiohttp import ClientSession
 from cluster.harness.grpc_client import connected
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, HttpSender
-from tests.server.grpc.harness import create, watch_count
+from tests.server.grpc.harness import create, status, watch_count
 from tests.server.harness import Connection, Reply, until
 from tests.server.shared_limits import SharedLimit, Team
 
@@ -82,7 +82,8 @@ async def grpc_watches(team: Team, count: int) -> list[bool]:
 
 
 async def fill_grpc_watches(team: Team) -> None:
-    assert await grpc_watches(team, LIMIT + 1) == [True] * LIMIT + [False]
+    assert await grpc_watches(team, LIMIT) == [True] * LIMIT
+    assert "too many watches" in (await status(grpc_watches(team, 1)))[1]
 
 
 async def first_grpc_watch(team: Team) -> None:

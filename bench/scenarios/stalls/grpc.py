@@ -14,7 +14,8 @@ from bench.scenarios.stalls.run import Run
 from cluster.harness.grpc_client import Ended, GrpcClient, connected
 from raftcoord.commands import KeyBounds
 from raftcoord.server.gateway.watches import MAX_WATCHES
-from raftcoord.server.grpc.connection import MAX_HEADER_BYTES, MAX_STREAMS
+from raftcoord.server.grpc.connection import MAX_HEADER_BYTES
+from raftcoord.server.grpc.limits import SHORT_CALLS
 from raftcoord.server.grpc.messages import encode
 from raftcoord.server.grpc.services import METHODS
 from raftcoord.server.handling.request import MAX_BODY
@@ -39,7 +40,7 @@ async def grpc_requests(run: Run) -> None:
             async with run.case(f"gRPC: a megabyte of {name} for each method"):
                 for method in METHODS:
                     call = await client.start(method, unit * (MAX_BODY // len(unit)))
-                    if METHODS[method].is_long:
+                    if METHODS[method].counts_as:
                         await client("Status")
                     else:
                         with suppress(Ended):
@@ -51,7 +52,7 @@ async def grpc_floods(run: Run) -> None:
 
     async def most_calls() -> None:
         async with connected(run.port) as client:
-            await asyncio.gather(*(client("Put", key=b"flood") for _ in range(MAX_STREAMS)))
+            await asyncio.gather(*(client("Put", key=b"flood") for _ in range(SHORT_CALLS)))
 
     async with run.case(f"gRPC: the most calls on each of {CONNECTIONS} connections"):
         await asyncio.gather(*(most_calls() for _ in range(CONNECTIONS)))

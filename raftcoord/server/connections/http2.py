@@ -17,9 +17,11 @@ from raftcoord.server.handling.streaming import LINGER
 _log = logging.getLogger("raftcoord.door")
 
 PREFACE_START: Final = b"PRI "
+HIGHEST_STREAM: Final = (1 << 31) - 1
 WARNING_INTERVAL: Final = 60.0
 """Minimum seconds between warnings about rejected clients."""
 _SETTINGS, _GOAWAY, _HTTP_1_1_REQUIRED = 0x4, 0x7, 0xD
+_MAX_CONCURRENT_STREAMS = 0x3
 
 
 class Handover(NamedTuple):
@@ -70,6 +72,16 @@ class NoGrpc:
         handover.transport.write(_frame(_SETTINGS, b"") + _frame(_GOAWAY, goaway))
         loop.call_later(LINGER, handover.transport.abort)
         return Http2Protocol(handover)
+
+
+def stream_limit_frame(limit: int) -> bytes:
+    """Return a SETTINGS frame with the limit on concurrent streams (§6.5.2)."""
+    return _frame(_SETTINGS, _MAX_CONCURRENT_STREAMS.to_bytes(2) + limit.to_bytes(4))
+
+
+def shutdown_notice_frame() -> bytes:
+    """Return a GOAWAY that rejects no call, but makes the client start no further one (§6.8)."""
+    return _frame(_GOAWAY, HIGHEST_STREAM.to_bytes(4) + bytes(4))
 
 
 def _frame(kind: int, payload: bytes) -> bytes:

@@ -1,6 +1,7 @@
 """etcd's gRPC protocol. Each message becomes a request for a route of `routes.etcd`.
 
 - `connection`, `stream`: HTTP/2, and the messages of one call.
+- `limits`: the concurrent calls of a connection.
 - `services`, `calls`: the methods, and the routes that serve them.
 - `watches`: many watches on one stream.
 - `messages`: the definitions and the encoding of the messages.

@@ -19,7 +19,19 @@ from h2.settings import SettingCodes, Settings
 
 from raftcoord.server.connections.connection import KEEP_ALIVE, LINGER
 from raftcoord.server.connections.dispatch import HttpApp
-from raftcoord.server.connections.http2 import Handover, Http2Protocol
+from raftcoord.server.connections.http2 import (
+    Handover,
+    Http2Protocol,
+    shutdown_notice_frame,
+    stream_limit_frame,
+)
+from raftcoord.server.grpc.limits import (
+    CANCELLED_PER_TURN,
+    MAX_STREAMS,
+    SHORT_CALLS,
+    STEP,
+    CallLimits,
+)
 from raftcoord.server.grpc.services import serve
 from raftcoord.server.grpc.stream import FRAME, CallFailed, Stream
 from raftcoord.server.handling.pacing import Pacer
@@ -28,12 +40,12 @@ from raftcoord.server.routes.etcd.wire import Code
 
 _log = logging.getLogger("raftcoord.door")
 
-MAX_STREAMS: Final = 512
-"""Concurrent calls. Clients queue further ones. h2 scans all streams whenever one is opened."""
-MAX_LONG_CALLS: Final = 384
-"""Concurrent calls that stream or wait. If they took all streams, no Unlock could end a wait."""
-MAX_RESETS: Final = 2 * MAX_STREAMS
-"""Calls that a client may cancel per second (CVE-2023-44487)."""
+MAX_RESETS: Final = 2 * SHORT_CALLS
+"""New calls that a client may cancel per second (CVE-2023-44487)."""
+NEW_FOR: Final = 1.0
+"""Seconds for which a call is new. A client may cancel thousands of older watches at once."""
+SCAN_INTERVAL: Final = 64
+"""New streams after which h2 counts the open ones, and forgets the closed ones."""
 MAX_SETTINGS: Final = 16
 """SETTINGS frames per second. Each can change the window of every stream."""
 MAX_HEADER_BYTES: Final = 16 << 10
@@ -51,7 +63,7 @@ class _Excess(Exception):
 
 class _H2(H2Connection):
     DEFAULT_MAX_HEADER_LIST_SIZE = MAX_HEADER_BYTES
-    MAX_CLOSED_STREAMS = 2 * MAX_STREAMS  # by default, each connection remembers 65,536
+    MAX_CLOSED_STREAMS = 2 * SHORT_CALLS  # by default, each connection remembers 65,536
 
     def __init__(self) -> None:
         config = H2Configuration(
@@ -59,14 +71,25 @@ class _H2(H2Connection):
         )
         super().__init__(config)
         limits = {
-            SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
+            SettingCodes.MAX_CONCURRENT_STREAMS: SHORT_CALLS,
             SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADER_BYTES,
         }
         self.local_settings = Settings(client=False, initial_values=limits)
         self.initiate_connection()
-        # Blocked streams must not use up the connection's window, which h2 renews when half of it
-        # has been consumed.
-        self.increment_flow_control_window(2 * MAX_STREAMS * STREAM_WINDOW)
+        # The announced limit moves while calls are on their way, so h2 enforces only its maximum.
+        limits[SettingCodes.MAX_CONCURRENT_STREAMS] = MAX_STREAMS
+        self.local_settings = Settings(client=False, initial_values=limits)
+        # This window bounds the unread input of all streams. Blocked short calls must not use it
+        # up, and h2 renews it when half of it has been consumed.
+        self.increment_flow_control_window(2 * (SHORT_CALLS + STEP) * STREAM_WINDOW)
+        self._open_at_scan = 0
+
+    @property
+    def open_inbound_streams(self) -> int:
+        """The count at the last scan. h2 would scan thousands of streams for each new one."""
+        if len(self.streams) >= self._open_at_scan + SCAN_INTERVAL:
+            self._open_at_scan = super().open_inbound_streams
+        return self._open_at_scan
 
     def _receive_goaway_frame(self, frame: object) -> tuple[list[Any], list[events.Event]]:
         """Let open calls finish (RFC 9113 §6.8), which h2 would forbid. The client then closes."""
@@ -118,7 +141,7 @@ class GrpcConnection(Http2Protocol):
         self._is_flush_scheduled = False
         self._incomplete = 0  # bytes that h2 has taken without any effect
         self._calls: dict[int, tuple[Stream, asyncio.Task[None]]] = {}
-        self._long_calls = asyncio.Semaphore(MAX_LONG_CALLS)
+        self._limits = CallLimits(lambda streams: self._send_frame(stream_limit_frame(streams)))
         self._resets = _RateLimit(MAX_RESETS, "cancelled calls")
         self._settings = _RateLimit(MAX_SETTINGS, "SETTINGS frames")
         self._idle_since = self._loop.time()
@@ -178,7 +201,8 @@ class GrpcConnection(Http2Protocol):
             stream.readable.set()
         elif isinstance(event, events.StreamReset) and stream is not None:
             self._cancel(number)
-            self._resets.count(self._loop.time())
+            if self._loop.time() - stream.opened_at < NEW_FOR:
+                self._resets.count(self._loop.time())
         elif isinstance(event, events.WindowUpdated) and stream is not None:
             stream.has_window.set()
         elif isinstance(event, events.RemoteSettingsChanged):
@@ -204,7 +228,7 @@ class GrpcConnection(Http2Protocol):
             return
         code, text = Code.OK, ""
         try:
-            await serve(self._app.context, self.handover, stream, headers, self._long_calls)
+            await serve(self._app.context, self.handover, stream, headers, self._limits)
         except* CallFailed as failures:
             first = failures.exceptions[0]
             assert isinstance(first, CallFailed)
@@ -229,6 +253,11 @@ class GrpcConnection(Http2Protocol):
             self._close()
 
     # Output.
+
+    def _send_frame(self, frame: bytes) -> None:
+        """Send a frame that must not change h2's state."""
+        self._output += self.h2.data_to_send() + frame
+        self.flush_soon()
 
     def flush_soon(self) -> None:
         """Write the frames of this turn together."""
@@ -255,7 +284,9 @@ class GrpcConnection(Http2Protocol):
     # Closing.
 
     def stop(self) -> None:
-        # GOAWAY has to wait for the calls, because h2 sends nothing after it.
+        # Without the notice, clients would resume their streams on this connection, and keep it
+        # open. h2's own GOAWAY has to wait for the calls, because h2 sends nothing after it.
+        self._send_frame(shutdown_notice_frame())
         self.is_stopping = True
         for stream, _ in self._calls.values():
             stream.readable.set()
@@ -284,5 +315,12 @@ class GrpcConnection(Http2Protocol):
     def _end_tasks(self) -> None:
         self._reader.cancel()
         self._idle_timer.cancel()
-        for number in self._calls:
-            self._cancel(number)
+        for stream, _ in self._calls.values():
+            stream.is_closed = True
+        self._cancel_in_turns([task for _, task in self._calls.values()])
+
+    def _cancel_in_turns(self, tasks: list[asyncio.Task[None]]) -> None:
+        for task in tasks[:CANCELLED_PER_TURN]:
+            task.cancel()
+        if rest := tasks[CANCELLED_PER_TURN:]:
+            self._loop.call_soon(self._cancel_in_turns, rest)

@@ -9,10 +9,11 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.server.connections.http2 import Handover
 from raftcoord.server.context import AppContext
 from raftcoord.server.grpc.calls import Call, failed
+from raftcoord.server.grpc.limits import RENEWALS, WAITS, CallLimits
 from raftcoord.server.grpc.stream import CallFailed, Stream
 from raftcoord.server.grpc.watches import serve_watches
 from raftcoord.server.routes.etcd.encoding import Body
-from raftcoord.server.routes.etcd.wire import Code
+from raftcoord.server.routes.etcd.wire import Code, Failure
 
 MAX_RENEWALS: Final = 256
 """Concurrent keepalives of one stream. A Go client sends those of all its leases on it, and a busy
@@ -35,15 +36,26 @@ async def _observe(call: Call) -> None:
 
 async def _keep_alive(call: Call) -> None:
     places = asyncio.Semaphore(MAX_RENEWALS)
+    failures: list[Failure] = []
 
     async def renew(message: Body) -> None:
-        await call.send((await call.handle(message)).value["result"])
-        places.release()
+        response = await call.attempt(message)
+        if isinstance(response, Failure):
+            failures.append(response)
+            reader.cancel()  # the other renewals still get their responses
+        else:
+            await call.send(response.value["result"])
+            places.release()
 
-    async with asyncio.TaskGroup() as renewals:
+    async def read() -> None:
         while (message := await call.receive()) is not None:
             await places.acquire()
-            renewals.create_task(renew(message))
+            tasks.create_task(renew(message))
+
+    async with asyncio.TaskGroup() as tasks:
+        reader = tasks.create_task(read())
+    if failures:
+        raise CallFailed(failures[0].code, failures[0].text)
 
 
 class Method(NamedTuple):
@@ -52,14 +64,16 @@ class Method(NamedTuple):
     Attributes:
         path: that of its route, below /v3/.
         request, response: its messages in `messages`.
-        is_long: whether a call streams or waits.
+        counts_as: the kind in `limits.LONG_CALLS` if a call streams or waits.
+        rejection: the status of a call beyond that limit.
     """
 
     path: str
     request: str
     response: str
     run: Callable[[Call], Awaitable[None]] = _unary
-    is_long: bool = False
+    counts_as: str = ""
+    rejection: Code = Code.RESOURCE_EXHAUSTED
 
 
 _SERVICES: Final = {
@@ -73,13 +87,16 @@ _SERVICES: Final = {
     "etcdserverpb.Lease": {
         "LeaseGrant": Method("lease/grant", "GrantRequest", "LeaseResponse"),
         "LeaseRevoke": Method("lease/revoke", "Lease", "Done"),
-        # It does not count as long, so that waiters and watches cannot keep a lease from renewal.
-        "LeaseKeepAlive": Method("lease/keepalive", "Lease", "LeaseResponse", _keep_alive),
+        "LeaseKeepAlive": Method(
+            "lease/keepalive", "Lease", "LeaseResponse", _keep_alive, RENEWALS
+        ),
         "LeaseTimeToLive": Method("lease/timetolive", "Lease", "LeaseResponse"),
         "LeaseLeases": Method("lease/leases", "Empty", "LeasesResponse"),
     },
     "etcdserverpb.Watch": {
-        "Watch": Method("watch", "WatchRequest", "WatchResponse", serve_watches, is_long=True),
+        "Watch": Method(
+            "watch", "WatchRequest", "WatchResponse", serve_watches, WAITS, Code.UNAVAILABLE
+        ),
     },
     "etcdserverpb.Cluster": {
         "MemberList": Method("cluster/member/list", "Empty", "MembersResponse"),
@@ -92,17 +109,15 @@ _SERVICES: Final = {
         "Authenticate": Method("auth/authenticate", "LoginRequest", "LoginResponse"),
     },
     "v3lockpb.Lock": {
-        "Lock": Method("lock/lock", "QueueRequest", "LockResponse", is_long=True),
+        "Lock": Method("lock/lock", "QueueRequest", "LockResponse", _unary, WAITS),
         "Unlock": Method("lock/unlock", "UnlockRequest", "Done"),
     },
     "v3electionpb.Election": {
-        "Campaign": Method("election/campaign", "QueueRequest", "CampaignResponse", is_long=True),
+        "Campaign": Method("election/campaign", "QueueRequest", "CampaignResponse", _unary, WAITS),
         "Proclaim": Method("election/proclaim", "TermRequest", "Done"),
         "Resign": Method("election/resign", "TermRequest", "Done"),
         "Leader": Method("election/leader", "QueueRequest", "LeaderResponse"),
-        "Observe": Method(
-            "election/observe", "QueueRequest", "LeaderResponse", _observe, is_long=True
-        ),
+        "Observe": Method("election/observe", "QueueRequest", "LeaderResponse", _observe, WAITS),
     },
 }
 METHODS: Final = {
@@ -117,20 +132,15 @@ async def serve(
     connection: Handover,
     stream: Stream,
     headers: dict[bytes, bytes],
-    long_calls: asyncio.Semaphore,
+    limits: CallLimits,
 ) -> None:
-    """Serve a call up to its status. Raises CallFailed, possibly in a group.
-
-    Args:
-        long_calls: the connection's places for calls that stream or wait.
-    """
+    """Serve a call up to its status. Raises CallFailed, possibly in a group."""
     name = headers.get(b":path", b"").decode("latin-1")
     method = METHODS.get(name)
     if method is None:
         raise CallFailed(Code.UNIMPLEMENTED, f"raftcoord does not serve {name[:200]}")
-    if method.is_long and long_calls.locked():
-        text = "this connection has too many watch streams and waiting calls; use a further one"
-        raise CallFailed(Code.RESOURCE_EXHAUSTED, text)
     kinds = method.request, method.response
-    async with long_calls if method.is_long else nullcontext():
-        await method.run(Call(context, connection, stream, headers, method.path, kinds))
+    with (
+        limits.long_call(method.counts_as, method.rejection) if method.counts_as else nullcontext()
+    ):
+        await method.run(Call(context, connection, limits, stream, headers, method.path, kinds))

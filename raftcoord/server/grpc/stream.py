@@ -59,6 +59,7 @@ class Stream:
     """One stream. A single task receives from it; any number may send.
 
     Attributes:
+        opened_at: time of the event loop.
         readable: set it when `receive` may be able to continue.
         has_window: set it when the client may have enlarged a window.
         input_ended: the client has closed its side.
@@ -68,6 +69,7 @@ class Stream:
     def __init__(self, owner: Owner, number: int) -> None:
         self._owner = owner
         self._number = number
+        self.opened_at = asyncio.get_running_loop().time()
         self._unread = bytearray()
         self._unsent: deque[memoryview] = deque()
         self._sending = asyncio.Lock()
@@ -110,8 +112,7 @@ class Stream:
         try:
             async with asyncio.timeout(timeout):
                 while len(data) < size and not self.input_ended:
-                    if self._owner.is_stopping:
-                        raise CallFailed(Code.UNAVAILABLE, "this node is stopping; try another")
+                    self.check_node_running()
                     self.readable.clear()
                     await self.readable.wait()
                     data += self._consume(size - len(data))
@@ -119,6 +120,11 @@ class Stream:
             text = f"the message did not arrive within {timeout:g} s"
             raise CallFailed(Code.UNAVAILABLE, text) from None
         return bytes(data)
+
+    def check_node_running(self) -> None:
+        """Raise CallFailed if the node is stopping."""
+        if self._owner.is_stopping:
+            raise CallFailed(Code.UNAVAILABLE, "this node is stopping; try another")
 
     def _consume(self, most: int) -> bytearray:
         data = self._unread[:most]
@@ -180,7 +186,6 @@ class Stream:
             async with asyncio.timeout(SLOW_READER_TIMEOUT):
                 await self.has_window.wait()
         except TimeoutError:
-            # After this code, a Go client that was paused resumes its watches.
             text = f"the client has read nothing for {SLOW_READER_TIMEOUT:g} s"
             raise CallFailed(Code.UNAVAILABLE, text) from None
 

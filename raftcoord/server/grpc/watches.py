@@ -10,8 +10,10 @@ from contextlib import closing
 from itertools import count
 
 from raftcoord.errors import Overloaded, RaftcoordError
-from raftcoord.server.grpc.calls import Call, failed
+from raftcoord.server.grpc.calls import NO_LEADER, Call, failed
+from raftcoord.server.grpc.limits import CANCELLED_PER_TURN
 from raftcoord.server.grpc.stream import CallFailed
+from raftcoord.server.handling.response import Response
 from raftcoord.server.routes.etcd.encoding import Body
 from raftcoord.server.routes.etcd.watch import NO_WATCH, Watch
 from raftcoord.server.routes.etcd.wire import Code, Failure, header
@@ -19,12 +21,21 @@ from raftcoord.server.routes.etcd.wire import Code, Failure, header
 MIN_PAUSE, MAX_PAUSE = 0.005, 0.25
 """Seconds between checks whether all watches have caught up. A watch that skips the changes of
 other keys sends nothing that could trigger the check."""
+FULL_PAUSE, FULL_PAUSE_PER_WATCH = 1.0, 0.002
+"""Seconds after which a full node tries a message once more, and then ends its stream. Go returns
+within 0.1 s and creates all watches of the stream again, so the pause grows with their number."""
 
 
 async def serve_watches(call: Call) -> None:
     """Serve a stream until the client has closed its side and no watch is left."""
     with closing(_WatchStream(call)) as stream:
-        await stream.run()
+        try:
+            await stream.run()
+        except* CallFailed as failures:
+            if call.requires_leader or str(failures.exceptions[0]) != NO_LEADER:
+                raise
+            text = "this node has no leader; watch at another node"
+            raise CallFailed(Code.UNAVAILABLE, text) from None
 
 
 class _WatchStream:
@@ -39,21 +50,43 @@ class _WatchStream:
         self._progress_requests = 0
 
     async def run(self) -> None:
-        """Handle the requests in order: the Go client matches creations by their position."""
+        """Serve the stream. Raises CallFailed in a group."""
         async with self._tasks:
-            while (message := await self._call.receive()) is not None:
-                if "create_request" in message:
-                    await self._create(message["create_request"])
-                elif "cancel_request" in message:
-                    await self._cancel(message["cancel_request"].get("watch_id", 0))
-                elif "progress_request" in message:
-                    await self._call.handle(message)
-                    self._request_progress()
+            try:
+                await self._handle_requests()
+            except (asyncio.CancelledError, CallFailed):
+                for cancelled, sender in enumerate(list(self._senders.values()), 1):
+                    sender.cancel()
+                    if not cancelled % CANCELLED_PER_TURN:
+                        await asyncio.sleep(0)
+                raise
+
+    async def _handle_requests(self) -> None:
+        """Handle the requests in order: the Go client matches creations by their position."""
+        while (message := await self._call.receive()) is not None:
+            if "create_request" in message:
+                await self._create(message["create_request"])
+            elif "cancel_request" in message:
+                await self._cancel(message["cancel_request"].get("watch_id", 0))
+            elif "progress_request" in message:
+                if isinstance(response := await self._attempt(message), Failure):
+                    raise CallFailed(response.code, response.text)
+                self._request_progress()
 
     def close(self) -> None:
         """Release the places of all watches."""
         for watch in self._watches.values():
             watch.close()
+
+    async def _attempt(self, message: Body) -> Response:
+        """Return the route's response. Raises CallFailed if it is a temporary failure."""
+        response = await self._call.attempt_within_rate(message)
+        if isinstance(response, Failure) and response.slug == Overloaded.slug:
+            await asyncio.sleep(FULL_PAUSE + FULL_PAUSE_PER_WATCH * len(self._watches))
+            response = await self._call.attempt_within_rate(message)
+        if isinstance(response, Failure) and response.code == Code.UNAVAILABLE:
+            raise CallFailed(response.code, response.text)
+        return response
 
     async def _create(self, create: Body) -> None:
         """Open a watch, or tell the client why not."""
@@ -61,10 +94,8 @@ class _WatchStream:
         if number in self._watches or number == NO_WATCH:
             await self._reject("mvcc: duplicate watch ID provided on the WatchStream")
             return
-        response = await self._call.attempt({"create_request": {**create, "watch_id": number}})
+        response = await self._attempt({"create_request": {**create, "watch_id": number}})
         if isinstance(response, Failure):
-            if response.code == Code.UNAVAILABLE and response.slug != Overloaded.slug:
-                raise CallFailed(response.code, response.text)  # the client tries another node
             await self._reject(response.text)
             return
         watch: Watch = response.value

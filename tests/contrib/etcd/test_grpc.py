@@ -6,12 +6,14 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
 from cluster.harness.waiting import wait_for
+from raftcoord.commands import KeyBounds
 from tests import debian
 from tests.contrib.etcd.nodes import etcd_nodes
 from tests.contrib.etcd.test_access import Administrator
@@ -20,8 +22,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 GO_LIBRARIES = Path("/usr/share/gocode")
 
 
+def find_etcdctl():
+    return debian.program(lambda: shutil.which("etcdctl"), "etcdctl", "etcd-client")
+
+
+def etcdctl(address, *words, **options):
+    command = [find_etcdctl(), "--endpoints", address, "--command-timeout=60s", *words]
+    return subprocess.run(command, env={}, capture_output=True, text=True, **options)
+
+
 def test_etcdctl_logs_in_over_tls(tmp_path):
-    program = debian.program(lambda: shutil.which("etcdctl"), "etcdctl", "etcd-client")
+    program = find_etcdctl()
     with etcd_nodes(tmp_path, secure=True) as nodes:
         admin = Administrator(nodes)
         admin.allow("app", "app/")
@@ -63,20 +74,60 @@ def test_etcdctl_logs_in_over_tls(tmp_path):
             assert secured.selected_alpn_protocol() == "http/1.1"
 
 
-@pytest.fixture
-def holders(tmp_path_factory):
-    """Build the Go program, without downloading any module."""
-    library, folder = GO_LIBRARIES / "src/go.etcd.io/etcd/clientv3", tmp_path_factory.mktemp("go")
+def test_rejected_deletion_names_a_command_that_works(nodes):
+    address, count = nodes.addresses["n1"], KeyBounds.COMMIT_KEYS + KeyBounds.COMMIT_OPERATIONS
+    for start in range(0, count, KeyBounds.COMMIT_OPERATIONS):
+        puts = "".join(f"put app/{start + n} 1\n" for n in range(KeyBounds.COMMIT_OPERATIONS))
+        etcdctl(address, "txn", input=f"\n{puts}\n\n", check=True)
+    advice = etcdctl(address, "del", "--prefix", "app/").stderr.split("`")[1]
+    command = [sys.executable, "-m", *advice.replace("PREFIX", "app/").split()]
+    variables = {**os.environ, "RAFTCOORD_NODES": address}
+    assert str(count) in subprocess.check_output(command, env=variables, text=True)
+    assert not etcdctl(address, "get", "--prefix", "app/", check=True).stdout
+
+
+def build(name, tmp_path_factory):
+    """Build a Go program, without downloading any module."""
+    library, folder = GO_LIBRARIES / "src/go.etcd.io/etcd/clientv3", tmp_path_factory.getbasetemp()
     go = debian.program(
         lambda: shutil.which("go", path=os.defpath) if library.is_dir() else None,
         "Go with etcd's client",
         "golang-go golang-etcd-server-dev",
     )
-    source = Path(__file__).parent / "scripts" / "holders.go"
+    source = Path(__file__).parent / "scripts" / f"{name}.go"
     variables = {"GO111MODULE": "off", "GOPATH": GO_LIBRARIES, "HOME": folder, "CGO_ENABLED": "0"}
-    build = [go, "build", "-gcflags=all=-N -l", "-o", folder / "holders", source]  # is quicker
-    subprocess.run(build, env=variables, check=True)
-    return folder / "holders"
+    command = [go, "build", "-gcflags=all=-N -l", "-o", folder / name, source]  # is quicker
+    subprocess.run(command, env=variables, check=True)
+    return folder / name
+
+
+@pytest.fixture
+def holders(tmp_path_factory):
+    return build("holders", tmp_path_factory)
+
+
+@pytest.fixture
+def watchers(tmp_path_factory):
+    return build("watchers", tmp_path_factory)
+
+
+def test_5000_go_watches_survive_a_rolling_restart(watchers, nodes):
+    command, pipe = [watchers, "5000", *nodes.addresses.values()], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env={}) as process:
+
+        def check_watches(value):
+            print(value, file=process.stdin, flush=True)
+            assert process.stdout.readline() == f"{value}\n"
+
+        try:
+            check_watches("start")
+            for node in nodes.ids:
+                nodes.stop(node)
+                nodes.start(node)
+                nodes.wait_until_ready()
+            check_watches("end")
+        finally:
+            process.kill()
 
 
 def test_go_clients_never_hold_a_lock_together_while_leaders_are_killed(holders, nodes, tmp_path):

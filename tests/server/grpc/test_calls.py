@@ -12,7 +12,7 @@ from hyperframe.frame import GoAwayFrame
 from cluster.harness.grpc_client import connected
 from raftcoord.server.app import build
 from raftcoord.server.gateway import read_batcher
-from raftcoord.server.grpc import calls, connection, stream
+from raftcoord.server.grpc import calls, connection, limits, stream
 from raftcoord.server.grpc.messages import decode, encode
 from raftcoord.server.grpc.services import METHODS
 from raftcoord.server.operations.audit import Audit
@@ -118,16 +118,24 @@ async def test_rules_audit_metrics_and_quotas_apply():
             assert (await status(put(client, b"app/a")))[0] == Code.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.parametrize("authority", ["upstream", "http://n1.example:8080"])
+@in_loop
+async def test_program_may_use_any_host_name(authority):
+    async with served() as server, connected(server.port, **{":authority": authority}) as client:
+        assert await put(client, b"a")
+
+
 @pytest.mark.parametrize(
-    ("header", "value", "remedy"),
+    ("headers", "remedy"),
     [
-        (":authority", "rebound.example", "http.hosts"),
-        ("content-type", "application/json", "HTTP/1.1"),
+        ({":authority": "rebound.example", "origin": "http://rebound.example"}, "http.hosts"),
+        ({"origin": "http://rebound.example"}, "rebound.example"),
+        ({"content-type": "application/json"}, "HTTP/1.1"),
     ],
 )
 @in_loop
-async def test_foreign_request_is_rejected(header, value, remedy):
-    async with served() as server, connected(server.port, **{header: value}) as client:
+async def test_foreign_request_is_rejected(headers, remedy):
+    async with served() as server, connected(server.port, **headers) as client:
         assert remedy in (await status(put(client, b"a")))[1]
 
 
@@ -136,8 +144,10 @@ async def test_node_without_a_leader_uses_the_text_of_etcd(monkeypatch):
     monkeypatch.setattr(read_batcher, "READ_TIMEOUT", 0.01)
     async with serving() as (server, client):
         server.set_leading(leads=False)
-        for call in (client("Range", key=b"a"), client("Watch", create_request={})):
-            assert await status(call) == (Code.UNAVAILABLE, "etcdserver: no leader")
+        assert await status(client("Range", key=b"a")) == (
+            Code.UNAVAILABLE,
+            "etcdserver: no leader",
+        )
 
 
 @in_loop
@@ -191,7 +201,7 @@ def change_settings(client):
 
 
 def open_calls(client):
-    for _ in range(connection.MAX_STREAMS + 1):
+    for _ in range(connection.MAX_STREAMS + connection.SCAN_INTERVAL):
         client.open("LeaseKeepAlive")
 
 
@@ -210,7 +220,7 @@ def send_large_header(client):
     [
         (reset_calls, "5 cancelled calls"),
         (change_settings, "SETTINGS"),
-        (open_calls, str(connection.MAX_STREAMS)),
+        (open_calls, "100"),
         (begin_large_frame, str(connection.MAX_HEADER_BYTES)),
         (send_large_header, str(connection.MAX_HEADER_BYTES)),
     ],
@@ -218,6 +228,7 @@ def send_large_header(client):
 @in_loop
 async def test_excess_ends_only_its_connection(monkeypatch, exceed, reason):
     monkeypatch.setattr(connection, "MAX_RESETS", 5)
+    monkeypatch.setattr(connection, "MAX_STREAMS", 100)
     async with serving() as (server, other), connected(server.port) as client:
         exceed(client)
         client.flush()
@@ -227,12 +238,50 @@ async def test_excess_ends_only_its_connection(monkeypatch, exceed, reason):
 
 
 @in_loop
-async def test_long_calls_leave_streams_for_short_ones(monkeypatch):
-    monkeypatch.setattr(connection, "MAX_LONG_CALLS", 1)
+async def test_older_calls_may_be_cancelled_at_once(monkeypatch):
+    monkeypatch.setattr(connection, "MAX_RESETS", 1)
+    async with serving() as (_, client):
+        streams = [client.open("Watch") for _ in range(5)]
+        await put(client, b"a")
+        loop = asyncio.get_running_loop()
+        monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + connection.NEW_FOR)
+        for call in streams:
+            call.cancel()
+        assert await put(client, b"a")
+
+
+@in_loop
+async def test_each_kind_of_long_call_has_its_own_limit(monkeypatch):
+    monkeypatch.setattr(limits, "LONG_CALLS", dict.fromkeys(limits.LONG_CALLS, 1))
     async with serving() as (_, client):
         await create(client.open("Watch"), key=b"a")
-        assert (await status(client("Lock", name=b"a")))[0] == Code.RESOURCE_EXHAUSTED
+        renewals = client.open("LeaseKeepAlive")
+        await renewals.send({"ID": 1})
+        assert await renewals.receive()
+        for method, kind in (("Lock", limits.WAITS), ("LeaseKeepAlive", limits.RENEWALS)):
+            code, text = await status(client(method))
+            assert (code, f"1 {kind}" in text) == (Code.RESOURCE_EXHAUSTED, True)
         assert await client("Unlock", key=b"a")
+
+
+@in_loop
+async def test_streams_for_short_calls_do_not_depend_on_the_long_ones():
+    async with serving() as (server, client):
+        renewals = []
+
+        async def check_free_streams():
+            client.flush()
+            await until(lambda: server.active_requests == len(renewals))
+            await put(client, b"a")
+            free = client.h2.remote_settings.max_concurrent_streams - len(renewals)
+            assert abs(free - limits.SHORT_CALLS) < limits.STEP
+
+        for _ in range(4):
+            renewals += [client.open("LeaseKeepAlive") for _ in range(300)]
+            await check_free_streams()
+        while renewals:
+            await renewals.pop().write(b"", end=True)
+        await check_free_streams()
 
 
 @in_loop
@@ -274,7 +323,7 @@ async def test_client_that_reads_no_socket_is_disconnected(monkeypatch):
     async with serving() as (server, client):
         await put(client, b"a", LARGE)
         client.transport.pause_reading()
-        for _ in range(connection.MAX_STREAMS - 1):
+        for _ in range(limits.SHORT_CALLS - 1):
             await client.start("Range", ALL)
         await until(lambda: not server.open_connections and not server.active_requests)
 
@@ -317,5 +366,6 @@ async def test_stopping_node_ends_its_streams_as_unavailable():
         server.http_server.pre_shutdown()
         for call in (renewals, watches):
             assert (await status(call.receive()))[0] == Code.UNAVAILABLE
+            assert client.h2.has_shutdown_notice
         assert await client.goaway == ""
         assert not watch_count(server)

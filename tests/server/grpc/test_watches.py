@@ -6,6 +6,7 @@ import pytest
 
 from cluster.harness.grpc_client import connected
 from raftcoord.commands import Span
+from raftcoord.server.gateway.cursors import READ_PER_TURN
 from raftcoord.server.routes.etcd import watch
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count
@@ -20,7 +21,7 @@ def revisions(message):
 
 @in_loop
 async def test_creations_are_answered_in_order_and_fail_alone():
-    async with serving(max_watches=3) as (server, client):
+    async with serving() as (server, client):
         stream = client.open("Watch")
         requests = [
             ({"key": b"a", "watch_id": 1}, 1),
@@ -28,7 +29,6 @@ async def test_creations_are_answered_in_order_and_fail_alone():
             ({"key": b"c", "watch_id": 1}, -1),
             ({"key": b"z", "range_end": b"a"}, -1),
             ({"key": b"d", "watch_id": 7}, 7),
-            ({"key": b"beyond the limit"}, -1),
         ]
         for fields, _ in requests:
             await stream.send({"create_request": fields})
@@ -137,6 +137,34 @@ async def test_write_is_applied_between_the_close_of_a_watch_and_the_end_of_its_
         revision = await Etcd(server).put(b"b")
         assert watches.revision == revision
         reader.cancel()
+
+
+@in_loop
+async def test_watches_are_woken_over_several_turns():
+    async with served() as server:
+        watches = server.gateway.watches.of_keys
+        cursors = [watches.open(Span.of_key(b"a"), 1, "") for _ in range(10 * READ_PER_TURN)]
+        waits = [asyncio.create_task(watches.wait_for_events(one, 60)) for one in cursors]
+        await until(lambda: all(map(watches.is_waiting, cursors)))
+        watches.close()
+        await waits[0]
+        assert not waits[-1].done()
+        assert all(await asyncio.gather(*waits))
+
+
+@pytest.mark.parametrize(("streams", "each"), [(1, 40), (40, 1)])
+@in_loop
+async def test_watches_of_a_departed_client_end_over_several_turns(monkeypatch, streams, each):
+    for module in ("connection", "watches"):
+        monkeypatch.setattr(f"raftcoord.server.grpc.{module}.CANCELLED_PER_TURN", 2)
+    async with serving() as (server, client):
+        for stream in [client.open("Watch") for _ in range(streams)] * each:
+            await create(stream, key=b"a")
+        client.transport.abort()
+        while watch_count(server):
+            before = len(asyncio.all_tasks())
+            await asyncio.sleep(0)
+            assert before - len(asyncio.all_tasks()) < 10
 
 
 @in_loop

@@ -49,10 +49,15 @@ _JSON: Final = Encoding()
 
 
 class GrpcRequest(Request, kw_only=True):
-    """One message of a gRPC call. The value of its response is left unencoded."""
+    """One message of a gRPC call. The value of its response is left unencoded.
+
+    Attributes:
+        requires_leader: the client wants an error instead of waiting at a node without a leader.
+    """
 
     message: Body
     encoding: Encoding
+    requires_leader: bool
 
 
 def encoding_of(request: Request) -> Encoding:

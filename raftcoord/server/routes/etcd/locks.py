@@ -162,7 +162,7 @@ class _Leaders:
     async def _proclamations(self) -> list[StreamMessage]:
         """Wait for changes of the queue, and return those of the leader's value."""
         try:
-            changes = await self._watch.follow(self._context.gateway.confirm)
+            changes = await self._watch.follow(self._queue.confirm)
         except RevisionForgotten:
             self._leader = None
             return []

@@ -29,11 +29,12 @@ from raftcoord.commands import (
     ReadKeys,
     Span,
 )
-from raftcoord.errors import OutcomeUnknown, RaftcoordError, RevisionForgotten
+from raftcoord.errors import NoLeader, OutcomeUnknown, RaftcoordError, RevisionForgotten
 from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.records import ABSENT, Entry, unpack
 from raftcoord.server.context import AppContext, reauthorize
 from raftcoord.server.handling.request import Request
+from raftcoord.server.routes.etcd.encoding import GrpcRequest
 from raftcoord.server.routes.etcd.wire import Code, etcd_error, execute
 
 _log = logging.getLogger("raftcoord.gateway")
@@ -79,6 +80,13 @@ class Queue:
             if found is not None and self._exists(found):
                 return found
         return None
+
+    async def confirm(self) -> int:
+        """Call `Gateway.confirm`, until it succeeds if `server.grpc.calls` demands that."""
+        while isinstance(self._request, GrpcRequest) and not self._request.requires_leader:
+            with suppress(NoLeader):  # each attempt waits for `READ_TIMEOUT`
+                return await self._context.gateway.confirm()
+        return await self._context.gateway.confirm()
 
     def _exists(self, contender: Contender) -> bool:
         return self.entry(contender.key).created == contender.created
@@ -139,7 +147,7 @@ class Queue:
         with closing(watch), suppress(RevisionForgotten):
             while self._exists(other):
                 check()
-                await watch.follow(gateway.confirm)
+                await watch.follow(self.confirm)
 
     async def _withdraw(self, key: bytes, written: asyncio.Task[KeysCommitted]) -> None:
         try:

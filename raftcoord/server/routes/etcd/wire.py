@@ -99,11 +99,12 @@ def too_many_operations() -> Malformed:
 
 
 class Failure(Response, kw_only=True):
-    """An error response in JSON, with its status for gRPC and the slug of our error."""
+    """An error response in JSON, with its status for gRPC and our error's slug and delay."""
 
     code: Code
     text: str
     slug: str
+    retry_after: float
 
 
 def translate(response: Response) -> Failure:
@@ -112,7 +113,8 @@ def translate(response: Response) -> Failure:
     more = {} if text == response.value["detail"] else {"detail": response.value["detail"]}
     body = to_json({"error": text, "message": text, "code": code, **more})
     http = body, response.revision, _STATUSES.get(code, 400), response.headers
-    return Failure(*http, media=JSON, code=code, text=text, slug=response.value["type"])
+    slug, delay = response.value["type"], response.value.get("retry_after", 0)
+    return Failure(*http, media=JSON, code=code, text=text, slug=slug, retry_after=delay)
 
 
 def stream_error(error: RaftcoordError) -> dict[str, Any]:
