@@ -12,6 +12,7 @@ import msgspec
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 """Term, index, round or offset. A value out of range closes the connection."""
+Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 
 MAX_MARK = 16_384
 """Maximum characters in a mark. Builds of feature level 1 accept 256, enough for one command."""
@@ -27,11 +28,17 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", gc=Fa
 
 
 class PreVoteRequest(Message, frozen=True, tag="pre-vote-request"):
-    """Query whether the receiver would vote for the sender in `next_term` (dissertation §9.6)."""
+    """Query whether the receiver would vote for the sender in `next_term` (dissertation §9.6).
+
+    Attributes:
+        asked_at: the sender's monotonic time in seconds, which the response repeats. Older builds
+            neither send nor repeat it.
+    """
 
     next_term: Number
     last_term: Number
     last_index: Number
+    asked_at: Seconds | None = None
 
 
 class PreVote(Message, frozen=True, tag="pre-vote"):
@@ -39,6 +46,7 @@ class PreVote(Message, frozen=True, tag="pre-vote"):
 
     next_term: Number
     granted: bool
+    asked_at: Seconds | None = None
 
 
 class VoteRequest(Message, frozen=True, tag="vote-request"):
@@ -102,6 +110,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
         idle: no client is waiting at the sender, so its appends may be deferred.
         crowded: the sender's log grows faster than it writes snapshots. Older builds ignore it.
         sync_seconds: the sender's `Core.sync_seconds`. Older builds neither send nor read it.
+        hangs: the sender's `Core.disk_hangs`. Older builds fall silent instead, and ignore it.
     """
 
     round: Number
@@ -114,7 +123,8 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
     carried: bool = False
     idle: bool = False
     crowded: bool = False
-    sync_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
+    sync_seconds: Seconds | None = None
+    hangs: bool = False
 
 
 class SnapshotChunk(Message, frozen=True, tag="snapshot-chunk"):
@@ -227,7 +237,7 @@ class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
 
     round: Number
     available: list[str]
-    sync_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
+    sync_seconds: Seconds | None = None
 
 
 class TooOld(Message, frozen=True, tag="too-old"):

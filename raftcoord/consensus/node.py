@@ -72,6 +72,9 @@ PERIOD: Final = 0.2
 """Seconds between the periodic checks."""
 HANG: Final = 4.0
 """Seconds for which a write to the journal is pending until the disk counts as hanging."""
+LOST: Final = 15.0
+"""Seconds after which such a follower falls silent, so that a leader that needs it steps down and
+rejects writes. A vote takes 10 s if a sync takes 5 s."""
 PROBE: Final = 5.0
 """Seconds without a write after which a node tries one. Otherwise an idle cluster would notice a
 hanging disk only after an operator had stopped another node."""
@@ -114,7 +117,9 @@ class Node:
         self._join_requests = JoinRequests(settings)
         self._syncing = False
         self._sync_began = self._last_sync_seconds = 0.0
-        self._periods = 0  # since a sync began or ended; unlike a clock, it pauses with the process
+        # Counted since a sync began or ended; unlike a clock, it pauses with the process. The first
+        # probe is due at once, because the disk would count as fast until then.
+        self._periods = round(PROBE / PERIOD)
         self._syncs = Timing()
         self._drained: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -276,6 +281,9 @@ class Node:
 
         `done` receives the read index, or None if no leader could confirm one.
         """
+        if self.raft.replication.is_left_behind():
+            done(None)
+            return
         self.raft.reads.read(done)
         self.wake()
 
@@ -452,13 +460,14 @@ class Node:
         if self._stopped:
             return
         raft = self.raft
-        raft.core.sync_seconds = max(seconds, self._last_sync_seconds)
-        self._last_sync_seconds = seconds
+        each = seconds / raft.core.log.syncs_of_job()
+        raft.core.sync_seconds, self._last_sync_seconds = max(each, self._last_sync_seconds), each
         try:
             raft.core.log.job_done(error)
             raft.replication.synced()
             if raft.core.disk_hangs:
-                self._resume_after_hang(now - self._sync_began)
+                _log.info("%s: the disk responds again after %.0f s", self.settings.id, seconds)
+                raft.core.disk_hangs = raft.core.disk_is_lost = False
             self._net.flush()
             self._start_sync(raft.core.log)
             idle = raft.is_idle()
@@ -494,6 +503,7 @@ class Node:
         self._periodic_timer = self._loop.call_later(PERIOD, self._run_periodic)
         with self.core.stop_on_error():
             self._check_disk()
+            self.raft.elections.check_commits()
             self.raft.snapshotter.check_space()
         self._stalled_commits.check(self.raft)
         self._leaderless.check(self.raft)
@@ -504,7 +514,8 @@ class Node:
     def _check_disk(self) -> None:
         """Detect a disk that neither fails nor responds, such as a detached network volume."""
         if self._syncing:
-            self.core.sync_seconds = max(self.core.sync_seconds, self._periods * PERIOD)
+            each = self._periods * PERIOD / self.core.log.syncs_of_job()
+            self.core.sync_seconds = max(self.core.sync_seconds, each)
         self._periods += 1
         waited = self._periods * PERIOD
         if not self._syncing and waited >= PROBE:
@@ -512,11 +523,6 @@ class Node:
         elif self._syncing and waited >= HANG and not self.core.disk_hangs:
             text = "%s: the disk hangs: a write to %s has been pending for %.0f s"
             _log.error(text, self.settings.id, self.settings.data, waited)
-            self.raft.disk_hangs()
-
-    def _resume_after_hang(self, seconds: float) -> None:
-        _log.info("%s: the disk responds again after %.0f s", self.settings.id, seconds)
-        self.core.disk_hangs = False
-        if self.core.role != LEADER:
-            for link in filter(None, map(self._net.connection, sorted(self._net.connected))):
-                link.close()
+            self.core.disk_hangs = True
+        elif self._syncing and waited >= LOST:
+            self.core.disk_is_lost = True

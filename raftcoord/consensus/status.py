@@ -164,11 +164,10 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     if core.role != LEADER:
         status = replace(status, sync_seconds=raft.surveys.sync_times().get(name))
         responsive_peers = raft.elections.responsive_peers()
-        return (
-            status
-            if responsive_peers is None
-            else replace(status, answers=name in responsive_peers)
-        )
+        if responsive_peers is None:
+            return status
+        # A member that syncs its vote sends no pre-vote message, but responds to surveys.
+        return replace(status, answers=name in responsive_peers or status.sync_seconds is not None)
     match = raft.replication.position(peer_node(name))
     lag = None if match is None else last - match
     full, answers = core.followers[name].full, name in raft.replication.responding_peers()

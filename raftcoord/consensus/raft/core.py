@@ -108,7 +108,13 @@ class Core(Binding):
         """Journal position that must be synced before `send_durable` sends a message."""
         self.crowding: Crowding = None
         self.disk_hangs = False
-        """Whether a write to the journal has been pending for seconds; see `Raft.disk_hangs`."""
+        """Whether a write to the journal has been pending for `node.HANG` seconds.
+
+        The node then leaves leadership and clients to the others if they can do without it. It
+        still votes and appends, because the majority may need it, however slow it is.
+        """
+        self.disk_is_lost = False
+        """Whether that write has been pending for `node.LOST` seconds."""
         self.sync_seconds = 0.0
         """Duration of the longest of the journal's last two syncs and the pending one."""
         self.bytes_since_snapshot = 0

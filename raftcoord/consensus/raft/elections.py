@@ -4,7 +4,14 @@ A campaign has two phases. The pre-vote checks whether the node could win withou
 so a partitioned node cannot disrupt the cluster. The second phase collects votes in a
 set and accepts only the incarnations in the configuration. No vote, including the
 candidate's own, is sent or counted before it is durable.
+
+A slow disk must delay an election, but not fail it. So a node does not campaign while a sync is
+pending, its timer restarts when its vote is durable, and until that timer could expire it rejects
+pre-votes. An election thus lasts as long as its voters' disks need, and takes no backoff, which
+would first have to fail several elections, and would slow down fast disks too.
 """
+
+import math
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER, Core
@@ -20,6 +27,8 @@ from raftcoord.consensus.transport.peers import PeerNode
 _NEVER = float("-inf")
 SILENT_TIMEOUTS = 3
 """Multiples of `election_max` without a pre-vote message after which a member counts as silent."""
+STALLED_TIMEOUTS = 2
+"""Multiples of `election_max` within which a follower expects its synced entries to commit."""
 
 
 class Elections:
@@ -35,6 +44,12 @@ class Elections:
         self._pre_votes: frozenset[str] = frozenset()
         self._votes: frozenset[str] = frozenset()
         self._vote_position = 0
+        self._voted_at = _NEVER
+        """When its vote in an undecided election became durable; infinity until then."""
+        self._campaigns_after_sync = False
+        self._yielded_term = -1
+        self._awaited_commit = (0, 0.0)
+        """An index that this follower has synced for its leader, and when it noticed that."""
         self._forced = False
         self._staggered: float | None = None
         """The election deadline that was set when the leader's connection closed."""
@@ -74,17 +89,68 @@ class Elections:
         self.leader_heard_at = _NEVER
         if self._leaderless_since is None:
             self._leaderless_since = core.now()
-        if not core.may_campaign() or core.log.tail_cut or core.disk_hangs:
+        if not self._can_lead():
             return
         if forced:
             self._become_candidate()
+        elif core.required_sync > core.log.synced:
+            self._campaigns_after_sync = True
+        else:
+            self._request_pre_votes()
+
+    def _can_lead(self) -> bool:
+        core = self._core
+        return core.may_campaign() and not core.log.tail_cut and not core.disk_hangs
+
+    def synced(self) -> None:
+        """Continue an election that has waited for this node's disk."""
+        core = self._core
+        if self._voted_at == math.inf and self._vote_position <= core.log.synced:
+            self._voted_at, self._campaigns_after_sync = core.now(), False
+            core.reset_election_timer()
+            self.count_votes()
+        elif self._campaigns_after_sync:
+            self._campaigns_after_sync = False
+            core.deadline = core.now()
+            core.host.wake()
+
+    def check_commits(self) -> None:
+        """Campaign against a leader that sends heartbeats but commits too slowly.
+
+        Its own disk may be slow while it reaches too few followers to commit without it. This node
+        keeps following meanwhile. It wins the pre-vote only if a majority either waits for the
+        leader too or does not hear it, which cannot happen if the followers' disks are the cause.
+        The driver calls this a few times per second.
+        """
+        core = self._core
+        if core.role != FOLLOWER or core.leader is None:
             return
+        if self._is_leader_stalled() and self._can_lead():
+            self._request_pre_votes()
+            core.host.wake()
+        elif self._awaited_commit[0] <= core.commit:
+            synced = core.log.synced_index
+            # Entries of earlier terms commit only with a later one (§5.4.2).
+            self._awaited_commit = (synced if core.term_at(synced) == core.term else 0, core.now())
+
+    def _is_leader_stalled(self) -> bool:
+        core = self._core
+        index, since = self._awaited_commit
+        timeout = STALLED_TIMEOUTS * core.settings.election_max
+        return index > core.commit and core.now() - since > timeout
+
+    def _request_pre_votes(self) -> None:
+        core = self._core
         self._pre_vote_term = core.term + 1
         self._pre_votes = frozenset({core.me})
         end = core.last()
         for node in core.peers():
             request = msg.PreVoteRequest(
-                term=core.term, next_term=core.term + 1, last_term=end.term, last_index=end.index
+                term=core.term,
+                next_term=core.term + 1,
+                last_term=end.term,
+                last_index=end.index,
+                asked_at=core.now(),
             )
             core.send(node, request)
         self._count_pre_votes()
@@ -98,8 +164,8 @@ class Elections:
         self._pre_vote_term = None
         core.counters["elections"] += 1
         core.set_role(CANDIDATE)
-        core.set_term(core.term + 1, core.me)
-        self._vote_position = core.required_sync
+        self._vote(core.term + 1, core.me)
+        self.set_leader(None)
         self._votes = frozenset({core.me})
         core.reset_election_timer()
         end = core.last()
@@ -108,11 +174,17 @@ class Elections:
             core.send_durable(node, request)
         self.count_votes()
 
+    def _vote(self, term: int, candidate: str) -> None:
+        core = self._core
+        core.set_term(term, candidate)
+        self._vote_position, self._voted_at = core.required_sync, math.inf
+
     def count_votes(self) -> None:
         """Become leader if a quorum has voted and this node's own vote is durable."""
         core = self._core
         durable = self._vote_position <= core.log.synced
         if core.role == CANDIDATE and durable and is_quorum(self._votes, core.voters):
+            self._campaigns_after_sync = False
             core.hooks.become_leader()
 
     def set_leader(self, node: PeerNode | None) -> None:
@@ -121,6 +193,7 @@ class Elections:
         if node != core.leader:
             core.leader = node
             self._leaderless_since = core.now()
+            self._awaited_commit = (0, 0.0)
             core.hooks.leader_lost()
 
     def follow(self, term: int, leader: PeerNode | None) -> None:
@@ -145,10 +218,12 @@ class Elections:
         if core.role == LEADER:
             core.invariant_failed(f"both {node.id} and this node lead term {term}")
         self.leader_heard_at = core.now()
-        self._pre_vote_term = None
+        if self._pre_vote_term is not None and not self._is_leader_stalled():
+            self._pre_vote_term = None
         if not self._forced:
             core.reset_election_timer()
         if core.role != FOLLOWER or core.leader is not node:
+            self._voted_at, self._campaigns_after_sync = _NEVER, False
             self.follow(term, node)
         return True
 
@@ -179,7 +254,10 @@ class Elections:
         """
         core = self._core
         self._last_pre_vote_at[node.id] = core.now()
-        quiet = core.now() - self.leader_heard_at
+        if core.disk_hangs:
+            return  # the responses would pile up, and the node repeats its request
+        heard_at = _NEVER if self._is_leader_stalled() else self.leader_heard_at
+        quiet = core.now() - max(heard_at, self._voted_at)
         granted = not core.log.tail_cut and grants_pre_vote(
             next_term=m.next_term,
             term=core.term,
@@ -190,13 +268,38 @@ class Elections:
         if not granted and core.deadline == self._staggered:
             # The follower ranked earlier has a shorter log and cannot win: do not wait for it.
             core.deadline = core.now()
-        answer = msg.PreVote(term=core.term, next_term=m.next_term, granted=granted)
-        core.send_durable(node, answer)
+        if granted and self._pre_vote_term is not None and node.id < core.me:
+            self._yield_campaign()
+        answer = msg.PreVote(
+            term=core.term, next_term=m.next_term, granted=granted, asked_at=m.asked_at
+        )
+        if granted:  # it promises nothing, and its term is not higher than the receiver's
+            core.send(node, answer)
+        else:
+            core.send_durable(node, answer)
+
+    def _yield_campaign(self) -> None:
+        """Abandon this node's pre-vote, because a node with a lower id runs one too.
+
+        Random timeouts do not separate two campaigns if a round trip exceeds their spread. The
+        other node may be unable to win, so this one yields only once per term.
+        """
+        core = self._core
+        if self._yielded_term != core.term:
+            self._yielded_term, self._pre_vote_term = core.term, None
+            core.reset_election_timer()
 
     def on_pre_vote(self, node: PeerNode, m: msg.PreVote) -> None:
-        """Count a pre-vote if it belongs to the current campaign."""
+        """Count a pre-vote if it belongs to the current campaign, and has arrived in time.
+
+        A node whose round trips take longer would step down right after its election. By winning
+        again and again, it could keep a majority with slow disks from electing one of its own.
+        """
         core = self._core
         self._last_pre_vote_at[node.id] = core.now()
+        timeout = core.settings.election_max - core.settings.heartbeat
+        if m.asked_at is not None and core.now() - m.asked_at > timeout:
+            return
         current = self._pre_vote_term == m.next_term == core.term + 1
         if m.granted and current and core.role != LEADER and core.vote_counts(node):
             self._pre_votes |= {node.id}
@@ -216,7 +319,7 @@ class Elections:
         if not grants or core.role != FOLLOWER:
             return
         if core.voted_for is None:
-            core.set_term(m.term, node.id)
+            self._vote(m.term, node.id)
         core.reset_election_timer()
         core.send_durable(node, msg.Vote(term=core.term))
 

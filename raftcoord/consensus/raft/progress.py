@@ -21,9 +21,12 @@ class Progress:
             0 if that is unknown, or if the follower's copy must not count.
         in_flight: number of appends with entries that have no response yet.
         probing: the follower rejected an append, and gets one at a time until the logs match.
+        probe_round: the round that began at its last rejection. It also rejects the appends that
+            were under way then, and on a slow link a probe for each would be dozens.
         full: the follower's disk was full at its last response.
         crowded: its log grew faster than its snapshots, at its last response; see `retention`.
         sync_seconds: its `Core.sync_seconds` at its last response; None if that is unknown.
+        hangs: its disk was hanging at its last response.
         echoed_round: highest round that the follower has echoed; see `reads`.
         sent_commit: the commit index that was last sent over the current connection.
         awaited_index: index of the last entry that the follower forwarded, until it commits;
@@ -48,9 +51,11 @@ class Progress:
     match_index: int = 0
     in_flight: int = 0
     probing: bool = False
+    probe_round: int = 0
     full: bool = False
     crowded: bool = False
     sync_seconds: float | None = None
+    hangs: bool = False
     echoed_round: int = 0
     sent_commit: int = 0
     awaited_index: int = 0
@@ -66,6 +71,7 @@ class Progress:
         """Assert the record's invariants on a leader whose last entry has the index `last`."""
         assert 0 <= self.match_index < self.next_index <= last + 1, self
         assert self.in_flight <= 1 or not self.probing, "a probe is one append at a time"
+        assert not self.in_flight or self.match_index + 1 < self.next_index, "the window leaks"
 
     def for_new_term(self, last: int, now: float) -> "Progress":
         """Return a new leader's initial record. `last` is the index of its last entry."""

@@ -201,9 +201,7 @@ class Proposals:
         for done in self._forwarded.expired(core.now()):
             core.notify(done, unknown("the leader did not answer in time"))
         for proposal in self.queue.take(APPEND_SLICE, self._may_forward):
-            if proposal.done is not None and (
-                core.disk_hangs or self._replication.is_left_behind()
-            ):
+            if proposal.done is not None and self._replication.is_left_behind():
                 self._refuse(proposal, NO_DISK)  # this node could not apply it
                 continue
             if proposal.done is None or core.leader is None:

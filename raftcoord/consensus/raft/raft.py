@@ -42,8 +42,9 @@ _log = logging.getLogger("raftcoord.consensus")
 
 STUCK_BACKOFF = 4
 """Election timeouts for which a leader that was stuck on full disks does not campaign."""
-
-
+FASTER = 2
+"""Factor by which the others' syncs must be faster for a leader with a hanging disk to hand over.
+Equally slow nodes would pass the leadership on for ever."""
 MOVE_BACK_DELAY = 60.0
 """Seconds until a member may return to the addresses that it left last."""
 
@@ -186,29 +187,11 @@ class Raft:
         """Adopt a higher term (§5.1), then dispatch the message by type."""
         # Inlines `stop_on_error`, which costs more than handling many of the messages.
         try:
-            if self.core.disk_hangs and self._ignores(message):
-                return
             if message.term > self.core.term and not isinstance(message, _IGNORES_TERM):
                 self.elections.follow(message.term, None)
             self._handlers[type(message)](node, message)
         except Exception:  # noqa: BLE001  # see `stop_on_error`
             self.core.stop_process(traceback.format_exc())
-
-    def disk_hangs(self) -> None:
-        """Leave the cluster's work to the others, until the driver clears `Core.disk_hangs`.
-
-        A leader hands over. Any other node acts as if it were partitioned, so that it rejects
-        requests, and its clients and watchers move to another node. The driver reconnects it
-        afterwards, because a leader assumes that a connection loses no message.
-        """
-        core = self.core
-        core.disk_hangs = True
-        if core.role != LEADER:
-            self.elections.follow(core.term, None)
-        core.host.wake()
-
-    def _ignores(self, message: msg.Message) -> bool:
-        return self.core.role != LEADER and not isinstance(message, msg.Survey | msg.SurveyAnswer)
 
     def connected(self, node: PeerNode) -> None:
         """Restart replication to a newly connected peer and check its feature level."""
@@ -449,23 +432,28 @@ class Raft:
     # Leadership transfer.
 
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
-        """Transfer leadership to `target`, or if None, to the most up-to-date voter.
+        """Transfer leadership to `target`, or if None, to the voter that can take over soonest.
 
         Writes pause for at most `transfer_timeout`. Calls `done(False)` if the transfer fails.
         """
         core = self.core
-        candidates = [node for node in core.peers() if core.vote_counts(node)]
-        if target is not None:
-            candidates = [node for node in candidates if node.id == target]
+        wanted = self.replication.responding_peers() if target is None else [target]
+        candidates = [node for node in core.peers() if node.id in wanted and core.vote_counts(node)]
         if core.role != LEADER or not candidates or self._transfer is not None:
             done(False)
             return
-        best = max(candidates, key=lambda node: core.followers[node.id].match_index)
+        best = max(candidates, key=self._rank_as_successor)
         until = core.now() + core.settings.transfer_timeout
         self._transfer = _Transfer(best.id, until, done)
         self.proposals.paused = True
         self.replication.deferred_appends.end_period()
         core.host.wake()
+
+    def _rank_as_successor(self, node: PeerNode) -> tuple[bool, float, int, float]:
+        """Prefer disk space, then a fast disk, then a long log, then a recent response."""
+        follower = self.core.followers[node.id]
+        sync = max(follower.sync_seconds or 0.0, self.core.settings.heartbeat)
+        return not follower.full, -sync, follower.match_index, follower.heard_at
 
     def _continue_transfer(self, transfer: _Transfer) -> None:
         core = self.core
@@ -497,11 +485,16 @@ class Raft:
             name
             for name in self.replication.responding_peers()
             if core.vote_counts(peer_node(name)) and not core.followers[name].full
+            if (core.followers[name].sync_seconds or 0.0) * FASTER < core.sync_seconds
         ]
         caught_up = [name for name in working if core.followers[name].match_index >= core.commit]
         if caught_up and is_quorum(working, core.voters):
             _log.warning("%s: the disk hangs, handing over to %s", core.me, caught_up[0])
             self.transfer(caught_up[0], lambda _: None)
+        elif core.disk_is_lost and self.snapshotter.sender.in_use():
+            # The follower that waits for this snapshot would reject the others' pre-votes for ever.
+            _log.warning("%s: the disk hangs during a snapshot transfer, stepping down", core.me)
+            self.elections.follow(core.term, None)
 
 
 _IGNORES_TERM = (msg.PreVoteRequest, msg.Join, msg.Survey, msg.SurveyAnswer, msg.TooOld)

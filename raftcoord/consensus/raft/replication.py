@@ -40,6 +40,7 @@ class Replication:
         self.freeing_index = 0
         """Index of the last entry that this leader has appended although the disks were full."""
         self._heard_commit = 0
+        self._next_echo_at = 0.0
         self._round = 0
         self._recount = True
         self.deferred_appends = DeferredAppends(core)
@@ -66,7 +67,7 @@ class Replication:
             acknowledged = max(matches, default=0) > core.commit
             self._recount = self._recount or acknowledged or len(core.voters) == 1
         else:
-            self._elections.count_votes()
+            self._elections.synced()
         core.send_held()
 
     # Leader.
@@ -130,8 +131,11 @@ class Replication:
         return not is_quorum(responding.difference(crowded), core.voters)
 
     def is_left_behind(self) -> bool:
-        """Return whether the others commit entries that this follower's full disk cannot take."""
-        return self._core.log.full and self._heard_commit > self._core.last_index()
+        """Return whether the others commit entries that this follower's disk cannot take."""
+        core = self._core
+        if core.disk_hangs:
+            return self._heard_commit > core.log.synced_index
+        return core.log.full and self._heard_commit > core.last_index()
 
     def push_commit(self, node: PeerNode, index: int) -> None:
         """Send the commit index to a follower, unless it knows that `index` is committed."""
@@ -143,10 +147,13 @@ class Replication:
 
     def hears_quorum(self) -> bool:
         """Return whether a majority has responded within `election_max`."""
-        return is_quorum([*self.responding_peers(), self._core.me], self._core.voters)
+        return is_quorum([*self._heard_peers(), self._core.me], self._core.voters)
 
     def responding_peers(self) -> list[str]:
-        """Return the peers that have responded to this leader within `election_max`."""
+        """Return the peers that respond to this leader, except those whose disks hang."""
+        return [name for name in self._heard_peers() if not self._core.followers[name].hangs]
+
+    def _heard_peers(self) -> list[str]:
         core = self._core
         since = core.now() - core.settings.election_max
         return [name for name, follower in core.followers.items() if follower.heard_at > since]
@@ -272,7 +279,7 @@ class Replication:
         if known:
             follower.heard_at = core.now()
         follower.full, follower.crowded = m.full, m.crowded
-        follower.sync_seconds = m.sync_seconds
+        follower.sync_seconds, follower.hangs = m.sync_seconds, m.hangs
         follower.echoed_round = max(m.round, follower.echoed_round)
         self._serve_reads()
         if m.digest is not None:
@@ -281,12 +288,17 @@ class Replication:
             follower.idle = True
         else:
             follower.stop_deferring()
-        if not m.matched:
-            return
+        if m.matched and (m.ok or m.round >= follower.probe_round):
+            self._update_indices(follower, m, counts=known and m.counts)
+
+    def _update_indices(self, follower: Progress, m: msg.AppendAnswer, *, counts: bool) -> None:
+        """Apply a response about a follower's log. `counts` is whether its copy may count."""
+        core = self._core
         follower.probing = not m.ok
         if not m.ok:
-            follower.in_flight = 0
-            if known and m.counts:
+            self._round += 1
+            follower.in_flight, follower.probe_round = 0, self._round
+            if counts:
                 self._check_lost_entries(follower, m.index)
         elif m.carried:
             follower.in_flight = max(follower.in_flight - 1, 0)
@@ -297,7 +309,10 @@ class Replication:
             next_index=follower.next_index,
             last=core.last_index(),
         )
-        if not m.counts or not known:
+        if match + 1 == follower.next_index:
+            # A paused follower drops appends, and a snapshot may have replaced them since.
+            follower.in_flight = 0
+        if not counts:
             match = 0
         if match > follower.match_index:
             self._recount = True
@@ -360,49 +375,65 @@ class Replication:
 
     # Follower.
 
-    def _respond(
-        self,
-        node: PeerNode,
-        number: int,
-        *,
-        ok: bool,
-        index: int,
-        matched: bool = True,
-        carried: bool = False,
-    ) -> None:
-        """Send an `AppendAnswer` for round `number` once the log is durable."""
+    def _answer(
+        self, number: int, *, ok: bool, index: int = 0, matched: bool = False, carried: bool = False
+    ) -> msg.AppendAnswer:
+        """Return this node's response in the round `number`."""
         core = self._core
-        core.send_durable(
-            node,
-            msg.AppendAnswer(
-                term=core.term,
-                round=number,
-                ok=ok,
-                index=index,
-                counts=not core.log.tail_cut,
-                full=core.log.full,
-                digest=self.digests.last,
-                matched=matched,
-                carried=carried,
-                idle=core.settings.deferral > 0 and not core.host.has_waiters(),
-                crowded=core.crowding is not None,
-                sync_seconds=core.sync_seconds,
-            ),
+        return msg.AppendAnswer(
+            term=core.term,
+            round=number,
+            ok=ok,
+            index=index,
+            counts=not core.log.tail_cut,
+            full=core.log.full,
+            digest=self.digests.last,
+            matched=matched,
+            carried=carried,
+            idle=core.settings.deferral > 0 and not core.host.has_waiters(),
+            crowded=core.crowding is not None,
+            sync_seconds=core.sync_seconds,
+            hangs=core.disk_hangs,
         )
+
+    def _respond(self, node: PeerNode, m: msg.Append, *, ok: bool, index: int) -> None:
+        """Respond to an append once the log is durable, and show meanwhile that this node lives."""
+        core, carried = self._core, bool(m.entries)
+        if core.held and (not carried or core.now() >= self._next_echo_at):
+            self._echo(node, m.round)
+        if carried or not core.held:
+            answer = self._answer(m.round, ok=ok, index=index, matched=True, carried=carried)
+            core.send_durable(node, answer)
+
+    def _echo(self, node: PeerNode, number: int) -> None:
+        """Confirm the leader's round at once. Otherwise slow disks would make it step down.
+
+        This says only that this node has seen no later term, which needs no sync: the term on its
+        disk is never higher than the one in memory.
+        """
+        core = self._core
+        if not core.disk_is_lost:
+            self._next_echo_at = core.now() + core.settings.heartbeat
+            core.send(node, self._answer(number, ok=True))
+
+    def _reject_stale_leader(self, node: PeerNode) -> None:
+        """Send this node's term once it is durable; the leader keeps sending until then (§5.1)."""
+        if not self._core.held:
+            self._core.send_durable(node, self._answer(0, ok=False))
 
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
         """Respond without committing: a heartbeat does not prove a log match."""
         if self._elections.accept_leader(node, m.term):
             self.heard_time = (m.term, m.time)
-            self._respond(node, m.round, ok=True, index=0, matched=False)
+            self._echo(node, m.round)
         else:
-            self._respond(node, 0, ok=False, index=0, matched=False)
+            self._reject_stale_leader(node)
 
     def on_append(self, node: PeerNode, m: msg.Append) -> None:
         """Append entries. Truncate only on a conflict, and commit only matched entries (§5.3)."""
         core = self._core
         if not self._elections.accept_leader(node, m.term):
-            self._respond(node, 0, ok=False, index=0, matched=False)
+            self._reject_stale_leader(node)
             return
         self.heard_time = (m.term, m.time)
         self._heard_commit = m.commit
@@ -410,10 +441,10 @@ class Replication:
         if fitting == 0 and m.entries:
             if core.log.full:
                 # Acknowledge nothing more, but report the end of the log.
-                self._respond(node, m.round, ok=False, index=core.last_index() + 1)
+                self._respond(node, m, ok=False, index=core.last_index() + 1)
             else:
                 # A file or a snapshot is being written. A later heartbeat brings the entries again.
-                self._respond(node, m.round, ok=True, index=0, matched=False)
+                self._echo(node, m.round)
             return
         if m.prev_index <= core.commit:
             mine = core.term_at(m.prev_index)
@@ -446,7 +477,7 @@ class Replication:
             self._learn_commit(min(m.commit, plan.index))
             if plan.index >= m.commit:
                 self._caught_up(m)
-        self._respond(node, m.round, ok=plan.ok, index=plan.index, carried=bool(m.entries))
+        self._respond(node, m, ok=plan.ok, index=plan.index)
 
     def _fitting_entries(self, m: msg.Append) -> int:
         """Return how many of the entries can be made durable now.

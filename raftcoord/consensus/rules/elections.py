@@ -30,7 +30,7 @@ def grants_pre_vote(
     Args:
         leader_heard: this node is the leader, or has heard from it within the minimum election
             timeout. This keeps a partitioned node from deposing a live leader (dissertation
-            §4.2.3).
+            §4.2.3). A vote in that time counts too: its candidate may be about to lead.
     """
     return next_term > term and not leader_heard and theirs >= mine
 

@@ -1,7 +1,8 @@
 """The time within which a cluster makes progress while a majority is slow but alive.
 
 The bounds hold while a majority of voters can reach each other and sync, however the others
-behave. The simulation demands them in every run. All arguments and results are seconds:
+behave. If one of that majority needs a snapshot, its transfer comes on top. The simulation demands
+the bounds in every run. All arguments and results are seconds:
 
 - `sync`: the slowest journal sync in that majority.
 - `round_trip`: the slowest round trip within it, at most `election_timeout`.
@@ -32,7 +33,8 @@ def outage_time(*, election_timeout: float, sync: float, round_trip: float = 0.0
 def smallest_steady_ttl(*, sync: float, round_trip: float = 0.0) -> float:
     """Return the smallest ttl that a holder keeps as long as no leader fails.
 
-    The Python client waits a sixth of the ttl for the response to a renewal.
+    The Python client leaves a node that does not respond to a renewal within a sixth of the ttl.
+    Before 0.4.0, it also ignores the late response.
     """
     return 6 * commit_time(sync=sync, round_trip=round_trip)
 

@@ -258,6 +258,10 @@ class JournalWriter:
         self._covered = last.position
         return lambda: _write(job)
 
+    def syncs_of_job(self) -> int:
+        """Return how many syncs the running job or probe takes."""
+        return len(self._job) + bool(self._job[-1].closing) if self._job else 1
+
     def probe(self) -> Callable[[], None] | None:
         """Return a job that writes to the disk and changes nothing; None if no file is ready.
 

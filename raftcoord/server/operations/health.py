@@ -88,7 +88,7 @@ def warnings_of(machine: Machine) -> list[HealthProblem]:
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[HealthProblem]:
     """Return the problems found in a node's status and the state machine's alarms."""
     found = list(_disk_problems(status))
-    if not status.disk_hangs:  # it would blame the others for the messages that it ignores
+    if not status.disk_hangs:  # it takes no part in elections, and would blame the others
         found += _node_problems(status)
         for name, member in members_of(status).items():
             found += _member_problems(status.id, name, member)

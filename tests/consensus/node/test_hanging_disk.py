@@ -84,16 +84,17 @@ def test_an_idle_node_notices_leaves_the_work_to_others_and_returns(
             sick = nodes.pop(place)
             name = sick.settings.id
             sick._environment.held = []
-            await until(lambda: not sick.has_leader and any(node.leads for node in nodes))
+            await until(lambda: sick.core.disk_hangs and any(node.leads for node in nodes))
             [problem] = problems(sick.status(), [])
             assert problem.text.startswith(f"the disk of {name} hangs")
             assert f"{name}: the disk hangs" in caplog.text
             assert not sick.status().ready
-            assert isinstance((await proposed(sick, b"elsewhere"))[0].error, NotReady)
 
             leader = next(node for node in nodes if node.leads)
             assert acknowledged(await proposed(leader, b"value")) == ["value"]
             await until(lambda: name not in available_voters(leader.status()))
+            await until(lambda: not sick.has_leader)
+            assert isinstance((await proposed(sick, b"elsewhere"))[0].error, NotReady)
 
             sick._environment.resume()
             await until(lambda: sick.machine.seen == [b"value"] and sick.status().ready)
