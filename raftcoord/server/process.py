@@ -60,6 +60,8 @@ CERTIFICATE_POLL, WARNING_INTERVAL = 1.0, 60.0
 """Seconds between checks of a certificate that is not valid yet, and between warnings about it."""
 DRAIN_TIMEOUT = 2.0
 """Seconds to wait for in-flight requests at shutdown."""
+CLOSE_TIMEOUT = 0.5
+"""Seconds to wait for the responses to aborted requests, and then for the connections to close."""
 TRANSFER_TIMEOUT = 1.0
 """Seconds to wait for the leadership transfer at shutdown."""
 DEFERRAL = 0.02
@@ -175,13 +177,13 @@ async def _serve(config: Config, start: Start) -> None:
     # Shells ignore SIGINT for the background jobs of a script: Ctrl-C there is not for the node.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         loop.add_signal_handler(signal.SIGINT, on_signal)
-    if (limit := read_limit()) is not None:  # loading the data may already exceed it
-        _log.info("%s: the memory limit is %s", config.id, limit)
     # Bind first: a node that cannot get its port should not touch the data.
     with bind(config.http.host, config.http.port) as listener:
         process = await _create_process(config, start, stop)
         if process is None or not await _completes(process.node.prepare(), stop):
             return
+        if (limit := read_limit()) is not None:  # loading the data may already exceed it
+            _log.info("%s: the memory limit is %s", config.id, limit)
         with loading():
             await process.start(listener)
         limit_passes()
@@ -408,7 +410,8 @@ class Process:
         self.http_server.pre_shutdown()
         await self.app.drained(DRAIN_TIMEOUT)
         self.gateway.abort()
-        await self.http_server.shutdown(0.5)
+        await self.app.drained(CLOSE_TIMEOUT)
+        await self.http_server.shutdown(CLOSE_TIMEOUT)
         await self.node.stop()
         if self.traces is not None:
             self.traces.close()

@@ -156,10 +156,25 @@ class Connection(RequestHandler):
         self._http2.data_received(received)
 
     def close(self) -> None:
-        """Close the connection once its requests have their responses."""
+        """Close the connection once its requests have their responses.
+
+        aiohttp would leave it open and discard its input, so that the client's next request would
+        wait for the node's exit. A WebSocket goes on until `shutdown`, and rejects new requests.
+        """
+        if self._upgraded:
+            return
+        is_idle = self._request is None and self._awaits_request()
         super().close()
         if self._http2 is not None:
             self._http2.stop()
+        elif is_idle and self.transport is not None:
+            self.transport.close()
+
+    async def shutdown(self, timeout: float | None = 15.0) -> None:
+        """Close the connection, without waiting for the client of a WebSocket to leave."""
+        if self._upgraded:
+            self.force_close()
+        await super().shutdown(timeout)
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether the connection stays open for responses."""
