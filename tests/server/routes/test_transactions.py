@@ -122,6 +122,14 @@ async def test_an_unknown_transaction_is_never_answered_from_an_old_state() -> N
 
 
 @in_loop
+async def test_an_unknown_transaction_waits_for_one_barrier() -> None:
+    async with served() as server:
+        before = server.node.barriers
+        assert (await server.get("/v1/transactions/9")).status == 404
+        assert server.node.barriers == before + 1
+
+
+@in_loop
 async def test_transactions_are_listed_by_state() -> None:
     async with served() as server:
         for _ in range(4):

@@ -88,6 +88,8 @@ async def _read(
         return await read(context, params, query, priority=priority)
     except (UnknownTransaction, Forgotten):
         # Participants act on "unknown" and "forgotten", so these must never come from stale state.
+        if params.consistency != "stale":
+            raise
         linearizable = ReadQuery(min_revision=params.min_revision)
         return await read(context, linearizable, query, priority=priority)
 
