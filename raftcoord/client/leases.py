@@ -86,6 +86,7 @@ class Lease:
 
     Attributes:
         deadline: time until which the session is guaranteed (`clock.now`).
+        renewed_at: time at which the newest successful renewal was sent (`clock.now`).
         is_overdue: whether the client has warned that `deadline` has passed.
         end_reason: why the session ended; None while it is believed to be alive.
         last_error: why the last renewal failed, if it did.
@@ -110,7 +111,7 @@ class Lease:
 
     def renewed(self, sent: float) -> None:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
-        self.last_error, self.is_overdue = None, False
+        self.renewed_at, self.last_error, self.is_overdue = sent, None, False
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
         self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
         self._stalls = {ended: length for ended, length in self._stalls.items() if ended > sent}
@@ -236,7 +237,7 @@ class Lease:
 
 
 def _attempt_timeout(lease: Lease) -> float:
-    """Return the seconds that one renewal may take."""
+    """Return the seconds after which the client sends a renewal to another node too."""
     return max(lease.ttl / ATTEMPTS_PER_TTL, MIN_ATTEMPT_TIMEOUT)
 
 
@@ -277,6 +278,7 @@ class LeaseManager:
         self._by_ttl: dict[float, list[Lease]] = {}
         self._opening: dict[float, asyncio.Task[None]] = {}
         self._renewers: dict[Lease, asyncio.Task[None]] = {}
+        self._attempts: set[asyncio.Task[bool]] = set()
         self.is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
@@ -361,31 +363,43 @@ class LeaseManager:
             lease.is_overdue = True
             text = "session %d and its ephemeral keys may have ended, still renewing: %s"
             _log.warning(text, lease.id, lease.stall_reason() or lease.overdue_reason())
-        retry_timeout = min(left, _attempt_timeout(lease))
+        timeout = min(left, _attempt_timeout(lease))
+        attempt = asyncio.get_running_loop().create_task(self._attempt(lease, sent, timeout))
+        self._attempts.add(attempt)
+        attempt.add_done_callback(self._attempts.discard)
+        await asyncio.wait([attempt], timeout=timeout)
+        if not attempt.done():
+            # This node may be stalled while others respond. The attempt goes on, because all nodes
+            # may be slow; the timeout of its request ends it.
+            self._connection.fail_over()
+            lease.renew_at = now()
+        elif attempt.cancelled() or not attempt.result():
+            lease.renew_at = min(now() + RETRY_DELAY, sent + timeout)
+
+    async def _attempt(self, lease: Lease, sent: float, timeout: float) -> bool:
+        """Send one renewal, and return whether it has succeeded."""
+        target = f"/v1/sessions/{lease.id}/keepalive"
         try:
-            async with asyncio.timeout(retry_timeout):
-                target = f"/v1/sessions/{lease.id}/keepalive"
-                # Give up before the outer timeout, so that the error carries a reason.
-                response = await self._connection.request(
-                    "POST", target, repeatable=True, retry_timeout=0.8 * retry_timeout
-                )
+            # Give up before the next attempt begins, so that the error carries a reason.
+            response = await self._connection.request(
+                "POST", target, repeatable=True, retry_timeout=0.8 * timeout
+            )
         except (UnknownSession, SessionGone):
             lease.end("the cluster ended its session")
-        except TimeoutError:
-            self._connection.fail_over()  # this node may be stalled while others respond
-            lease.renew_at = now()
         except RaftcoordError as error:
             lease.last_error = error.detail
-            lease.renew_at = min(now() + RETRY_DELAY, sent + retry_timeout)
             if is_permanent(error) and now() >= lease.deadline:  # no node will report its end
                 lease.end(lease.overdue_reason())
         except Exception:  # noqa: BLE001  # no error may stop the renewals
             _log.exception("a renewal failed")
-            lease.renew_at = now() + RETRY_DELAY
         else:
-            lease.renewed(sent)
-            value = response.value if isinstance(response.value, dict) else {}
-            self._handle_revoked(lease, value.get("revoked"))
+            # A lease that has run out stays lost: its holders may have seen that.
+            if lease.remaining() > 0 and sent >= lease.renewed_at:
+                lease.renewed(sent)
+                value = response.value if isinstance(response.value, dict) else {}
+                self._handle_revoked(lease, value.get("revoked"))
+            return True
+        return False
 
     def _handle_revoked(self, lease: Lease, revoked: list[dict[str, Any]] | None) -> None:
         """Notify holders of the grants that the response to a renewal lists as revoked.
@@ -461,6 +475,7 @@ class LeaseManager:
     def stop_renewing(self) -> list[Lease]:
         """Let all sessions expire, and open no more. Return their leases."""
         self.is_closed = True
-        for task in (*self._renewers.values(), *self._opening.values(), *self._verifying.values()):
+        tasks = (*self._renewers.values(), *self._opening.values(), *self._verifying.values())
+        for task in (*tasks, *self._attempts):
             task.cancel()
         return list(self._renewers)

@@ -118,8 +118,7 @@ class ClusterConnection:
         self._process = os.getpid()
         self._urls = urls
         self._leader_url: str | None = None
-        self._failed_url: str | None = None
-        self._avoided_until = 0.0
+        self._avoided_until: dict[str, float] = {}  # of nodes that failed when they were last used
         self._left_until: dict[str, float] = {}
         self._credential = credential or Credential()
         self._dialer = _load_dialer()(connector, tls, self._credential)
@@ -387,6 +386,7 @@ class ClusterConnection:
                 raise Misused("the client is closed", reason="closed")
             if successor is not None and now() < self._left_until.get(url, 0.0):
                 continue  # it could not serve requests, so it may have lost its majority
+            self._avoid(url)  # beforehand, because the caller's timeout can cancel the attempt
             try:
                 async with asyncio.timeout(min(CONNECT_TIMEOUT, max(until - now(), 0.1))):
                     connected = await self._open(url)
@@ -417,20 +417,20 @@ class ClusterConnection:
     def _in_order(self) -> list[str]:
         """Return the URLs in the order to try them.
 
-        The last known leader comes first and the node that failed most recently last. The others
-        are shuffled to spread clients over the nodes.
+        The last known leader comes first, and the others are shuffled to spread clients over the
+        nodes. Those that have failed come last, in the order of their failures.
         """
-        others = [url for url in self._urls if url not in (self._leader_url, self._failed_url)]
-        jitter.shuffle(others)
-        if self._leader_url is not None and self._leader_url != self._failed_url:
-            others.insert(0, self._leader_url)
-        if self._failed_url is not None:
-            others.append(self._failed_url)
-        return others
+        urls = [url for url in self._urls if url != self._leader_url]
+        jitter.shuffle(urls)
+        if self._leader_url is not None:
+            urls.insert(0, self._leader_url)
+        return sorted(urls, key=lambda url: self._avoided_until.get(url, 0.0))
 
     async def _open(self, url: str) -> Connected:
         """Connect to a node. Raises as `Dialer.open`."""
-        return await self._dialer.open(url)
+        connected = await self._dialer.open(url)
+        self._avoided_until.pop(url, None)
+        return connected
 
     async def _follow_leader(self, connected: Connected) -> None:
         """Switch to the leader, now and after each leader change.
@@ -459,7 +459,7 @@ class ClusterConnection:
 
     async def _try_open(self, url: str) -> Connected | None:
         """Connect to a node, or return None: its address may belong to a private network."""
-        if url == self._failed_url and now() < self._avoided_until:
+        if now() < self._avoided_until.get(url, 0.0):
             return None
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT):
@@ -496,12 +496,12 @@ class ClusterConnection:
             old, self._connections = self._connections, []
             for one in old:
                 self._avoid(one.url)
-                self._left_until[one.url] = self._avoided_until
+                self._left_until[one.url] = self._avoided_until[one.url]
                 self._spawn(_retire(one))
 
     def _avoid(self, url: str) -> None:
-        """Try this node last for a while."""
-        self._failed_url, self._avoided_until = url, now() + AVOID_FOR
+        """Try this node after all others, and do not switch to it for a while."""
+        self._avoided_until[url] = now() + AVOID_FOR
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(coroutine)
