@@ -27,6 +27,8 @@ def _short(faults: dict[str, int], **fields: Any) -> dict[str, Any]:
 FOCUS: dict[str, dict[str, Any]] = {
     # Almost no faults, for bugs that show in normal operation.
     "calm": _short({"kill": 1, "snapshot": 1}, pause=2.0),
+    # Only the phase in which the faults last.
+    "lasting-faults": _short({"snapshot": 1}, seconds=2.0, load=10.0, sizes=_LARGE_QUEUES),
     # Processes.
     "kills": _short({"kill": 3, "kill_leader": 4, "kill_all": 1, "pause_leader": 1, "transfer": 1}),
     "stalls": _short(_STALLS, pause=1.0),
@@ -107,6 +109,14 @@ FOCUS: dict[str, dict[str, Any]] = {
         pause=1.0,
         load=60.0,
         sizes={**_LARGE_QUEUES, "chunk": 512, "snapshot": 3 << 10, "keep": 6},
+    ),
+    "slow-snapshots": _short(
+        {"slow_snapshot": 1},
+        pause=2.5,
+        workloads=("simple",),
+        load=200.0,
+        lasting_syncs=(0.0,),
+        sizes={**_LARGE_QUEUES, "segment": 2 << 10, "snapshot": 256, "keep": 1},
     ),
     "snapshots-after-partitions": _short(
         {"isolate_leader": 3, "split": 3, "pause": 2},

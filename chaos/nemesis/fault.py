@@ -46,6 +46,9 @@ class ClientControl(Protocol):
     def replace(self, client: str) -> None:
         """Kill a client and start a replacement with a new name."""
 
+    def write_accepted(self, since: int) -> float | None:
+        """Return the seconds from `since` (monotonic ns) until a later write succeeded, or None."""
+
 
 @dataclass
 class FaultContext:

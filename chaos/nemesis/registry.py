@@ -8,6 +8,7 @@ from chaos.nemesis import processes
 from chaos.nemesis.clocks import CLOCKS
 from chaos.nemesis.disks import DISKS
 from chaos.nemesis.fault import Fault
+from chaos.nemesis.lasting import SlowMajority, StuckLeader
 from chaos.nemesis.logs import BlockedLog
 from chaos.nemesis.network.faults import NETWORK
 
@@ -27,6 +28,8 @@ _KINDS: tuple[type[Fault], ...] = (
     *DISKS,
     *CLOCKS,
     BlockedLog,
+    SlowMajority,
+    StuckLeader,
 )
 FAULTS = {kind.name: kind for kind in _KINDS}
 ALL = "all"

@@ -36,6 +36,8 @@ class Profile(Struct, frozen=True):
             picks.
         auth: enable access control. Clients use HTTP or the stream, and send the operator's
             credential by default.
+        lasting_syncs: seconds per sync, of which the seed picks one for the majority in
+            `lasting_faults`; 0 leaves its disks as they are.
     """
 
     name: str
@@ -54,6 +56,7 @@ class Profile(Struct, frozen=True):
     extra_faults: dict[str, int] = {}
     old: tuple[int, ...] = ()
     auth: bool = False
+    lasting_syncs: tuple[float, ...] = (0.0, 0.0, 0.0, 0.0, 0.02, 0.1, 0.3, 0.8)
 
 
 PROFILES = {

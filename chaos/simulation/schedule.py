@@ -124,6 +124,10 @@ class Nemesis:
         if FAULTS[step.fault].do(ctx):
             self.done[step.fault] += 1
 
+    def freeze(self) -> None:
+        """Stop injecting faults, and let the active ones last until `end`."""
+        self._stopped = True
+
     def end(self) -> None:
         """Stop injecting faults and undo the active ones, oldest first."""
         self._stopped = True
@@ -150,9 +154,8 @@ class Nemesis:
             loop.later(loop.time() + seconds, self._follow_up, callback, args)
 
     def _undo(self, number: int) -> None:
-        undo = self._pending_undos.pop(number, None)
-        if undo is not None:
-            undo()
+        if not self._stopped:
+            self._pending_undos.pop(number)()
 
     def _follow_up(self, callback: Callable[..., object], args: tuple[object, ...]) -> None:
         if not self._stopped:

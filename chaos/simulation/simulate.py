@@ -9,6 +9,7 @@ from chaos.checkers import check_history
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
+from chaos.simulation.lasting_faults import check_progress
 from chaos.simulation.observer import Observer, TraceHash
 from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.profiles import ClientMode, Profile
@@ -33,7 +34,7 @@ def simulate(
     Args:
         steps: the fault schedule; if None, the seed generates it.
         observers: extra observers. They run before the judges, so they see the violating event.
-        until: stop after this many virtual seconds and skip the recovery phase.
+        until: stop after this many virtual seconds and skip the later phases.
 
     Returns:
         The outcome, including any violation. An exception indicates a bug in the simulation.
@@ -101,6 +102,7 @@ def _play(
             world.run(until)
         else:
             world.run(world.profile.seconds)
+            check_progress(world, nemesis)
             nemesis.end()
             settle(world)
         verdict = check_history(world.history())

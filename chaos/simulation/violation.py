@@ -35,6 +35,7 @@ JUDGES = (
     "budget",
     "feature levels",
     "liveness",
+    "progress",
     "crash",
 )
 """Invariants checked during a run. "crash" means that a node raised or exited unexpectedly."""

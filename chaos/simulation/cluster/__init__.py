@@ -6,5 +6,6 @@
 - `membership`: tracks the committed configuration.
 - `builds`, `sizes`: old and new builds, and randomized limits.
 - `participants`: the receivers of decision callbacks.
+- `holder`: a client that renews a session, and measures the time without commits.
 - `recovery`: the final phase of a run.
 """

@@ -41,8 +41,7 @@ FINAL = "final"
 
 def settle(world: World) -> None:
     """Heal all faults and check that the cluster recovers. Raises the first violation."""
-    _heal(world)
-    world.until(lambda: _all_vote(world), RECOVERY * 2, "all members vote again")
+    heal_world(world)
     down = world.rng.choice(sorted(world.members))
     power = world.rng.random() < 0.5
     if len(world.members) > 2:  # membership changes may have left fewer
@@ -67,24 +66,35 @@ def settle(world: World) -> None:
     world.raise_violation()
 
 
-def _heal(world: World) -> None:
+def heal_world(world: World) -> None:
+    """End all faults, and run until all members vote."""
     world.participants.calm = True
     world.loop.net.heal_all()
-    for member in world.members.values():
-        disk = member.disk
-        disk.hook, disk.capacity, disk.fail_next_sync, disk.failing_reads = None, None, False, 0
-        if member.env is not None:
-            member.env.sync = world.sync
-        world.resume(member.name)
-    _start_missing(world)
+    for name in list(world.members):
+        heal_member(world, name)
+    world.until(lambda: _all_vote(world), RECOVERY * 2, "all members vote again")
 
 
-def _start_missing(world: World) -> None:
-    for member in list(world.members.values()):
-        if not world.loop.is_alive(member.name):
-            if member.stopped_for and member.damaged:
-                world.wipe(member.name)
-            world.start(member.name)
+def heal_member(world: World, name: str) -> None:
+    """End the faults of a member's disk, clock and process."""
+    member = world.hosts[name]
+    disk = member.disk
+    disk.hook, disk.capacity, disk.fail_next_sync, disk.failing_reads = None, None, False, 0
+    disk.fail_next = None
+    if member.env is not None:
+        member.env.sync = world.sync
+        member.env.end_stall()
+        if not world.clocks_honest:
+            member.env.run_clock_at(1.0)
+    world.resume(name)
+    _start_if_missing(world, member)
+
+
+def _start_if_missing(world: World, member: Member) -> None:
+    if not world.loop.is_alive(member.name):
+        if member.stopped_for and member.damaged:
+            world.wipe(member.name)
+        world.start(member.name)
 
 
 def _running(world: World) -> list[Member]:
@@ -96,7 +106,8 @@ def _all_vote(world: World) -> bool:
 
     A member that lost its journal's tail cannot vote until it has caught up.
     """
-    _start_missing(world)
+    for member in list(world.members.values()):
+        _start_if_missing(world, member)
     known = world.configuration()
     if known is None or world.leader() is None or len(_running(world)) < len(world.members):
         return False
@@ -128,9 +139,14 @@ async def _write(world: World) -> None:
             if freed.ok or freed.slug == "not-holder":
                 break
         if taken.slug == LimitReached.slug:
-            world.submit(SetBudget(dict.fromkeys(name for name in NAMES if name != HISTORY)))
+            remove_limits(world)
         await agent.pause(0.05)
     agent.close()
+
+
+def remove_limits(world: World) -> None:
+    """Ask the leader once to remove the limits of the memory budget."""
+    world.submit(SetBudget(dict.fromkeys(name for name in NAMES if name != HISTORY)))
 
 
 def _agree(world: World) -> bool:

@@ -53,6 +53,9 @@ class World(Processes):
     Args:
         observers: receive all events; raising `Violation` ends the run.
         way: the clients' protocol.
+
+    Attributes:
+        leaving: the members that the operator is removing.
     """
 
     def __init__(
@@ -77,7 +80,7 @@ class World(Processes):
         for host in self.hosts.values():
             host.sizes = self.sizes
             host.levels = self.old_build if profile.old else host.levels
-        self._leaving: set[str] = set()
+        self.leaving: set[str] = set()
         base = DIRECT_PORT if way == "direct" else HTTP_PORT
         self.clients = Clients(
             self.loop,
@@ -117,14 +120,14 @@ class World(Processes):
         The request is retried until it succeeds, but sent only while `may()` is true. Return False
         if `name` is not a member or is already being removed.
         """
-        if name not in self.members or name in self._leaving:
+        if name not in self.members or name in self.leaving:
             return False
-        self._leaving.add(name)
+        self.leaving.add(name)
         self._remove(name, may)
         return True
 
     def _remove(self, name: str, may: Callable[[], bool]) -> None:
-        if name not in self._leaving:
+        if name not in self.leaving:
             return
         if self._is_out(name):
             self._left(name)
@@ -140,8 +143,8 @@ class World(Processes):
         self.loop.later(self.loop.time() + RETRY_DELAY, self._remove, name, may)
 
     def _left(self, name: str) -> None:
-        if name in self._leaving:
-            self._leaving.discard(name)
+        if name in self.leaving:
+            self.leaving.discard(name)
             del self.members[name]
             self.wipe(name)
 

@@ -30,11 +30,12 @@ def may_lose(world: World, victim: str) -> bool:
     known = world.configuration()
     if known is None:
         return False
-    whole = [name for name in known.voters if name != victim and _is_intact(world.hosts[name])]
+    whole = [name for name in known.voters if name != victim and is_intact(world.hosts[name])]
     return len(whole) * 2 > len(known.voters | set(world.members))
 
 
-def _is_intact(member: Member) -> bool:
+def is_intact(member: Member) -> bool:
+    """Return whether a member has all its data, and so can vote."""
     node = member.node
     if node is None:
         # If it was wiped, we cannot tell whether it has become a voter again.
@@ -60,7 +61,7 @@ def may_leave(world: World, victim: str) -> bool:
 
 def can_run(world: World, voters: Set[str]) -> bool:
     """Return whether there are enough voters, and a majority of them runs with intact data."""
-    healthy = [name for name in world.alive() if name in voters and _is_intact(world.hosts[name])]
+    healthy = [name for name in world.alive() if name in voters and is_intact(world.hosts[name])]
     return len(voters) >= MIN_VOTERS and len(healthy) * 2 > len(voters)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from chaos.simulation.cluster.probe import wrap
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.processes import restart_after
 from raftcoord.consensus.node import HANG
@@ -37,6 +38,24 @@ def stalled_disk(ctx: FaultContext) -> bool:
     env.stall(seconds)
     ctx.note(f"{name} for {seconds:.2f} s")
     ctx.until(seconds, env.end_stall)
+    return True
+
+
+@FAULTS.register(1)
+def slow_snapshot(ctx: FaultContext) -> bool:
+    """Delay one member's snapshots while all logs have the lowest limit, so that it is crowded."""
+    name = ctx.member()
+    env = ctx.world.hosts[name].env
+    if env is None:
+        return False
+    seconds = ctx.rng.uniform(1.0, 6.0)
+    env.forks_wait = True
+    ctx.note(f"{name} for {seconds:.2f} s")
+    ctx.until(seconds, setattr, env, "forks_wait", False)
+    for node in filter(None, (member.node for member in ctx.world.members.values())):
+        wrap(node.machine, "memory", lambda: 0)
+        node.raft.snapshotter.retention.update()
+        ctx.until(seconds, vars(node.machine).pop, "memory", None)
     return True
 
 

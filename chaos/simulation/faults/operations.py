@@ -8,7 +8,9 @@ from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_leave
 from chaos.simulation.faults.processes import restart, restart_after
+from chaos.simulation.violation import Violation
 from raftcoord.commands import Levels, SetBudget
+from raftcoord.consensus.node import Node
 from raftcoord.machine.budget import HISTORY, MEMORY
 
 FAULTS = FaultRegistry()
@@ -29,17 +31,27 @@ def snapshot(ctx: FaultContext) -> bool:
 
 @FAULTS.register(3)
 def transfer(ctx: FaultContext) -> bool:
-    """Transfer leadership to a random other member."""
+    """Transfer leadership to a random other member, or to the leader's choice."""
     world, leader = ctx.world, ctx.world.leader()
     node = None if leader is None else world.hosts[leader].node
     others = [name for name in sorted(world.members) if name != leader]
     if leader is None or node is None or leader not in world.alive() or not others:
         return False
-    target = ctx.rng.choice(others)
+    target = ctx.rng.choice([*others, None])
     with world.loop.host(leader):
-        world.loop.call_soon(node.transfer, target, lambda _: None)
-    ctx.note(f"{leader} to {target}")
+        world.loop.call_soon(_transfer, node, target)
+    ctx.note(f"{leader} to {target or 'any'}")
     return True
+
+
+def _transfer(node: Node, target: str | None) -> None:
+    """Start a transfer. Raises Violation if the leader itself picks a silent follower."""
+    core, refusals = node.core, list[bool]()
+    node.transfer(target, refusals.append)
+    if target is None and not refusals and node.raft._transfer is not None:
+        chosen = node.raft._transfer.target
+        if core.now() - core.followers[chosen].heard_at > core.settings.election_max:
+            raise Violation("liveness", f"{core.me} hands over to {chosen}, which is silent")
 
 
 @FAULTS.register(3)

@@ -18,6 +18,7 @@ from chaos.simulation.judges.service.full_disks import FullDisks
 from chaos.simulation.judges.service.levels import FeatureLevels
 from chaos.simulation.judges.service.liveness import Liveness
 from chaos.simulation.judges.service.peer_identity import PeerIdentity
+from chaos.simulation.judges.service.retention import Retention
 from chaos.simulation.judges.service.sagas import SagaRequests
 from chaos.simulation.observer import Observer
 
@@ -48,6 +49,7 @@ def all_judges() -> tuple[Observer, ...]:
         callbacks,
         sagas,
         FullDisks(),
+        Retention(),
         FeatureLevels(),
         *models.all,
     )

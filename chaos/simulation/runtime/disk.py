@@ -127,6 +127,7 @@ class SimFile:
                 raise OSError(errno.EIO, os.strerror(errno.EIO), self._path)
             inode.sync()
 
+        self._disk.syncs += 1
         self._disk.operate("sync", self._path, sync)
 
     def size(self) -> int:
@@ -141,6 +142,7 @@ class SimDisk:
 
     Attributes:
         operations: number of mutating operations started.
+        syncs: number of file syncs started.
         hook: called around each mutating operation; cleared by a crash.
         watch: called after each mutating operation; survives a crash.
         capacity: limit on the total size of all files in bytes, or None.
@@ -152,7 +154,7 @@ class SimDisk:
     """
 
     def __init__(self) -> None:
-        self.operations = 0
+        self.operations = self.syncs = 0
         self.hook: Hook | None = None
         self.watch: Watch | None = None
         self.capacity: int | None = None

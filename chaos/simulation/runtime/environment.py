@@ -1,5 +1,6 @@
 """Environment of a simulated process: virtual clock, simulated disk and seeded randomness."""
 
+from collections import defaultdict, deque
 from collections.abc import Callable
 from random import Random
 from typing import Any, NoReturn
@@ -11,6 +12,8 @@ from raftcoord.consensus.environment import FAILED, JobDone
 
 _MAX_UPTIME = 1e5
 """Maximum uptime of a host, in seconds, when a process starts on it."""
+_STALL_POLL = 0.05
+"""Seconds between checks whether a stall of the disk has ended."""
 
 
 class Exit(BaseException):
@@ -40,6 +43,8 @@ class SimEnvironment:
         self.disk = disk
         self.sync = sync
         self.rate = rate
+        self.forks_wait = False
+        """While this is set, no child process ends."""
         self._loop = loop
         self._rng = rng
         self._stopped = stopped
@@ -47,7 +52,7 @@ class SimEnvironment:
         self._reading = rng.uniform(0.0, _MAX_UPTIME)
         self._host = CURRENT.get()
         self.run_clock_at(rate)
-        self._free_at: dict[str, float] = {}
+        self._lanes = defaultdict[str, deque[tuple[Callable[[], Any], JobDone]]](deque)
         self._stalled_until = 0.0
 
     def monotonic(self) -> float:
@@ -66,7 +71,7 @@ class SimEnvironment:
         self._reading += seconds
 
     def stall(self, seconds: float) -> None:
-        """Delay all new disk jobs until `seconds` from now."""
+        """Start no disk job until `seconds` from now."""
         self._stalled_until = max(self._stalled_until, self._loop.time() + seconds)
 
     @property
@@ -74,7 +79,7 @@ class SimEnvironment:
         return self._stalled_until > self._loop.time()
 
     def end_stall(self) -> None:
-        """End the stall for new disk jobs."""
+        """End the stall early."""
         self._stalled_until = 0.0
 
     def random(self) -> float:
@@ -84,22 +89,45 @@ class SimEnvironment:
         return self._rng.randbytes(count)
 
     def run(self, job: Callable[[], Any], done: JobDone, *, lane: str = "journal") -> None:
-        """Run a job atomically after the lane's earlier jobs and a random disk latency."""
-        start = max(self._loop.time(), self._free_at.get(lane, 0.0), self._stalled_until)
+        """Run a job atomically after the lane's earlier jobs and a random disk latency.
+
+        A job of the journal ends only after that latency has passed for each of its syncs.
+        """
+        queue = self._lanes[lane]
+        queue.append((job, done))
+        if len(queue) == 1:
+            self._start_job(lane)
+
+    def _start_job(self, lane: str) -> None:
+        """Start the lane's first job, at the speed that the disk has now."""
+        if self.is_stalled:
+            when = min(self._loop.time() + _STALL_POLL, self._stalled_until)
+            self._loop.call_at(when, self._start_job, lane)
+            return
         least, most = self.sync
-        when = self._free_at[lane] = start + least + (most - least) * self._rng.random()
+        latency = least + (most - least) * self._rng.random()
+        self._loop.call_at(self._loop.time() + latency, self._run_job, lane, latency)
 
-        def work() -> None:
-            result, failure = None, None
-            try:
-                result = job()
-            except Killed:
-                raise
-            except Exception as error:  # noqa: BLE001 - passed to `done`
-                failure = error
-            done(result, failure)
+    def _run_job(self, lane: str, latency: float) -> None:
+        job, _ = self._lanes[lane][0]
+        result, failure, before = None, None, self.disk.syncs
+        try:
+            result = job()
+        except Killed:
+            raise
+        except Exception as error:  # noqa: BLE001 - passed to `done`
+            failure = error
+        rest = (self.disk.syncs - before - 1) * latency
+        if lane == "journal" and rest > 0:
+            self._loop.call_at(self._loop.time() + rest, self._end_job, lane, result, failure)
+        else:
+            self._end_job(lane, result, failure)
 
-        self._loop.call_at(when, work)
+    def _end_job(self, lane: str, result: Any, failure: Exception | None) -> None:
+        _, done = self._lanes[lane].popleft()
+        if self._lanes[lane]:
+            self._start_job(lane)
+        done(result, failure)
 
     def fork(self, job: Callable[[], None], done: Callable[[int], None]) -> None:
         """Run the job on the current state, as a forked child would, and report its exit later."""
@@ -108,7 +136,14 @@ class SimEnvironment:
             job()
         except OSError as error:
             status = error.errno or FAILED
-        self._loop.call_at(self._loop.time() + self._rng.uniform(0.001, 0.2), done, status)
+
+        def end() -> None:
+            if self.forks_wait:
+                self._loop.call_later(_STALL_POLL, end)
+            else:
+                done(status)
+
+        self._loop.call_at(self._loop.time() + self._rng.uniform(0.001, 0.2), end)
 
     def stop(self, reason: str, status: int = 70) -> NoReturn:
         """Exit the process."""

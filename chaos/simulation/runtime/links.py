@@ -5,6 +5,7 @@ longer than `tcp_timeout`, both kernels drop the connection.
 """
 
 import errno
+from collections.abc import Set
 from random import Random
 
 from chaos.simulation.runtime.endpoint import FIN, Endpoint, reset_error
@@ -73,16 +74,17 @@ class Links:
         """Return whether traffic from `a` to `b` is blocked."""
         return (a, b) in self._cuts
 
-    def heal_all(self) -> None:
-        """End all link faults."""
-        self._slow.clear()
-        self._narrow.clear()
-        self._damage.clear()
+    def heal_all(self, except_at: Set[str] = frozenset()) -> None:
+        """End all link faults, except on the links of these hosts."""
+        for faults in (self._slow, self._narrow, self._damage):
+            for direction in list(filter(except_at.isdisjoint, faults)):
+                del faults[direction]
         self.loss = self.loss_reset = 0.0
-        for a, b in list(self._cuts):
+        for a, b in list(filter(except_at.isdisjoint, self._cuts)):
             self.heal(a, b)
         for endpoint in list(self._endpoints):
-            self.deliver_held(endpoint)
+            if except_at.isdisjoint((endpoint.host.name, endpoint.peer.host.name)):
+                self.deliver_held(endpoint)
 
     def _time_out(self, endpoint: Endpoint, since: float) -> None:
         ends = endpoint.host.name, endpoint.peer.host.name

@@ -74,6 +74,7 @@ TEMPORARY: dict[str, Effect] = {
     "flapping": lambda c: c.cuts() and c.notes.count("over") > 1,
     "slow_disk": lambda c: any(host.env.sync > c.world.sync for host in c.hosts.values()),
     "stalled_disk": lambda c: any(host.env.is_stalled for host in c.hosts.values()),
+    "slow_snapshot": lambda c: any(host.env.forks_wait for host in c.hosts.values()),
     "full_disk": full,
     "full_disk_of_leader": lambda c: full(c) == [c.leader],
     "full_disk_of_majority": lambda c: len(full(c)) == 2,

@@ -220,6 +220,8 @@ EFFECTS: list[tuple[str, str | None, Callable[[Trial], bool]]] = [
     ("clock-jump", "leader", lambda trial: trial.fault.control.jumped > 0.5),
     ("wall-clock", "all", Trial.wall_clock_differs),
     ("blocked-log", "follower", Trial.cannot_log),
+    ("slow-majority", None, lambda trial: trial.nodes.leader() not in (None, trial.leader)),
+    ("stuck-leader", "leader", Trial.deposed),
 ]
 
 

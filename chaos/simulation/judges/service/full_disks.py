@@ -1,8 +1,8 @@
-"""Behaviour with full disks.
+"""Behaviour with full and hanging disks.
 
 If the leader's disk or a majority of disks is full, the leader appends only client commands that
-may free space: others could not commit and would accumulate in memory. A full leader transfers
-leadership if a healthy voter has space.
+may free space: others could not commit and would accumulate in memory. A leader whose disk is full
+or hangs transfers leadership to a healthy majority.
 """
 
 from __future__ import annotations
@@ -74,10 +74,10 @@ class FullDisks(Judge):
             core = member.node.core
             if _full_majority(world, name):
                 most[name] = self._most.get(name, time)
-            if core.log.full and _can_transfer(world, name, core):
+            if (core.log.full or core.disk_hangs) and _can_transfer(world, name, core):
                 could[name, core.term] = since = self._could.get((name, core.term), time)
                 if time - since > TRANSFER_TIMEOUT:
-                    text = f"the disk of {name} has been full since {since:.3f}, but it still leads"
+                    text = f"the disk of {name} is unusable since {since:.3f}, but it still leads"
                     raise Violation(LIVENESS, f"{text} although others have space")
         self._could, self._most = could, most
 
@@ -102,7 +102,7 @@ def _knows(world: Any, leader: str, seconds: float) -> bool:
 
 def _can_transfer(world: Any, leader: str, core: Any) -> bool:
     """Return whether a healthy majority has space and one of them is fully caught up."""
-    if not _is_healthy(world, leader) or not world.clocks_honest:
+    if not is_working(world, leader) or not world.clocks_honest:
         return False
     well = [
         name

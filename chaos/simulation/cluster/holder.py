@@ -1,0 +1,101 @@
+"""A client that keeps renewing a session, and measures the time without commits."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from chaos.simulation.cluster.recovery import RECOVERY, remove_limits
+from chaos.simulation.violation import Violation
+from raftcoord.errors import LimitReached
+
+if TYPE_CHECKING:
+    from chaos.simulation.clients.agents import SimAgent
+    from chaos.simulation.cluster.world import World
+
+HOST = "holder"
+POLL = 0.05
+"""Virtual seconds between two checks of the session."""
+RENEWALS = 16
+"""Renewals per `bound` and member. They do not wait for each other."""
+
+
+class Holder:
+    """The holder of a session, which the constructor opens.
+
+    It sees a commit in the members' state, and not in a response: a node gives up on a request
+    after 5 s, which is less than a commit takes on the slowest disks.
+
+    Args:
+        majority: the members that it sends its requests to.
+        bound: the most virtual seconds between two renewals that commit, and the session's ttl.
+
+    Attributes:
+        longest_outage: the most virtual seconds without such a commit so far.
+    """
+
+    def __init__(self, world: World, majority: Sequence[str], bound: float) -> None:
+        self._world = world
+        self._majority = majority
+        self._bound = bound
+        self._session = 0
+        self.longest_outage = 0.0
+        # A member of the majority may be cut off from a leader outside it, so each gets renewals.
+        self._agents = [world.clients.agent(f"{HOST}.{name}", nodes=(name,)) for name in majority]
+        with world.loop.host(HOST):
+            self._tasks = [world.loop.create_task(self._hold(agent)) for agent in self._agents]
+        what = f"the majority {' '.join(majority)} opens a session"
+        world.until(self._is_open, 2 * RECOVERY, what)
+
+    def _is_open(self) -> bool:
+        return self._session > 0
+
+    async def _hold(self, agent: SimAgent) -> None:
+        ttl, interval = round(self._bound, 3), self._bound / RENEWALS
+        while not self._is_open():
+            opened = await agent.ask("session.open", ttl=ttl, give_up_after=0.75 * ttl)
+            if opened.ok and self._session == 0:
+                self._session = int(opened.answer["id"])
+            elif opened.slug == LimitReached.slug:
+                remove_limits(self._world)
+            await agent.pause(POLL)
+        while not agent.stopping:
+            due = agent.seconds() + interval
+            await agent.ask("session.keepalive", id=self._session, give_up_after=interval)
+            await agent.pause(max(due - agent.seconds(), 0.0))
+        await agent.ask("session.close", id=self._session, give_up_after=interval)
+        agent.close()
+
+    def _expiry(self) -> int:
+        """Return when the session expires, according to the majority's newest state."""
+        machines = filter(None, (self._world.hosts[name].machine for name in self._majority))
+        session = max(machines, key=lambda it: it.revision).sessions.table.get(self._session)
+        if session is None:
+            raise self._violation("lets a session expire that is being renewed")
+        return session.expires
+
+    def _receives_snapshot(self) -> bool:
+        """Return whether a member of the majority is being sent a snapshot."""
+        nodes = filter(None, (member.node for member in self._world.members.values()))
+        return any(any(map(it.raft.snapshotter.sender.sends_to, self._majority)) for it in nodes)
+
+    def _violation(self, text: str) -> Violation:
+        names = " ".join(self._majority)
+        return Violation("progress", f"the majority {names} {text}; {self._world.describe()}")
+
+    def check(self, seconds: float) -> None:
+        """Run the cluster for `seconds`, and close the session. Raises the first violation."""
+        world = self._world
+        expiry, committed_at = self._expiry(), world.loop.time()
+        for _ in range(round(seconds / POLL)):
+            world.run(POLL)
+            if self._receives_snapshot():  # that takes as long as the state is large
+                committed_at = world.loop.time()
+            self.longest_outage = max(self.longest_outage, world.loop.time() - committed_at)
+            if self.longest_outage > self._bound:
+                raise self._violation(f"commits no renewal for {self._bound:.2f} s")
+            if self._expiry() > expiry:
+                expiry, committed_at = self._expiry(), world.loop.time()
+        for agent in self._agents:
+            agent.stop()
+        world.until(lambda: all(it.done() for it in self._tasks), self._bound, "the holder stops")

@@ -1,0 +1,260 @@
+"""Sweep of slow disks and links against the bounds of `rules.liveness`, with default settings."""
+
+from asyncio import Protocol
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import product
+from unittest.mock import patch
+
+import pytest
+
+from chaos.simulation.clients.library import LibraryClient
+from chaos.simulation.cluster import members
+from chaos.simulation.cluster.holder import Holder
+from chaos.simulation.cluster.world import World
+from chaos.simulation.judges import all_judges
+from chaos.simulation.lasting_faults import HANG_SECONDS, slow_disks, slow_links
+from chaos.simulation.profiles import Profile
+from chaos.simulation.runtime.determinism import deterministic
+from raftcoord.client.transport.dialer import Dialer
+from raftcoord.consensus.rules.liveness import (
+    commit_time,
+    outage_time,
+    smallest_steady_ttl,
+    smallest_ttl,
+)
+from raftcoord.server.config.sections import RaftConfig
+from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, MAX_WAITING, SUBMIT_TIMEOUT
+from raftcoord.server.operations.health import is_cut_off
+
+DEFAULT = RaftConfig()
+SIZES = {
+    "segment": DEFAULT.segment_bytes,
+    "snapshot": DEFAULT.snapshot_bytes,
+    "keep": DEFAULT.keep_entries,
+    "in_flight": MAX_IN_FLIGHT,
+    "waiting": MAX_WAITING,
+    "queue": 20_000,
+    "window": 16_320,
+}
+# They lie on both sides of the election timeouts and of `node.HANG`, for one sync and for two.
+SYNCS = (0.001, 0.03, 0.15, 0.3, 0.45, 0.8, 1.5, 2.5, 3.8, 5.0)
+SLOWNESS = [
+    *product(SYNCS, [0.002]),
+    *product([0.001], (0.05, 0.2, 0.35, 0.5)),
+    *product((0.3, 1.0, 5.0), [0.5]),
+]
+PLACES = ("leader", "follower", "all")
+FATES = ("lives", "killed", "frozen")
+
+
+@contextmanager
+def cluster(seed=1, size=3) -> Iterator[tuple[World, list[str]]]:
+    """Yield an idle cluster and its members, the leader first."""
+    profile = Profile("slow", members=size, clients=0, sizes=SIZES)
+    world = World(seed, profile=profile, observers=all_judges())
+    with (
+        patch.object(members, "HEARTBEAT", DEFAULT.heartbeat),
+        deterministic(world.loop.time, seed),
+        closing(world.loop),
+    ):
+        world.begin()
+        world.run(1.0)
+        names = world.rng.sample(sorted(world.members), size)
+        yield world, sorted(names, key=lambda name: name != world.leader())
+
+
+@contextmanager
+def python_client(world):
+    """Yield a function that takes a lock with the Python client, which then renews it."""
+    ports = {name: members.HTTP_PORT + host.number for name, host in world.hosts.items()}
+    client = LibraryClient("python", ports)
+
+    def call(coroutine):
+        with world.loop.host("python"):
+            task = world.loop.create_task(coroutine)
+        world.until(task.done, 60, "the client's call returns")
+        return task.result()
+
+    yield lambda ttl, name="job": call(client.library_lock(name, "me", ttl=round(ttl, 3), wait=0))
+    call(client._close())
+
+
+def term(world):
+    return max(member.node.term for member in world.members.values() if member.node)
+
+
+def play(sync, round_trip, place, fate, seed=1, size=3):
+    """Check one case, and return its longest outage as a share of the bound."""
+    with cluster(seed, size) as (world, names), python_client(world) as acquire:
+        leader, *followers = names
+        majority = followers[: size // 2 + 1]
+        slow = {"leader": [leader], "follower": followers[:1], "all": names}[place]
+        speed = {"sync": sync, "round_trip": round_trip}
+        if place == "leader":  # the bound of the fast followers applies
+            speed = {"sync": 0.001, "round_trip": 0.002}
+        bound = outage_time(election_timeout=DEFAULT.election_timeout, **speed)
+        ttl = smallest_ttl(election_timeout=DEFAULT.election_timeout, **speed)
+        lock, holder = acquire(ttl), Holder(world, majority, bound)
+        for name in followers[len(majority) :]:
+            world.kill(name)
+        slow_disks(world, slow, sync)
+        slow_links(world, slow, names, round_trip)
+        # The leader fails when the client is about to renew.
+        world.run(ttl / 3 - world.rng.uniform(0.0, 0.2 + speed["sync"]))
+        if fate != "lives":
+            (world.kill if fate == "killed" else world.pause)(leader)
+        holder.check(max(0.75 * ttl, 2 * sync))
+        if commit_time(**speed) < SUBMIT_TIMEOUT:
+            assert lock.remaining() > 0
+        return holder.longest_outage / bound
+
+
+@pytest.mark.parametrize("fate", FATES)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize(("sync", "round_trip"), SLOWNESS)
+def test_slow_majority_commits_and_keeps_leases(sync, round_trip, place, fate):
+    assert play(sync, round_trip, place, fate) <= 1
+
+
+@pytest.mark.parametrize("place", PLACES[1:])
+@pytest.mark.parametrize(("sync", "round_trip"), [(0.45, 0.002), (0.001, 0.5), (2.5, 0.5)])
+def test_three_of_five_elect_a_leader(sync, round_trip, place):
+    assert play(sync, round_trip, place, "frozen", size=5) <= 1
+
+
+@pytest.mark.parametrize("sync", SYNCS[2:])
+def test_equally_slow_disks_cause_no_election(sync):
+    with cluster() as (world, names), python_client(world) as acquire:
+        before = term(world)
+        ttl = smallest_steady_ttl(sync=sync, round_trip=0.002)
+        lock, holder = acquire(ttl), Holder(world, names, ttl)
+        slow_disks(world, names, sync)
+        holder.check(1.2 * ttl)
+        assert term(world) == before
+        assert holder.longest_outage <= commit_time(sync=sync, round_trip=0.002)
+        assert lock.remaining() > 0 or commit_time(sync=sync) >= SUBMIT_TIMEOUT
+
+
+def test_lock_outlasts_a_stall_of_slow_disks():
+    with cluster() as (world, names), python_client(world) as acquire:
+        lock, holder = acquire(10), Holder(world, names, 2)
+        slow_disks(world, names, 0.3)
+        for member in world.members.values():
+            member.env.stall(1.0)
+        holder.check(12)
+        assert lock.remaining() > 0
+
+
+@pytest.mark.parametrize("sync", [2.5, 3.8, HANG_SECONDS])
+def test_followers_replace_a_slow_leader_that_reaches_only_one_of_them(sync):
+    with cluster() as (world, (leader, near, far)):
+        bound = outage_time(election_timeout=DEFAULT.election_timeout, sync=0.001)
+        holder = Holder(world, [near, far], bound)
+        world.loop.net.cut(leader, far)
+        slow_disks(world, [leader], sync)
+        holder.check(2 * bound)
+        assert world.leader() == near
+
+
+def test_leader_steps_down_if_the_disks_of_its_followers_never_respond():
+    with cluster() as (world, (leader, *followers)):
+        Holder(world, [leader], 10)
+        slow_disks(world, followers, HANG_SECONDS)
+        world.until(lambda: world.leader() is None, 20, "the leader steps down")
+        held = [len(world.members[name].node.core.held) for name in followers]
+        world.run(30)
+        assert [len(world.members[name].node.core.held) for name in followers] == held
+
+
+def test_clean_stop_of_the_leader_delays_no_request_for_long():
+    with cluster() as (world, (leader, *_)), python_client(world) as acquire:
+        acquire(10)
+        world.run(1.0)  # the client moves to the leader
+        world.stop(leader, lambda: None)
+        for number in range(30):
+            began = world.loop.time()
+            assert acquire(10, f"job-{number}") is not None
+            assert world.loop.time() - began < 0.1
+        assert leader not in world.alive()
+
+
+def test_stopping_node_closes_idle_connections_while_it_drains():
+    with cluster() as (world, (leader, follower, other)):
+        with world.loop.host("idle"):
+            port = members.HTTP_PORT + world.hosts[follower].number
+            connecting = world.loop.create_task(world.loop.create_connection(Protocol, port=port))
+        Holder(world, [follower], 60)
+        slow_disks(world, [leader, other], HANG_SECONDS)
+        gateway = world.members[follower].gateway
+        world.until(lambda: len(gateway.submissions) > 0, 10, "a request is pending")
+        world.stop(follower, lambda: None)
+        world.run(0.1)
+        transport, _ = connecting.result()
+        assert transport.is_closing()
+        assert follower in world.alive()
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_distant_node_does_not_disturb_a_slow_majority(seed):
+    with cluster(seed) as (world, (leader, *majority)):
+        bound = outage_time(election_timeout=DEFAULT.election_timeout, sync=0.8, round_trip=0.5)
+        holder, before = (
+            Holder(world, majority, bound),
+            world.members[leader].node.core.counters.copy(),
+        )
+        slow_disks(world, majority, 0.8)
+        slow_links(world, majority, majority, 0.5)
+        slow_links(world, [leader], majority, 1.3)
+        world.loop.net.cut(leader, majority[0])
+        holder.check(1.2 * bound)
+        assert world.members[leader].node.core.counters["elections"] == before["elections"]
+
+
+def test_vote_does_not_double_the_reported_sync_time():
+    with cluster() as (world, (leader, *followers)):
+        slow_disks(world, followers, 1.0)
+        world.kill(leader)
+        world.until(world.leader, 10, "a leader is elected")
+        for name in followers:
+            assert world.members[name].node.status().sync_seconds == pytest.approx(0.95, abs=0.1)
+
+
+def test_slow_voters_do_not_count_as_silent_during_an_election():
+    with cluster() as (world, (leader, one, other)):
+        slow_disks(world, [one, other], 3.0)
+        world.kill(leader)
+        for _ in range(20):
+            world.run(0.5)
+            assert not any(is_cut_off(world.members[name].node.status()) for name in (one, other))
+
+
+def test_client_tries_every_node_before_it_returns_to_a_frozen_leader():
+    with cluster(size=5) as (world, (leader, *followers)), python_client(world) as acquire:
+        acquire(12)
+        world.run(1.0)
+        slow_disks(world, followers, 5.0)
+        world.pause(leader)
+        with patch.object(Dialer, "open", autospec=True, side_effect=Dialer.open) as opened:
+            world.until(lambda: opened.call_count >= 3, 12, "the client tries three nodes")
+        ports = {int(call.args[1].rpartition(":")[2]) for call in opened.call_args_list}
+        assert len(ports - {members.HTTP_PORT + world.hosts[leader].number}) == 3
+
+
+def test_lock_outlasts_a_leader_that_is_just_too_fast_to_be_replaced():
+    with cluster() as (world, (leader, _, far)), python_client(world) as acquire:
+        lock = acquire(smallest_ttl(election_timeout=DEFAULT.election_timeout, sync=0.001))
+        world.loop.net.cut(leader, far)
+        slow_disks(world, [leader], 1.5)
+        world.run(40)
+        assert lock.remaining() > 0
+
+
+def test_late_renewal_counts_from_when_it_was_sent():
+    with cluster() as (world, names), python_client(world) as acquire:
+        lock = acquire(6)
+        slow_disks(world, names, 1.2)
+        world.run(2)
+        for _ in range(200):
+            world.run(0.1)
+            assert 0 < lock.remaining() < 5
