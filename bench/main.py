@@ -28,7 +28,7 @@ from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
 from raftcoord.local.errors import ClusterError
 
-ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys")
+ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "slow_disks")
 """Scenarios that would take minutes of a complete run."""
 QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200, keys=2_000)
 MANUAL = Plan(seconds=10, repeat=3, minutes=math.inf)

@@ -109,6 +109,15 @@ TABLES = {
         (LONGEST,),
         "seconds",
     ),
+    "etcd_slow_disks": Table(
+        "etcd",
+        tuple(
+            Row(f"{sync} s per sync", "slow_disks", f"{sync} s per sync")
+            for sync in (0.05, 0.2, 0.45, 0.7)
+        ),
+        (LONGEST,),
+        "seconds",
+    ),
 }
 """Name of a section of the page → its table."""
 WHOLE = ("transactions", "sagas", "overload", "stages")

@@ -11,6 +11,7 @@ from bench.scenarios.rings import Lookups
 from bench.scenarios.sagas import Sagas
 from bench.scenarios.scenario import Case, Plan, Scenario, Selected
 from bench.scenarios.sessions import Sessions
+from bench.scenarios.slow_disks import SlowDisks
 from bench.scenarios.traffic import Connections, Latency
 from bench.scenarios.variants import Variants
 from bench.scenarios.volume import Backup, Download, Held, Memory, Restart
@@ -20,8 +21,9 @@ ALL: dict[str, Scenario] = {
     scenario.name: scenario
     for scenario in (
         Production(), Locks(), Clients(), Contended(), Transactions(), Sagas(), Reads(), Lookups(),
-        Keys(), Latency(), Connections(), Failover(), Queues(), Watchers(), Crowds(), Sessions(),
-        Overload(), Variants(), ManyKeys(), Held(), Memory(), Restart(), Download(), Backup(),
+        Keys(), Latency(), Connections(), Failover(), SlowDisks(), Queues(), Watchers(), Crowds(),
+        Sessions(), Overload(), Variants(), ManyKeys(), Held(), Memory(), Restart(), Download(),
+        Backup(),
     )
 }  # fmt: skip
 

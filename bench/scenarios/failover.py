@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from time import perf_counter
 
@@ -82,7 +82,8 @@ class _Probe:
 class _Writes:
     """The writes after one failure. `refused` counts the failed ones by reason."""
 
-    def __init__(self, system: str, name: str, setup: Response | None) -> None:
+    def __init__(self, system: str, name: str, setup: Response | None, step: float) -> None:
+        self._step = step
         self.system = system
         self.setup = setup
         self.refused: Counter[str] = Counter()
@@ -115,7 +116,7 @@ class _Writes:
                 task = asyncio.create_task(self._one(port, f"{self._name}-{number}"))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
-            await asyncio.sleep(STEP)
+            await asyncio.sleep(self._step)
 
     async def _one(self, port: int, name: str) -> None:
         probes = self._probes.setdefault(port, [])
@@ -130,7 +131,9 @@ class _Writes:
             self.refused[f"cannot connect: {error}"] += 1
 
 
-async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: bool) -> Sample:
+async def _fail_once(
+    system: str, leader: Node, others: Sequence[Node], silent: bool, step: float
+) -> Sample:
     port = others[0].port
     request = next(DIALECTS[system](f"{HOST}:{port}", "probe", _TTL).setup(), None)
     try:
@@ -140,7 +143,7 @@ async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: 
                 setup = await client.ask(request)
     except (OSError, TimeoutError) as error:
         return Sample(LIMIT, errors={f"no write was possible before the failure: {error}": 1})
-    writes = _Writes(system, f"failover-{leader.port}-{perf_counter() * 1000:.0f}", setup)
+    writes = _Writes(system, f"failover-{leader.port}-{perf_counter() * 1000:.0f}", setup, step)
     failed = perf_counter()
     if silent:
         leader.child.signal(signal.SIGSTOP)
@@ -152,15 +155,26 @@ async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: 
         return Sample(LIMIT, errors={f"no write accepted; refused: {dict(writes.refused)}": 1})
 
 
-def fail_leader(silent: bool, system: System, number: int) -> Sample:
+def fail_leader(
+    silent: bool,
+    system: System,
+    number: int,
+    meanwhile: Callable[[Sequence[Node]], AbstractContextManager[object]] = nullcontext,
+    step: float = STEP,
+) -> Sample:
     """Fail the leader, return the seconds to the next accepted write, and restore the node.
+
+    Args:
+        meanwhile: returns a context that affects the followers during the measurement.
+        step: seconds between two writes to a follower.
 
     Raises:
         BenchError: the cluster does not settle afterwards.
     """
     leader, others = system.roles()
     try:
-        return asyncio.run(_fail_once(system.name, leader, others, silent))
+        with meanwhile(others):
+            return asyncio.run(_fail_once(system.name, leader, others, silent, step))
     finally:
         if silent:
             leader.child.signal(signal.SIGCONT)
