@@ -49,6 +49,7 @@ def check_progress(world: World, nemesis: Nemesis) -> None:
     for name in majority:
         heal_member(world, name)
     for member in world.members.values():
+        member.disk.disarm()  # the nemesis expects these exits only for a moment
         if member.env is not None:
             member.env.forks_wait = False  # a crowded leader rejects new sessions by design
 

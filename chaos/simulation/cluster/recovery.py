@@ -78,9 +78,8 @@ def heal_world(world: World) -> None:
 def heal_member(world: World, name: str) -> None:
     """End the faults of a member's disk, clock and process."""
     member = world.hosts[name]
-    disk = member.disk
-    disk.hook, disk.capacity, disk.fail_next_sync, disk.failing_reads = None, None, False, 0
-    disk.fail_next = None
+    member.disk.disarm()
+    member.disk.capacity = None
     if member.env is not None:
         member.env.sync = world.sync
         member.env.end_stall()

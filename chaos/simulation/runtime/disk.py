@@ -170,6 +170,10 @@ class SimDisk:
 
     # Fault injection and inspection.
 
+    def disarm(self) -> None:
+        """Cancel the failures and the hook that wait for an operation."""
+        self.hook, self.fail_next, self.fail_next_sync, self.failing_reads = None, None, False, 0
+
     def crash(self, rng: Random | None = None, *, power: bool = False) -> None:
         """End the process. With `power`, `rng` decides which unsynced changes survive."""
         self.life += 1

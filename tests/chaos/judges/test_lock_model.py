@@ -173,3 +173,9 @@ def test_session_may_get_a_grant_in_the_entry_that_closes_it() -> None:
     log.play(SESSION, HOLD, AcquireLock("x", "b", 1, wait=4_000))
     log.play(Step(CloseSession(1), after=2_000), HOLD)
     assert log.machine.locks.check("x", 3) is not None, "the session had token 2"
+
+
+def test_release_with_an_earlier_timestamp_frees_the_lock() -> None:
+    log = Log()
+    log.play(HOLD, WAIT, Step(RELEASE, after=50), Step(ReleaseLock("x", "b", 2), after=-40))
+    assert log.machine.locks.table.get("x") is None

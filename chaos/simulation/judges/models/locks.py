@@ -65,7 +65,8 @@ class _Grant:
 
     def opens(self, now: int, reason: str) -> int:
         """Return when the permits become free if the grant ends at `now`."""
-        if reason in ("cancelled", "forced"):
+        # `now` can precede `since`: a leader that has loaded a snapshot continues from its clock.
+        if reason in ("cancelled", "forced") or not (self.acquire.delay or self.acquire.at_least):
             return now
         delay = 0 if reason == "released" else self.acquire.delay
         return max(now + delay, self.since + self.acquire.at_least)
