@@ -70,6 +70,8 @@ class Append(Message, frozen=True, tag="append", omit_defaults=True):
             clock has not started.
         frees: the leader has appended a command that may free disk space. A follower with a full
             disk accepts the entries as far as its present file has space. Older builds ignore it.
+        unheard: the receiver's responses do not reach the leader. It then grants pre-votes, because
+            it is of no use to this leader. Only empty appends say so. Older builds ignore it.
     """
 
     round: Number
@@ -79,6 +81,7 @@ class Append(Message, frozen=True, tag="append", omit_defaults=True):
     entries: list[tuple[Number, bytes]]
     time: Number = 0
     frees: bool = False
+    unheard: bool = False
 
 
 class Heartbeat(Message, frozen=True, tag="heartbeat"):
@@ -86,6 +89,7 @@ class Heartbeat(Message, frozen=True, tag="heartbeat"):
 
     round: Number
     time: Number = 0
+    unheard: bool = False
 
 
 class Committed(Message, frozen=True, tag="committed"):

@@ -38,6 +38,8 @@ class Elections:
         self._core = core
         self.leader_heard_at = _NEVER
         """Monotonic time of the last contact from a leader."""
+        self.is_unheard = False
+        """Whether that leader has said that it does not hear this node."""
         self._leaderless_since: float | None = None
         """When this node lost its leader, or began to look for its first one."""
         self._pre_vote_term: int | None = None
@@ -119,7 +121,7 @@ class Elections:
 
         Its own disk may be slow while it reaches too few followers to commit without it. This node
         keeps following meanwhile. It wins the pre-vote only if a majority either waits for the
-        leader too or does not hear it, which cannot happen if the followers' disks are the cause.
+        leader too or is cut off from it, which cannot happen if the followers' disks are the cause.
         The driver calls this a few times per second.
         """
         core = self._core
@@ -256,7 +258,7 @@ class Elections:
         self._last_pre_vote_at[node.id] = core.now()
         if core.disk_hangs:
             return  # the responses would pile up, and the node repeats its request
-        heard_at = _NEVER if self._is_leader_stalled() else self.leader_heard_at
+        heard_at = _NEVER if self.is_unheard or self._is_leader_stalled() else self.leader_heard_at
         quiet = core.now() - max(heard_at, self._voted_at)
         granted = not core.log.tail_cut and grants_pre_vote(
             next_term=m.next_term,

@@ -147,16 +147,17 @@ class Replication:
 
     def hears_quorum(self) -> bool:
         """Return whether a majority has responded within `election_max`."""
-        return is_quorum([*self._heard_peers(), self._core.me], self._core.voters)
+        core = self._core
+        heard = [name for name, follower in core.followers.items() if self._hears(follower)]
+        return is_quorum([*heard, core.me], core.voters)
 
     def responding_peers(self) -> list[str]:
         """Return the peers that respond to this leader, except those whose disks hang."""
-        return [name for name in self._heard_peers() if not self._core.followers[name].hangs]
+        followers = self._core.followers.items()
+        return [name for name, it in followers if self._hears(it) and not it.hangs]
 
-    def _heard_peers(self) -> list[str]:
-        core = self._core
-        since = core.now() - core.settings.election_max
-        return [name for name, follower in core.followers.items() if follower.heard_at > since]
+    def _hears(self, follower: Progress) -> bool:
+        return follower.heard_at > self._core.now() - self._core.settings.election_max
 
     def send_appends(self, *, beat: bool) -> None:
         """Send each follower its missing entries, as far as its window allows.
@@ -203,7 +204,7 @@ class Replication:
         is_withheld = self._first_command.needs_snapshot(follower)
         if is_withheld or next_index <= core.entries[0][1]:
             if broadcast:
-                self._send_heartbeat(follower.node)
+                self._send_heartbeat(follower)
             core.hooks.send_snapshot(follower.node, self._first_command.index if is_withheld else 0)
             return False
         # A follower with a full disk is retried once per heartbeat.
@@ -241,7 +242,7 @@ class Replication:
         core = self._core
         previous = core.entry_at(follower.next_index - 1)
         if previous is None:
-            self._send_heartbeat(follower.node)
+            self._send_heartbeat(follower)
             return
         assert core.role == LEADER, "only a leader sends entries"
         follower.sent_commit = core.commit
@@ -254,13 +255,15 @@ class Replication:
             prev_term=previous[2],
             entries=entries,
             frees=self.freeing_index > core.commit,
+            unheard=not entries and not self._hears(follower),
         )
         core.send(follower.node, append)
 
-    def _send_heartbeat(self, node: PeerNode) -> None:
+    def _send_heartbeat(self, follower: Progress) -> None:
         core = self._core
-        time = core.hooks.leader_time()
-        core.send(node, msg.Heartbeat(term=core.term, round=self._round, time=time))
+        time, unheard = core.hooks.leader_time(), not self._hears(follower)
+        heartbeat = msg.Heartbeat(term=core.term, round=self._round, time=time, unheard=unheard)
+        core.send(follower.node, heartbeat)
 
     def restart_peer(self, node: PeerNode) -> None:
         """Restart the replication to a peer after it has connected or disconnected."""
@@ -424,7 +427,7 @@ class Replication:
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
         """Respond without committing: a heartbeat does not prove a log match."""
         if self._elections.accept_leader(node, m.term):
-            self.heard_time = (m.term, m.time)
+            self.heard_time, self._elections.is_unheard = (m.term, m.time), m.unheard
             self._echo(node, m.round)
         else:
             self._reject_stale_leader(node)
@@ -435,7 +438,7 @@ class Replication:
         if not self._elections.accept_leader(node, m.term):
             self._reject_stale_leader(node)
             return
-        self.heard_time = (m.term, m.time)
+        self.heard_time, self._elections.is_unheard = (m.term, m.time), m.unheard
         self._heard_commit = m.commit
         fitting = self._fitting_entries(m)
         if fitting == 0 and m.entries:

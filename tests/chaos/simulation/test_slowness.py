@@ -258,3 +258,13 @@ def test_late_renewal_counts_from_when_it_was_sent():
         for _ in range(200):
             world.run(0.1)
             assert 0 < lock.remaining() < 5
+
+
+def test_follower_that_the_stalled_leader_cannot_hear_helps_to_replace_it():
+    with cluster() as (world, (leader, near, unheard)):
+        world.loop.net.cut(unheard, leader, both=False)
+        Holder(world, [near], 2).check(3)  # fills the window of the other follower
+        holder = Holder(world, [near], 4)
+        slow_disks(world, [leader], HANG_SECONDS)
+        holder.check(5)
+        assert world.leader() == near
