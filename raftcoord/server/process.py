@@ -182,7 +182,8 @@ async def _serve(config: Config, start: Start) -> None:
         process = await _create_process(config, start, stop)
         if process is None or not await _completes(process.node.prepare(), stop):
             return
-        if (limit := read_limit()) is not None:  # loading the data may already exceed it
+        # Loading the data may already exceed a limit that the operator does not know of.
+        if (limit := read_limit()) is not None and limit.source != "RAM":
             _log.info("%s: the memory limit is %s", config.id, limit)
         with loading():
             await process.start(listener)
@@ -260,7 +261,7 @@ class Process:
             self.machine,
             max_in_flight=limits.max_pending_commands,
             max_waiting=limits.max_lock_waiters,
-            max_watches=limits.watches,
+            max_watches=limits.watches if config.has_watch_limit else None,
             target_latency=limits.target_latency,
         )
         self.node = Node(

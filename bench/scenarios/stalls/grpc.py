@@ -13,7 +13,7 @@ from bench.scenarios.stalls.routes import DAY, KEY, LARGEST_VALUE
 from bench.scenarios.stalls.run import Run
 from cluster.harness.grpc_client import Ended, GrpcClient, connected
 from raftcoord.commands import KeyBounds
-from raftcoord.server.gateway.watches import MAX_WATCHES
+from raftcoord.server.gateway.watches import MAX_KEY_WATCHES
 from raftcoord.server.grpc.connection import MAX_HEADER_BYTES
 from raftcoord.server.grpc.limits import SHORT_CALLS
 from raftcoord.server.grpc.messages import encode
@@ -77,12 +77,12 @@ async def grpc_floods(run: Run) -> None:
             await call.receive_encoded()
     async with run.case("gRPC: the most watches on one stream"), connected(run.port) as client:
         call = client.open("Watch")
-        for _ in range(MAX_WATCHES):
+        for _ in range(MAX_KEY_WATCHES):
             await call.send({"create_request": {"key": b"flood"}})
             if reason := (await call.receive()).get("cancel_reason"):
                 raise BenchError(f"a watch was rejected: {reason}")
         await client("Put", key=b"flood")
-        for _ in range(MAX_WATCHES):
+        for _ in range(MAX_KEY_WATCHES):
             await call.receive_encoded()
 
 

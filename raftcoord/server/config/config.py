@@ -58,6 +58,7 @@ class Config:
         is_initial: False if `cluster.initial` leaves this node out.
         stop_wait: maximum seconds for which a stop waits while the quorum needs this node.
         first_token: lowest fencing token of a new or restored cluster.
+        has_watch_limit: whether `limits.watches` is set. If not, keys have a higher limit.
     """
 
     id: str
@@ -78,6 +79,7 @@ class Config:
     health: HealthConfig = field(default_factory=HealthConfig)
     first_token: int = KEYS["cluster.first_token"].default
     dtm: DtmConfig = field(default_factory=DtmConfig)
+    has_watch_limit: bool = False
 
 
 def load(
@@ -215,6 +217,7 @@ def _build(
         is_initial="cluster.initial" not in found or me in get("cluster.initial"),
         stop_wait=get("node.stop_wait"),
         first_token=get("cluster.first_token"),
+        has_watch_limit="limits.watches" in found,
     )
 
 

@@ -166,7 +166,7 @@ class LimitsConfig:
     watches: int = _key(
         "count",
         "maximum open watches, without the reserve for other identities",
-        6_144,
+        1_024,
         low=1,
         high=100_000,
     )

@@ -22,7 +22,7 @@ from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
 from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, LockWaiters
-from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
+from raftcoord.server.gateway.watches import Watches
 
 _log = logging.getLogger("raftcoord.gateway")
 
@@ -60,7 +60,7 @@ class Gateway:
         max_in_flight: limit on pending commands. Priority commands (keepalives, releases, cancels)
             have a separate limit of the same size.
         max_waiting: limit applied separately to waiting acquires, reads and decision waiters.
-        max_watches: limit on open watches.
+        max_watches: limit on open watches; None for the defaults.
         target_latency: see `ConcurrencyLimiter`.
 
     Attributes:
@@ -74,7 +74,7 @@ class Gateway:
         *,
         max_in_flight: int = MAX_IN_FLIGHT,
         max_waiting: int = MAX_WAITING,
-        max_watches: int = MAX_WATCHES,
+        max_watches: int | None = None,
         target_latency: float = TARGET_LATENCY,
     ) -> None:
         self.machine = machine

@@ -9,7 +9,9 @@ from raftcoord.server.gateway.cursors import Cursor, Watchers, stopping
 from raftcoord.server.gateway.key_watches import KeyWatches
 from raftcoord.server.gateway.publishers import Publishers
 
-MAX_WATCHES = 6_144
+MAX_WATCHES = 1_024
+MAX_KEY_WATCHES = 6_144
+"""Default for keys. One etcd client can have thousands, and a restart moves all to another node."""
 RING_WATCH_FACTOR = 4
 """Watches of rings that a node allows per watch of the feed. They share their work, and 1,000
 members with 1,000 readers need 3,000 of them."""
@@ -59,16 +61,19 @@ def _visible_changes(groups: list[Happened], may_read: Callable[[Event], bool]) 
 class Watches(Watchers):
     """All watches of this node.
 
+    Args:
+        limit: the setting `limits.watches`; None if it is not set.
+
     Attributes:
         publishers: the watches of rings, which have their own limit.
         of_keys: the watches of keys, which also have their own limit.
     """
 
-    def __init__(self, machine: Machine, limit: int = MAX_WATCHES) -> None:
-        super().__init__(machine.revision, limit)
+    def __init__(self, machine: Machine, limit: int | None = None) -> None:
+        super().__init__(machine.revision, limit or MAX_WATCHES)
         self.machine = machine
-        self.publishers = Publishers(RING_WATCH_FACTOR * limit)
-        self.of_keys = KeyWatches(machine, limit)
+        self.publishers = Publishers(RING_WATCH_FACTOR * (limit or MAX_WATCHES))
+        self.of_keys = KeyWatches(machine, limit or MAX_KEY_WATCHES)
 
     def __len__(self) -> int:
         return super().__len__() + len(self.publishers) + len(self.of_keys)

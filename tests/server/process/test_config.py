@@ -485,3 +485,8 @@ def test_a_domain_replaces_the_member_table(folder: Path) -> None:
             loaded(folder, text + line)
     with pytest.raises(ConfigInvalid, match=r"conflicts with cluster\.members"):
         loaded(folder, flags={"cluster.domain": "raft.example"})
+
+
+def test_only_a_given_watch_limit_applies_to_keys(folder: Path) -> None:
+    assert not loaded(folder).has_watch_limit
+    assert loaded(folder, GOOD + "[limits]\nwatches = 1024\n").has_watch_limit
