@@ -70,10 +70,11 @@ class Watches(Watchers):
     """
 
     def __init__(self, machine: Machine, limit: int | None = None) -> None:
-        super().__init__(machine.revision, limit or MAX_WATCHES)
+        of_events, of_keys = (MAX_WATCHES, MAX_KEY_WATCHES) if limit is None else (limit, limit)
+        super().__init__(machine.revision, of_events)
         self.machine = machine
-        self.publishers = Publishers(RING_WATCH_FACTOR * (limit or MAX_WATCHES))
-        self.of_keys = KeyWatches(machine, limit or MAX_KEY_WATCHES)
+        self.publishers = Publishers(RING_WATCH_FACTOR * of_events)
+        self.of_keys = KeyWatches(machine, of_keys)
 
     def __len__(self) -> int:
         return super().__len__() + len(self.publishers) + len(self.of_keys)
