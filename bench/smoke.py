@@ -21,7 +21,7 @@ from bench.load.jobs import EMPTY_WINDOW, Job
 from bench.load.process import generate
 from bench.scenarios.stalls.measure import stalls
 from bench.systems.nodes import HOST, System, running
-from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
+from bench.systems.raftcoord import Raftcoord
 from raftcoord.commands import AcquireLock, Envelope, Granted, ReleaseLock, encode
 from raftcoord.hashring import HashRing, Table
 from raftcoord.machine import Machine
@@ -153,7 +153,7 @@ def http_checks(nodes: System) -> list[Check]:
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:
     """Run all checks. Return 1 if a limit is exceeded."""
     with data_folder(data, anywhere=True) as folder:
-        nodes = system(folder / system.name, NO_OVERLOAD_CONTROL)
+        nodes = system(folder / system.name)
         with running([nodes]):
             served(nodes, "lock")  # warm-up
             exceeded = [judge(check, say) for check in (MACHINE, LOOKUP, *http_checks(nodes))]

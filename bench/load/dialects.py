@@ -71,6 +71,11 @@ class Dialect:
         self.shared_lock = shared_lock
         self.rename(name)
 
+    @property
+    def address(self) -> tuple[str, int]:
+        host, _, port = self.host.rpartition(":")
+        return host, int(port)
+
     def rename(self, name: str) -> None:
         """Switch to another caller name and lock."""
         self.name = name

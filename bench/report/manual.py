@@ -122,6 +122,8 @@ TABLES = {
 """Name of a section of the page → its table."""
 WHOLE = ("transactions", "sagas", "overload", "stages")
 """Scenarios of which the manual needs all cases. `bench.scale` uses the stages."""
+OMITTED = {"overload": ("±", "p50 ms", "rounds", "ratio", "range", f"for {OURS}")}
+"""Scenario → the columns of its table for which the page has no room."""
 MISSING = "not measured"
 
 

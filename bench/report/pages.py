@@ -97,7 +97,7 @@ def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[
             if scenario not in asked and any(results.cases(scenario)):
                 yield from _section(scenario, results, plots)
     elif any(results.cases(name)):
-        yield from markdown(grid(results, name), 2)
+        yield from markdown(grid(results, name).without(manual.OMITTED.get(name, ())), 2)
     else:
         raise ValueError(f"this run has no figures for {name!r}, which the page asks for")
 

@@ -28,6 +28,9 @@ class Sample(Struct, frozen=True, omit_defaults=True):
         of_capacity: the value as a share of the capacity, which was measured directly before.
         handovers: grants of a contended lock per second that went to another caller than the last.
         longest_wait: longest wait for that lock, in milliseconds.
+        keepalive_p99: latency of lease renewals beside the load, in milliseconds.
+        lost_kept, lost_new: lost leases of holders on a kept connection, and on new connections.
+        elections: number of Raft terms that began.
         others: share of all processors that unrelated processes used.
         round: number of its round, from 0; None if the file does not record it.
     """
@@ -42,6 +45,10 @@ class Sample(Struct, frozen=True, omit_defaults=True):
     of_capacity: float | None = None
     handovers: float | None = None
     longest_wait: float | None = None
+    keepalive_p99: float | None = None
+    lost_kept: int | None = None
+    lost_new: int | None = None
+    elections: int | None = None
     others: float = 0.0
     round: int | None = None
     errors: dict[str, int] = field(default_factory=dict)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from bench.machine_info import BUSY
@@ -18,6 +18,12 @@ class Grid(NamedTuple):
 
     heads: list[str]
     rows: list[list[str]]
+
+    def without(self, heads: Collection[str]) -> Grid:
+        """Return the table without the columns that have these headings."""
+        kept = [column for column, head in enumerate(self.heads) if head not in heads]
+        first, *rows = ([row[column] for column in kept] for row in (self.heads, *self.rows))
+        return Grid(first, rows)
 
 
 def number(value: float) -> str:
@@ -73,6 +79,7 @@ def grid(results: Results, scenario: str) -> Grid:
     heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "CPU µs"]
     heads += ["hand-overs/s", "longest wait ms"]
     heads += ["refused", "of capacity", "rounds", "ratio", "range", f"for {OURS}"]
+    heads += ["keepalive p99 ms", "lost: kept", "lost: new", "elections"]
     rows = [_row(figure, results.find(scenario, figure.case, OURS)) for figure in found]
     kept = [column for column in range(len(heads)) if any(row[column] for row in rows)]
     return Grid(
@@ -81,7 +88,8 @@ def grid(results: Results, scenario: str) -> Grid:
 
 
 def _row(figure: Figure, ours: Figure | None) -> list[str]:
-    shares = [figure.typical(what) for what in ("refused", "of_capacity")]
+    shares = [figure.typical("refused") or None, figure.typical("of_capacity")]
+    counts = [figure.worst(what) for what in ("lost_kept", "lost_new", "elections")]
     several = len(figure.samples) > 1
     cells = [figure.typical(what) for what in ("p50", "p99", "cpu", "handovers")]
     return [
@@ -90,9 +98,11 @@ def _row(figure: Figure, ours: Figure | None) -> list[str]:
         marked(figure),
         f"{figure.spread / 2:.0%}" if several else "",
         *map(cell, [*cells, figure.worst("longest_wait")]),
-        *(f"{share:.0%}" if share else "" for share in shares),
+        *("" if share is None else f"{share:.0%}" for share in shares),
         str(len(figure.samples)),
         *(Comparison() if ours is None or figure is ours else compare(ours, figure)),
+        cell(figure.typical("keepalive_p99")),
+        *("" if count is None else str(count) for count in counts),
     ]
 
 

@@ -22,7 +22,7 @@ from bench.report.results import OURS, Sample
 from bench.scenarios.loads import Operation, Where
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System, fetch_json
-from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
+from bench.systems.raftcoord import Raftcoord
 from raftcoord.commands import KeyBounds
 from raftcoord.incremental import batches
 
@@ -105,7 +105,7 @@ class ManyKeys(Scenario):
         count = operation.keys
         cluster = self._clusters.get((system, count))
         if cluster is None:
-            cluster = Raftcoord(system.folder / f"{count}-keys", NO_OVERLOAD_CONTROL, system.source)
+            cluster = Raftcoord(system.folder / f"{count}-keys", source=system.source)
             self._clusters[system, count], cluster.idle = cluster, system.idle
             cluster.start()
             # A put costs more once the history is full, so both clusters get the same history.

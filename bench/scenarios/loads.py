@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -94,16 +95,19 @@ class Operation:
     def measure_in_new_cluster(
         self, plan: Plan, create: Callable[[Path], System], system: System, number: int
     ) -> Sample:
-        """Run the generator once against a temporary cluster that stands in for `system`.
+        """Run the generator once against a `temporary_cluster`."""
+        with temporary_cluster(create, system) as cluster:
+            return self.measure(plan, cluster, number)
 
-        Args:
-            create: returns the cluster, given its folder.
-        """
-        with TemporaryDirectory(dir=system.folder) as folder:
-            cluster = create(Path(folder) / system.name)
-            cluster.source, cluster.idle = system.source, system.idle
-            with running([cluster]):
-                return self.measure(plan, cluster, number)
+
+@contextmanager
+def temporary_cluster(create: Callable[[Path], System], system: System) -> Iterator[System]:
+    """Run a cluster that stands in for `system`. `create` returns it, given its folder."""
+    with TemporaryDirectory(dir=system.folder) as folder:
+        cluster = create(Path(folder) / system.name)
+        cluster.source, cluster.idle = system.source, system.idle
+        with running([cluster]):
+            yield cluster
 
 
 def _fill_ring(port: int) -> None:

@@ -1,123 +1,148 @@
-"""Behaviour under overload.
+"""Goodput, leases and elections under overload.
 
-A closed-loop load first measures the capacity. An open-loop load (`arrivals`) then runs at a tenth
-of the capacity as a baseline, and above the capacity. Sessions are renewed meanwhile. An expired
-session or a leader change is an error.
+Each sample starts its own cluster, so that it inherits no backlog. It measures the capacity, and
+then overloads the leader while healthy holders renew their leases. A target that raftcoord misses
+is an error of the run. etcd's figures are only reported.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+import gc
+import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import closing
 from functools import partial
+from typing import NamedTuple
+
+from msgspec import structs
 
 from bench.errors import BenchError
-from bench.load.arrivals import ArrivalResults, Arrivals
+from bench.load.dialects import DIALECTS, Dialect
+from bench.load.flood import Flood, Window
 from bench.load.generator import run_fast
-from bench.load.jobs import Job
-from bench.load.process import generate
-from bench.report.results import Sample
-from bench.scenarios.loads import LEADER_CHANGED
+from bench.load.holders import Holder, holding
+from bench.load.wire import allow_connections
+from bench.report.results import OURS, Sample
+from bench.scenarios.loads import temporary_cluster
 from bench.scenarios.scenario import Case, Plan, Scenario
-from bench.scenarios.sessions import StreamKeeper, Tally
 from bench.stats import percentile
-from bench.systems.nodes import HOST, Node, System
+from bench.systems import KINDS
+from bench.systems.nodes import HOST, System
 
 CALLERS = 64
-CONNECTIONS = 2_000
-"""With too few, requests queue in the load generator, where the node cannot reject them."""
-SESSIONS, TTL = 100, 3.0
-WARMUP = 2.0
-"""Seconds of load before the measurement."""
-UNSENT = "requests that found no free connection"
-LOADS = {"10 % of capacity": 0.1, "150 % of capacity": 1.5, "300 % of capacity": 3.0}
+"""Number of callers that measure the capacity."""
+HOLDERS, TTL = 8, 3
+"""Number of holders of each kind, and the seconds that their leases last."""
+LOCK_TTL = 3_600
+"""Seconds that the load's locks last, so that no abandoned one expires during the measurement."""
+WARMUP, SHORTEST_WINDOW = 2.0, 4.0
+"""Seconds of overload before and in the measurement. Together they must outlast a lease."""
 
 
-@dataclass(frozen=True)
-class Measured:
-    """Results of `rate` arrivals per second for `seconds`."""
+class Load(NamedTuple):
+    """A kind of overload, and raftcoord's targets for it.
 
-    rate: float
-    seconds: float
-    seen: ArrivalResults
+    Attributes:
+        factor: arrival rate as a multiple of the capacity; 0 if callers send again at once.
+        patience: seconds after which a caller abandons its request and reconnects.
+        min_goodput: share of the capacity that must remain.
+        keepalive_limit: milliseconds below which the p99 of keepalives must stay.
+    """
 
-    def within(self, share: float) -> float:
-        """Return a latency percentile of the granted requests, in milliseconds."""
-        return percentile(sorted(self.seen.served), share) * 1000 if self.seen.served else 0.0
-
-    @property
-    def refused(self) -> float:
-        """Return the share of rejected requests."""
-        answered = len(self.seen.served) + len(self.seen.refused)
-        return len(self.seen.refused) / answered if answered else 0.0
+    callers: int
+    factor: float = 0
+    patience: float = math.inf
+    min_goodput: float = 0.8
+    keepalive_limit: float = 1_000
 
 
-async def measure(
-    node: Node, rates: Sequence[float], seconds: float, errors: Counter[str]
-) -> list[Measured]:
-    """Measure a node at each of these arrival rates."""
-    tally = Tally()
-    keeper = StreamKeeper(node.port, SESSIONS, tally, TTL)
-    arrivals = Arrivals(HOST, [node.port], CONNECTIONS)
-    found = []
-    try:
-        await keeper.begin()
-        await arrivals.connect()
-        for rate in rates:
-            seen = await arrivals.run(rate, seconds, WARMUP)
-            found.append(Measured(rate, seconds, seen))
-            errors.update(seen.errors)
-            if seen.unsent:
-                errors[UNSENT] += seen.unsent
-            if seen.unserved:
-                errors["requests without a response"] += seen.unserved
-    finally:
-        arrivals.close()
-        await keeper.close()
-    errors.update({f"a session: {output}": times for output, times in tally.errors.items()})
-    return found
+LOADS = {
+    "300 % of capacity": Load(2_000, factor=3),
+    "immediate retries": Load(2_000),
+    "impatient callers": Load(
+        8_000, factor=3, patience=1, min_goodput=0.31, keepalive_limit=math.inf
+    ),
+}
 
 
-def sustained(node: Node, seconds: float) -> float:
-    """Return the lock cycles per second under closed-loop load."""
-    job = Job("raftcoord", "lock", HOST, node.port, CALLERS, seconds, 0.0, "sustained")
-    outcome = generate(job)
-    if outcome.errors:
-        raise BenchError(f"requests failed: {outcome.errors}")
-    return outcome.per_second
+def missed_targets(load: Load, sample: Sample) -> dict[str, int]:
+    """Return an error and its count for each target that the sample misses."""
+    goodput, keepalive = sample.of_capacity or 0, sample.keepalive_p99 or 0
+    counts = {
+        f"goodput is below {load.min_goodput:.0%} of the capacity": goodput < load.min_goodput,
+        f"keepalive p99 reached {load.keepalive_limit:g} ms": keepalive >= load.keepalive_limit,
+        "a holder on a kept connection lost its lease": sample.lost_kept,
+        "a holder on new connections lost its lease": sample.lost_new,
+        "an election took place": sample.elections,
+    }
+    return {error: int(count) for error, count in counts.items() if count}
 
 
-def served(plan: Plan, factor: float, system: System, number: int) -> Sample:
-    """Measure the grants per second at `factor` times the capacity."""
-    leader, _ = system.roles()
-    capacity = sustained(leader, plan.seconds)
-    errors: Counter[str] = Counter()
-    try:
-        (found,) = run_fast(measure(leader, [factor * capacity], 2 * plan.seconds, errors))
-    except OSError as error:
-        raise BenchError(f"cannot connect: {error}") from error
-    if system.roles()[0] is not leader:
-        errors[LEADER_CHANGED] += 1
-    granted = len(found.seen.served) / found.seconds
+def summarize(capacity: float, window: Window, holders: Sequence[Holder], elections: int) -> Sample:
+    """Return the figures of one overload. `capacity` is in cycles per second."""
     return Sample(
-        granted,
-        p50=found.within(0.5),
-        p99=found.within(0.99),
-        refused=found.refused,
-        of_capacity=granted / capacity,
-        errors=dict(errors),
+        window.cycles_per_second,
+        p50=_milliseconds(window.served, 0.5),
+        p99=_milliseconds(window.served, 0.99),
+        refused=window.rejected / max(1, window.rejected + len(window.served)),
+        of_capacity=window.cycles_per_second / capacity,
+        keepalive_p99=_milliseconds([took for one in holders for took in one.latencies], 0.99),
+        lost_kept=sum(one.lost for one in holders if one.keeps_connection),
+        lost_new=sum(one.lost for one in holders if not one.keeps_connection),
+        elections=elections,
     )
+
+
+def _milliseconds(seconds: Sequence[float], share: float) -> float | None:
+    return percentile(sorted(seconds), share) * 1000 if seconds else None
+
+
+async def _capacity(dialect: Dialect, seconds: float) -> float:
+    with closing(Flood(dialect)) as flood:
+        await flood.connect(CALLERS)
+        await flood.run(WARMUP / 4)
+        window = await flood.run(seconds)
+    if window.errors or not window.served:
+        raise BenchError(f"cannot measure the capacity: {dict(window.errors) or 'no response'}")
+    return window.cycles_per_second
+
+
+async def _overload(flood: Flood, load: Load, holders: Sequence[Holder], seconds: float) -> Window:
+    with closing(flood):
+        await flood.connect(load.callers)
+        with holding(holders):
+            await flood.run(WARMUP)
+            return await flood.run(seconds)
+
+
+def measure(plan: Plan, load: Load, system: System, number: int) -> Sample:
+    """Take one sample. Raises OSError or ClusterError."""
+    allow_connections(load.callers)  # before the nodes start, which inherit the limit
+    seconds = max(plan.seconds, SHORTEST_WINDOW)
+    with temporary_cluster(KINDS[system.name], system) as cluster:
+        dialect = partial(DIALECTS[system.name], f"{HOST}:{cluster.settle().port}", "overload")
+        holders = [Holder(dialect(TTL), keeps) for keeps in (True, False) * HOLDERS]
+        locks, term = dialect(LOCK_TTL), cluster.term()
+        Holder(locks, keeps_connection=False).acquire()  # etcd's locks need a lease
+        gc.disable()  # a collection would also pause the holders
+        try:
+            capacity = run_fast(_capacity(locks, seconds / 2))
+            flood = Flood(locks, load.factor * capacity, load.patience)
+            window = run_fast(_overload(flood, load, holders, seconds))
+        finally:
+            gc.enable()
+        sample = summarize(capacity, window, holders, cluster.term() - term)
+    if system.name != OURS:
+        return sample
+    return structs.replace(sample, errors={**window.errors, **missed_targets(load, sample)})
 
 
 class Overload(Scenario):
     name = "overload"
-    title = (
-        "lock requests at a fixed rate, which does not wait for responses; excess ones are rejected"
-    )
+    title = "lock+unlock by thousands of callers that never back off, while holders renew leases"
     unit = "locks/s"
     repeats = False
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        for label, factor in LOADS.items():
-            yield Case(label, {"raftcoord": partial(served, plan, factor)}, times=2)
+        for label, load in LOADS.items():
+            yield Case(label, dict.fromkeys(DIALECTS, partial(measure, plan, load)))

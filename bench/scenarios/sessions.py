@@ -141,11 +141,10 @@ class Keeper:
 class StreamKeeper:
     """One stream that renews sessions on schedule, like the Python client."""
 
-    def __init__(self, port: int, count: int, tally: Tally, ttl: float = TTL) -> None:
+    def __init__(self, port: int, count: int, tally: Tally) -> None:
         self._port = port
         self._count = count
         self._tally = tally
-        self._ttl = ttl
         self._client: StreamClient
         self._task: asyncio.Task[None] | None = None
 
@@ -154,7 +153,7 @@ class StreamKeeper:
         self._client = await StreamClient.connect(f"{HOST}:{self._port}")
         ids: list[int] = []
         while len(ids) < self._count:
-            some, body = min(AT_ONCE, self._count - len(ids)), {"ttl": self._ttl}
+            some, body = min(AT_ONCE, self._count - len(ids)), {"ttl": TTL}
             asked = [self._client.ask("POST", "/v1/sessions", body) for _ in range(some)]
             replies = await asyncio.gather(*asked)
             ids += [reply.value["id"] for reply in replies if reply.status == 200]
@@ -166,7 +165,7 @@ class StreamKeeper:
         self._task = asyncio.create_task(self._renew(ids))
 
     async def _renew(self, ids: list[int]) -> None:
-        gap, loop = self._ttl / RENEWALS, asyncio.get_running_loop()
+        gap, loop = TTL / RENEWALS, asyncio.get_running_loop()
         begun = loop.time()
         due = sorted((begun + gap * self._tally.random.random(), number) for number in ids)
         while True:

@@ -71,8 +71,8 @@ class Etcd(System):
         leader = status.get("leader", "0") if isinstance(status, dict) else "0"
         if leader == "0":
             return None
-        applied = int(status.get("raftAppliedIndex", 0))
-        return View(str(status["header"]["member_id"]), str(leader), applied)
+        applied, term = int(status.get("raftAppliedIndex", 0)), int(status.get("raftTerm", 0))
+        return View(str(status["header"]["member_id"]), str(leader), applied, term)
 
     def add_identity(self, name: str) -> str:
         """Create a user, and return its token. etcd checks the password only this once."""

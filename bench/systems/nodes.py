@@ -35,6 +35,7 @@ class View:
     me: str
     leader: str
     applied: int
+    term: int = 0
 
 
 @dataclass
@@ -199,6 +200,14 @@ class System(ABC):
         """Wait for the cluster to settle, and return the leader and the followers."""
         leader = self.settle()
         return leader, [node for node in self.nodes if node is not leader]
+
+    def term(self) -> int:
+        """Return the highest Raft term of the nodes that respond. Raises TimedOut if none does."""
+
+        def terms() -> list[int]:
+            return [view.term for node in self.nodes if (view := self.view(node))]
+
+        return max(wait_for(terms, f"{self.name}: a node that knows a leader"))
 
     def cpu_seconds(self) -> float:
         """Return the processor time of all nodes so far."""

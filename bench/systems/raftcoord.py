@@ -12,9 +12,6 @@ from cluster.environment import ROOT
 from cluster.harness.child import Child
 from cluster.harness.nodes import RAFTCOORD, new_cluster
 
-NO_OVERLOAD_CONTROL = "[limits]\ntarget_latency = 60\n"
-"""Configuration that disables overload rejection. All releases accept this key."""
-
 
 class Raftcoord(System):
     """Three `python -m raftcoord serve` processes.
@@ -63,7 +60,7 @@ class Raftcoord(System):
         status = fetch_json("GET", node.port, "/v1/status", ca=self.ca)
         if not isinstance(status, dict) or not status.get("leader"):
             return None
-        return View(str(status["node"]), str(status["leader"]), int(status["revision"]))
+        return View(str(status["node"]), str(status["leader"]), status["revision"], status["term"])
 
     def add_identity(self, name: str) -> str:
         send = partial(self._administer, self.settle())

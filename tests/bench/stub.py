@@ -37,6 +37,7 @@ class LockServer:
         self.held: dict[str, int] = {}
         self.names: set[str] = set()
         self.heads: list[str] = []
+        self.connections = 0
         self.port = 0
         self._misbehave = misbehave or (lambda path, number: None)
         self._token = 0
@@ -72,9 +73,10 @@ class LockServer:
         return response(200, {"released": True})
 
     def status(self) -> bytes:
-        return response(200, {"node": "n1", "leader": "n1", "revision": 1})
+        return response(200, {"node": "n1", "leader": "n1", "revision": 1, "term": 1})
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.connections += 1
         try:
             while True:
                 head = (await reader.readuntil(b"\r\n\r\n")).decode()
@@ -104,7 +106,8 @@ class Member(LockServer):
 
     def status(self) -> bytes:
         leader = next(port for port in self._ports if port == self.port or _listens(port))
-        return response(200, {"node": str(self.port), "leader": str(leader), "revision": 7})
+        status = {"node": str(self.port), "leader": str(leader), "revision": 7, "term": 1}
+        return response(200, status)
 
     def _not_yet(self, path: str, number: int) -> Answer:
         """Refuse the first writes after a kill, as a cluster without a leader does."""

@@ -1,41 +1,164 @@
-"""Real nodes under overload. The benchmark `overload` measures their rate and latency."""
+"""The overload scenario counts and judges correctly, whatever the speed of the machine."""
 
 import asyncio
-from collections import Counter
+import math
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
-from bench.scenarios.overload import Measured, measure, sustained
-from bench.systems.nodes import fetch_json, running
-from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
+from bench import folders
+from bench.load import holders
+from bench.load.dialects import RaftcoordDialect
+from bench.load.flood import Flood, Window
+from bench.load.holders import Holder
+from bench.main import main
+from bench.report.pages import fill
+from bench.report.results import OURS, Figure, Sample, read
+from bench.scenarios import overload
+from bench.scenarios.overload import LOADS, Load, missed_targets, summarize
+from bench.systems import KINDS
+from bench.systems.raftcoord import Raftcoord
+from tests.bench.samples import results
+from tests.bench.stub import HANG_UP, SILENCE, LockServer, response
 
-TIMES = 3
-CALM = "[raft]\nelection_timeout = 3\n"
-"""Prevents elections caused by other load on the machine."""
+GOOD = Sample(800, of_capacity=0.8, keepalive_p99=999, lost_kept=0, lost_new=0, elections=0)
+OK, GONE = response(200, {"id": 1}), response(404, {"type": "not-found"})
+REJECTED = response(503, {"type": "overloaded"})
 
 
-def loaded(folder: Path, more: str) -> Measured:
-    """Overload a cluster, and check that sessions and the leader survive."""
-    system = Raftcoord(folder, CALM + more)
-    with running([system]):
-        leader, _ = system.roles()
-        rate = sustained(leader, 2.0)
-        term = fetch_json("GET", leader.port, "/v1/status")["term"]
-        errors = Counter[str]()
-        (found,) = asyncio.run(measure(leader, [TIMES * rate], 3.0, errors))
-        assert not [error for error in errors if error.startswith("a session")]
-        assert system.roles()[0] is leader
-        assert fetch_json("GET", leader.port, "/v1/status")["term"] == term
-    return found
+def dialect(port: int) -> RaftcoordDialect:
+    return RaftcoordDialect(f"127.0.0.1:{port}", "test", ttl=30)
+
+
+@pytest.mark.parametrize("label", LOADS)
+@pytest.mark.parametrize(
+    ("field", "value", "error", "allowed_if_impatient"),
+    [
+        ("of_capacity", 0.79, "goodput", True),
+        ("of_capacity", 0.31, "goodput", True),
+        ("of_capacity", 0.30, "goodput", False),
+        ("keepalive_p99", 1_000, "keepalive", True),
+        ("lost_kept", 1, "kept connection", False),
+        ("lost_new", 1, "new connections", False),
+        ("elections", 1, "election", False),
+    ],
+)
+def test_each_missed_target_is_an_error(
+    label: str, field: str, value: float, error: str, allowed_if_impatient: bool
+) -> None:
+    assert missed_targets(LOADS[label], GOOD) == {}
+    missed = missed_targets(LOADS[label], structs.replace(GOOD, **{field: value}))
+    allowed = allowed_if_impatient and label == "impatient callers"
+    assert [error in text for text in missed] == ([] if allowed else [True])
+
+
+@pytest.mark.parametrize("keeps_connection", [True, False])
+@pytest.mark.parametrize(
+    ("responses", "latencies", "lost"),
+    [
+        pytest.param([(14, OK)] * 3, [14] * 3, False, id="renewed beyond the first ttl"),
+        pytest.param([(29, OK)], [29], False, id="just in time"),
+        pytest.param([(30, OK)], [30], True, id="confirmed too late"),
+        pytest.param([(20, OK), (10, OK)], [20, 10], True, id="ttl counts from sending"),
+        pytest.param([(1, REJECTED), (1, HANG_UP), (1, OK)], [3], False, id="retried"),
+        pytest.param([(10, GONE)] * 3, [30], True, id="expired on the node"),
+    ],
+)
+def test_a_lease_is_lost_after_a_ttl_without_a_confirmed_renewal(
+    responses: list[tuple[int, bytes]],
+    latencies: list[int],
+    lost: bool,
+    keeps_connection: bool,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now = 0
+    monkeypatch.setattr(holders, "monotonic", lambda: now)
+    monkeypatch.setattr(holders, "RETRY", 0)
+
+    def respond(path: str, number: int) -> bytes:
+        nonlocal now
+        seconds, answer = [(0, OK), *responses][number]
+        now += seconds
+        return answer
+
+    async def hold() -> Holder:
+        async with LockServer(respond) as server:
+            holder = Holder(dialect(server.port), keeps_connection)
+            await asyncio.to_thread(holder.acquire)
+            for _ in latencies:
+                await asyncio.to_thread(holder.renew)
+            holder.disconnect()
+        assert (server.connections < len(server.heads)) == keeps_connection
+        return holder
+
+    holder = asyncio.run(hold())
+    assert holder.latencies == latencies
+    sample = summarize(4, Window(seconds=2, served=[0.1] * 8), [holder], elections=0)
+    assert (sample.lost_kept, sample.lost_new) == ((lost, 0) if keeps_connection else (0, lost))
+    assert (sample.value, sample.of_capacity) == (2, 0.5)
+
+
+async def flood_until(server: LockServer, requests: int, patience: float) -> list[Window]:
+    """Run one caller until the server has received this many requests."""
+    windows = []
+    async with server, asyncio.timeout(30):
+        with closing(Flood(dialect(server.port), patience=patience)) as flood:
+            await flood.connect(1)
+            while server.requests.total() < requests:
+                windows.append(await flood.run(0.01))
+    return windows
+
+
+def test_a_caller_continues_after_failures_and_counts_only_successes_as_served() -> None:
+    script = [REJECTED, None, REJECTED, GONE, None, None, SILENCE]
+    server = LockServer(lambda path, number: script[number])
+    windows = asyncio.run(flood_until(server, len(script), math.inf))
+    assert sum(len(window.served) for window in windows) == 3
+    assert sum(window.rejected for window in windows) == 2
+    assert sum(window.errors.total() for window in windows) == 1
+    assert server.connections == 1
+
+
+def test_an_impatient_caller_reconnects_and_takes_another_lock() -> None:
+    server = LockServer(lambda path, number: SILENCE)
+    asyncio.run(flood_until(server, 3, patience=0.01))
+    assert server.connections >= len(set(server.heads)) >= 3
+
+
+def test_the_manual_shows_zero_goodput_and_the_losses_of_the_worst_round(tmp_path: Path) -> None:
+    samples = [structs.replace(GOOD, of_capacity=0, lost_new=lost) for lost in (0, 5, 0)]
+    page = tmp_path / "page.md"
+    page.write_text("<!-- bench: overload -->\n<!-- /bench -->")
+    fill(page, results(Figure("overload", "storm", OURS, "locks/s", True, samples)))
+    assert "| storm | raftcoord | 800 | 0% | 999 | 0 | 5 | 0 |" in page.read_text()
+
+
+class PatientCluster(Raftcoord):
+    """Nodes that start no election because of other load on the machine."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder, "[raft]\nelection_timeout = 3\n")
 
 
 @pytest.mark.slow
-def test_overload_is_rejected_and_sessions_and_leader_survive(tmp_path: Path) -> None:
-    found, without = (
-        loaded(tmp_path / "with", ""),
-        loaded(tmp_path / "without", NO_OVERLOAD_CONTROL),
-    )
-    assert found.seen.refused
-    assert found.seen.served
-    assert not without.seen.refused
+def test_a_real_run_keeps_its_leases_and_fails_only_for_our_missed_target(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unreachable = Load(200, factor=3, min_goodput=1_000, keepalive_limit=math.inf)
+    monkeypatch.setattr(overload, "LOADS", {"small": unreachable})
+    monkeypatch.setattr(overload, "TTL", 60)
+    monkeypatch.setattr(overload, "WARMUP", 0.1)
+    monkeypatch.setattr(folders, "in_memory", lambda kind: False)
+    monkeypatch.setitem(KINDS, OURS, PatientCluster)
+    assert main(["--only", "overload", "--against", "etcd", "--data", str(tmp_path)]) == 1
+    found = read(tmp_path / "last.json")
+    assert list(found.errors) == [
+        "raftcoord, overload, small: goodput is below 100000% of the capacity"
+    ]
+    assert {figure.system for figure in found.figures} == {OURS, "etcd"} - found.skipped.keys()
+    for figure in found.figures:
+        (sample,) = figure.samples
+        assert sample.value > 0 < sample.keepalive_p99
+        assert sample.lost_kept == sample.lost_new == 0

@@ -15,8 +15,6 @@ from bench.machine_info import in_memory
 from bench.main import main
 from bench.report.results import Sample, read
 from bench.scenarios import ALL, Case, Plan, Scenario
-from bench.scenarios.loads import LEADER_CHANGED
-from bench.scenarios.overload import LOADS, UNSENT
 from bench.systems import KINDS
 from bench.systems.nodes import Node
 from bench.systems.raftcoord import Raftcoord
@@ -171,23 +169,15 @@ SHORT = [
 
 @pytest.mark.slow
 def test_every_scenario_runs_against_real_nodes(tmp_path: Path) -> None:
-    only = ",".join([*ALL, "stages"])
+    names = ALL.keys() - {"overload"}  # its targets need an idle machine; see test_overload.py
+    only = ",".join([*names, "stages"])
     code = main(["--against", OURS, "--only", only, *SHORT, "--data", str(tmp_path)])
     found = read(tmp_path / "last.json")
-    # Other tests can take the processors after `overload` has measured the capacity. These errors
-    # then say nothing about the nodes; `test_overload` checks the leader with a longer timeout.
-    too_slow = {
-        f"raftcoord, overload, {label}: {error}"
-        for label, factor in LOADS.items()
-        for error in (UNSENT, LEADER_CHANGED)
-        if factor > 1
-    }
-    assert found.errors.keys() - too_slow == set()
-    assert code == bool(found.errors)
-    assert {figure.scenario for figure in found.figures} == set(ALL)
+    assert found.errors == {}
+    assert code == 0
+    assert {figure.scenario for figure in found.figures} == names
     # So few locks may fit into memory that the nodes already have.
     assert all(figure.value > 0 for figure in found.figures if figure.scenario != "memory")
-    assert all(one.typical("of_capacity") for one in found.figures if one.scenario == "overload")
     for spent in found.stages.values():
         assert spent["state machine: applying entries"] > 0
         assert 20 < sum(spent.values()) < 100_000

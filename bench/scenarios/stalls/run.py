@@ -18,7 +18,7 @@ from yarl import URL
 
 from bench.errors import BenchError
 from bench.systems.nodes import HOST, Node
-from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
+from bench.systems.raftcoord import Raftcoord
 from cluster.harness.waiting import wait_for
 
 CONCURRENCY = 64
@@ -43,7 +43,7 @@ class TimedCluster(Raftcoord):
         secret.chmod(0o600)
         self.callback_url = f"http://{HOST}:{ports[0]}/"
         self._more = (
-            f"{NO_OVERLOAD_CONTROL}[raft]\nelection_timeout = 2\nkeep_entries = 10\n"
+            "[raft]\nelection_timeout = 2\nkeep_entries = 10\n"
             f'[callbacks]\nallow = ["{self.callback_url}"]\nsecret_file = "{secret}"\n'
         )
         return super()._prepare(ports)
