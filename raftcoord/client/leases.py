@@ -17,6 +17,7 @@ import os
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 from raftcoord.client.errors import Misused
@@ -24,6 +25,7 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.session_ttls import session_ttl
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import is_permanent
+from raftcoord.client.transport.stream import Response
 from raftcoord.errors import OutcomeUnknown, RaftcoordError, SessionGone, UnknownSession
 
 RENEWALS_PER_TTL: Final = 3
@@ -241,6 +243,16 @@ def _attempt_timeout(lease: Lease) -> float:
     return max(lease.ttl / ATTEMPTS_PER_TTL, MIN_ATTEMPT_TIMEOUT)
 
 
+async def send_keepalive(
+    connection: ClusterConnection, lease: Lease, retry_timeout: float | None = None
+) -> Response:
+    """Renew a session in the cluster, ahead of all queued calls. Raises UnknownSession."""
+    target = f"/v1/sessions/{lease.id}/keepalive"
+    return await connection.request(
+        "POST", target, repeatable=True, retry_timeout=retry_timeout, traffic=None
+    )
+
+
 class LeaseManager:
     """All sessions of a client, opened and renewed on the background thread's connection.
 
@@ -327,9 +339,15 @@ class LeaseManager:
         started = now()
         # Safe to retry: a session that the client never learns of expires.
         response = await self._connection.request(
-            "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}, repeatable=True
+            "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}, repeatable=True, traffic=None
         )
         lease = Lease(response.value["id"], ttl, started, resumes=self._resumes)
+        if (sent := now()) >= lease.renew_at:
+            # A busy node may queue the opening for longer than the TTL, but never a renewal. The
+            # lease has no holders yet, so a renewal counts even after the deadline.
+            with suppress(RaftcoordError):
+                await send_keepalive(self._connection, lease, _attempt_timeout(lease))
+                lease.renewed(sent)
         self._by_ttl[ttl] = [*self._by_ttl.get(ttl, ()), lease]
         self._renewers[lease] = asyncio.get_running_loop().create_task(self._keep_alive(lease))
 
@@ -371,19 +389,16 @@ class LeaseManager:
         if not attempt.done():
             # This node may be stalled while others respond. The attempt goes on, because all nodes
             # may be slow; the timeout of its request ends it.
-            self._connection.fail_over()
+            self._connection.suspect(attempt)
             lease.renew_at = now()
         elif attempt.cancelled() or not attempt.result():
             lease.renew_at = min(now() + RETRY_DELAY, sent + timeout)
 
     async def _attempt(self, lease: Lease, sent: float, timeout: float) -> bool:
         """Send one renewal, and return whether it has succeeded."""
-        target = f"/v1/sessions/{lease.id}/keepalive"
         try:
             # Give up before the next attempt begins, so that the error carries a reason.
-            response = await self._connection.request(
-                "POST", target, repeatable=True, retry_timeout=0.8 * timeout
-            )
+            response = await send_keepalive(self._connection, lease, 0.8 * timeout)
         except (UnknownSession, SessionGone):
             lease.end("the cluster ended its session")
         except RaftcoordError as error:
@@ -453,7 +468,9 @@ class LeaseManager:
         try:
             async with asyncio.timeout(1.0):
                 target = f"/v1/sessions/{number}"
-                await self._connection.request("DELETE", target, key=False, retry_timeout=0.5)
+                await self._connection.request(
+                    "DELETE", target, key=False, traffic=None, retry_timeout=0.5
+                )
         except (RaftcoordError, TimeoutError):
             return  # the session will expire
 
@@ -461,7 +478,9 @@ class LeaseManager:
         """Close a session, and retry until the cluster responds."""
         while True:
             try:
-                await self._connection.request("DELETE", f"/v1/sessions/{number}", key=False)
+                await self._connection.request(
+                    "DELETE", f"/v1/sessions/{number}", key=False, traffic=None
+                )
                 return
             except RaftcoordError as error:
                 if is_permanent(error) and not isinstance(error, OutcomeUnknown):

@@ -88,23 +88,24 @@ class TransactionHandle:
         }
         check_fields(body)
         body |= parse_transaction_options(fields)
-        while True:
-            key = object()
-            lease = await locker.leases.get(ttl, key)
-            body["session"] = lease.id
-            try:
-                response = await locker.connection.request(
-                    "POST", "/v1/transactions", body, key=True
-                )
-            except SessionGone:
-                lease.end("the cluster ended its session")
-            else:
-                handle = cls(locker.connection, lease, response.value)
-                if handle.decision is None:
-                    lease.transfer(key, handle, ignore_loss)
-                return handle
-            finally:
-                lease.detach(key)
+        async with locker.connection.slot("ordinary"):
+            while True:
+                key = object()
+                lease = await locker.leases.get(ttl, key)
+                body["session"] = lease.id
+                try:
+                    response = await locker.connection.request(
+                        "POST", "/v1/transactions", body, key=True, traffic=None
+                    )
+                except SessionGone:
+                    lease.end("the cluster ended its session")
+                else:
+                    handle = cls(locker.connection, lease, response.value)
+                    if handle.decision is None:
+                        lease.transfer(key, handle, ignore_loss)
+                    return handle
+                finally:
+                    lease.detach(key)
 
     async def vote(self, participants: Iterable[str], vote: str) -> None:
         """Record votes. Raises TransactionDecided, VoteConflict, UnknownParticipant."""
@@ -127,7 +128,7 @@ class TransactionHandle:
     async def _post(self, verb: str, body: dict[str, Any] | None) -> None:
         try:
             response = await self._connection.request(
-                "POST", f"/v1/transactions/{self.id}/{verb}", body
+                "POST", f"/v1/transactions/{self.id}/{verb}", body, traffic="urgent"
             )
         except TransactionDecided as error:
             self._record_decision(error.fields)
@@ -236,7 +237,8 @@ class BaseTracked(Handle):
 
     async def _post(self, verb: str, body: dict[str, Any] | None = None) -> None:
         target = f"/v1/transactions/{self.id}/{verb}"
-        self._view |= (await self._connection.request("POST", target, body)).value
+        response = await self._connection.request("POST", target, body, traffic="urgent")
+        self._view |= response.value
 
     async def _change(self, verb: str, body: dict[str, Any] | None = None) -> None:
         """Send a command, then read the votes and results, which its response lacks."""
@@ -359,9 +361,12 @@ async def fetch_transaction(
         deadline = now() + arguments.seconds("wait", wait, high=math.inf)
     condition = "" if until == "decided" else f"&until={until}"
     while True:
-        left = min(max(deadline - now(), 0.0), MAX_POLL)
-        query = f"?wait={left:.3f}{condition}" if left else ""
-        response = await connection.request("GET", f"/v1/transactions/{number}{query}", wait=left)
+        async with connection.slot("waiting" if now() < deadline else "ordinary"):
+            left = min(max(deadline - now(), 0.0), MAX_POLL)
+            query = f"?wait={left:.3f}{condition}" if left else ""
+            response = await connection.request(
+                "GET", f"/v1/transactions/{number}{query}", wait=left, traffic=None
+            )
         value: TransactionState = response.value
         if has_reached(value, until) or now() >= deadline:
             return value

@@ -20,7 +20,7 @@ from urllib.parse import quote
 from weakref import ref
 
 from raftcoord.client.errors import Misused
-from raftcoord.client.leases import Lease, LeaseManager, Submitter
+from raftcoord.client.leases import Lease, LeaseManager, Submitter, send_keepalive
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import OutcomeUnknown, RaftcoordError, SessionGone
 
@@ -163,9 +163,7 @@ class EphemeralKeys:
         page = (await self._connection.request("GET", target)).value
         if not any(one["key"] == key and one.get("session") == lease.id for one in page["keys"]):
             # This raises if the key ended with its session, which `_report_loss` has to report.
-            await self._connection.request(
-                "POST", f"/v1/sessions/{lease.id}/keepalive", repeatable=True
-            )
+            await send_keepalive(self._connection, lease)
             was_held = self._remove(key, lambda one: one is holding)  # unless a put has moved it
             if was_held and holding.version:
                 _log.warning("another client has deleted or replaced the ephemeral key %s", key)

@@ -31,6 +31,7 @@ from raftcoord.client.options import TTL, Duration, parse_ttl
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff
+from raftcoord.client.transport.window import Traffic
 from raftcoord.errors import Malformed, PreconditionFailed, RevisionForgotten, UnknownKey
 
 PAGE_SIZE = 1_000
@@ -109,11 +110,14 @@ class KeyStore:
             return self._write([operation | ttl_field(ttl)], conditions)
 
         async def write(session: int) -> int:
-            reply = await self.send([operation | {"session": session}], conditions)
+            reply = await self.send([operation | {"session": session}], conditions, traffic=None)
             return int(reply["version"])
 
-        session_ttl = parse_ttl(TTL if ttl is None else ttl)
-        return self._ephemeral.put(operation["key"], session_ttl, write, notify)
+        async def put_in_session(session_ttl: float) -> int:
+            async with self.connection.slot("ordinary"):
+                return await self._ephemeral.put(operation["key"], session_ttl, write, notify)
+
+        return put_in_session(parse_ttl(TTL if ttl is None else ttl))
 
     async def add(self, key: str, amount: int, ttl: Duration | None, guards: Guards) -> int:
         """Add to a counter, and return its new value."""
@@ -168,11 +172,16 @@ class KeyStore:
                 self._ephemeral.forget(operation["key"], version)
         return version
 
-    async def send(self, operations: list[Fields], conditions: Fields) -> Any:
+    async def send(
+        self, operations: list[Fields], conditions: Fields, traffic: Traffic | None = "ordinary"
+    ) -> Any:
         """Send a commit, and return the response's body."""
         body = {"operations": operations, **conditions}
         with needing_keys():
-            return (await self.connection.request("POST", "/v1/keys:commit", body, key=True)).value
+            response = await self.connection.request(
+                "POST", "/v1/keys:commit", body, key=True, traffic=traffic
+            )
+        return response.value
 
 
 class Update:

@@ -73,7 +73,7 @@ class FastAcquire:
     def send(self) -> bool:
         """Send the request. Return False, without side effects, if the fast path does not apply."""
         (spec, owner, wait, _), locker = self._args, self._locker
-        stream = locker.connection.stream()
+        stream = locker.connection.stream("waiting" if wait else "ordinary")
         if stream is None or not spec.is_simple:
             return False
         paths = spec.paths
@@ -191,7 +191,7 @@ class FastRelease:
     def send(self) -> bool:
         """Send the request. Return False, without side effects, if the fast path does not apply."""
         held, locker = self._held, self._locker
-        stream = locker.connection.stream()
+        stream = locker.connection.stream("urgent")
         if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.end_reason:
             return False
         if not locker.registry.claim(held.owner, held.paths, self):

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -29,6 +30,7 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff, CredentialReplaced
 from raftcoord.client.transport.stream import SentRequest
+from raftcoord.client.transport.window import Traffic
 from raftcoord.errors import (
     AlreadyHeld,
     LockHeld,
@@ -112,9 +114,13 @@ class Locker:
                 self.registry.pass_claim(owner, paths, first.resource, attempt)
                 first.lease.transfer(first.resource, attempt, ignore_loss)
                 timeout -= now() - first.began
-            async with asyncio.timeout(None if timeout == math.inf else timeout):
-                held = None if first else await self._reenter(spec, owner, key)
-                held = held or await attempt.run()
+            limit, held = None if timeout == math.inf else timeout, None
+            if first is None and any(self.registry.get(owner, path) for path in paths):
+                async with asyncio.timeout(limit):
+                    held = await self._reenter(spec, owner, key)
+            if held is None:
+                async with attempt.slot(), asyncio.timeout(limit):
+                    held = await attempt.run()
             self.registry.unclaim(owner, paths)
         except BaseException as error:
             lease = attempt.lease
@@ -228,12 +234,16 @@ class Locker:
         for name, token in held.tokens.items():
             if held.kind == "locks":
                 checked = await self.connection.request(
-                    "POST", path_of("locks", name, "check"), {"token": token}, repeatable=True
+                    "POST",
+                    path_of("locks", name, "check"),
+                    {"token": token},
+                    repeatable=True,
+                    traffic="urgent",
                 )
                 holds = checked.value["holds"]
             else:
                 checked = await self.connection.request(
-                    "GET", f"/v1/elections/{quote(name, safe='')}"
+                    "GET", f"/v1/elections/{quote(name, safe='')}", traffic="urgent"
                 )
                 holds = (checked.value["leader"] or {}).get("token") == token
             if holds:
@@ -277,6 +287,11 @@ class _Acquire:
         self._keyed = spec.kind != "locks" or len(spec.names) > 1
         self._body: dict[str, Any] = {}
         self._key: str | None = None
+
+    def slot(self) -> AbstractAsyncContextManager[None]:
+        """Return the slot in which `run` must be called. Queueing for it counts as waiting."""
+        traffic: Traffic = "waiting" if self._wait else "ordinary"
+        return self._locker.connection.slot(None if self._first else traffic, self._retry_timeout)
 
     async def run(self) -> HeldLock:
         """See `Locker.acquire`."""
@@ -360,6 +375,7 @@ class _Acquire:
             retry_timeout=self._retry_timeout,
             wait=self._body.get("wait", 0.0),
             sent=first and first.sent,
+            traffic=None,
         )
         value: dict[str, Any] = response.value
         return value
@@ -398,7 +414,7 @@ class _Acquire:
                 name, token = next(iter(tokens.items()))
                 target, sent = path_of(spec.kind, name, "check"), now()
                 response = await self._locker.connection.request(
-                    "POST", target, {"token": token}, repeatable=True
+                    "POST", target, {"token": token}, repeatable=True, traffic=None
                 )
                 checked = response.value
                 if not checked["holds"]:

@@ -83,7 +83,9 @@ class Sweeper:
         """Withdraw the owner's wait or release its grant. Return whether neither is left."""
         body = {"session": lease.id, "owner": owner}
         try:
-            await self._connection.request("POST", path_of(kind, name, "cancel"), body)
+            await self._connection.request(
+                "POST", path_of(kind, name, "cancel"), body, traffic="urgent"
+            )
         except AlreadyHeld as error:
             with suppress(RaftcoordError):
                 await release(self._connection, grant_from_error(kind, error, lease))

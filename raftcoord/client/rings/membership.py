@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from raftcoord import arguments
 from raftcoord.client.errors import Misused
-from raftcoord.client.leases import RENEWALS_PER_TTL, Lease, LeaseManager
+from raftcoord.client.leases import RENEWALS_PER_TTL, Lease, LeaseManager, send_keepalive
 from raftcoord.client.options import Duration, check_fields
 from raftcoord.client.rings.assignments import AssignmentReader
 from raftcoord.client.rings.cache import RingCache
@@ -219,9 +219,7 @@ class Membership:
     async def _check_session(self, lease: Lease) -> None:
         """Raise SessionGone if the member is missing from the ring because its session ended."""
         try:
-            await self._connection.request(
-                "POST", f"/v1/sessions/{lease.id}/keepalive", repeatable=True
-            )
+            await send_keepalive(self._connection, lease)
         except UnknownSession as error:
             raise self._rejoining() from error
 
@@ -379,7 +377,9 @@ class Membership:
         """Remove the member. Unless `is_revoked`, its keys move only when the session expires."""
         if is_revoked or not self.served.view.handoff:
             with suppress(SessionGone, UnknownSession):
-                await self._connection.request("DELETE", f"/v1/sessions/{lease.id}", key=False)
+                await self._connection.request(
+                    "DELETE", f"/v1/sessions/{lease.id}", key=False, traffic=None
+                )
         else:
             await self._record.remove(lease.id)
 

@@ -143,7 +143,7 @@ class MemberRecord:
 
     async def acknowledge(self, session: int, version: int) -> None:
         """Confirm that the member has stopped serving the keys that it lost up to a version."""
-        await self._send("POST", {"version": version, "session": session}, "/ack")
+        await self._send("POST", {"version": version, "session": session}, "/ack", traffic="urgent")
 
     async def _write_if(
         self, allows: Callable[[Entry], bool], write: Callable[[Entry], Awaitable[int]]

@@ -16,10 +16,10 @@ import logging
 import math
 import os
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from copy import copy
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, get_args
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime import imports, jitter
@@ -51,6 +51,7 @@ from raftcoord.client.transport.stream import (
     trace_headers,
 )
 from raftcoord.client.transport.watch_nodes import WatchNodes
+from raftcoord.client.transport.window import SLOTS, Slot, Traffic, Window
 from raftcoord.errors import (
     ClusterError,
     Forbidden,
@@ -117,6 +118,7 @@ class ClusterConnection:
         self.lanes = KeyLanes()
         self._process = os.getpid()
         self._urls = urls
+        self._windows = {kind: Window(kind, self.unavailable) for kind in get_args(Traffic)}
         self._leader_url: str | None = None
         self._avoided_until: dict[str, float] = {}  # of nodes that failed when they were last used
         self._left_until: dict[str, float] = {}
@@ -154,6 +156,7 @@ class ClusterConnection:
         version: int | None = None,
         if_absent: bool = False,
         sent: SentRequest | None = None,
+        traffic: Traffic | None = "ordinary",
     ) -> Response:
         """Send a request, retrying if that is safe, and return its successful response.
 
@@ -171,6 +174,8 @@ class ClusterConnection:
             version: ring version that the change is conditional on.
             if_absent: create the resource only if it does not exist; needs feature level 2.
             sent: the first attempt, if the fast path has already made it.
+            traffic: the window in which the request queues. None sends it at once, for the upkeep
+                of a session and for a caller that has a `slot`.
 
         Raises:
             Unavailable: no node could serve the request in time; nothing was executed.
@@ -178,22 +183,52 @@ class ClusterConnection:
             RaftcoordError: the node responded with this error.
             CredentialReplaced: only for a write that has a `wait`.
         """
-        if key is True or (key is None and not once and method in ("PUT", "DELETE")):
-            with self.lanes.key() as new:
-                return await self.request(
-                    method,
-                    target,
-                    body,
-                    key=new,
-                    repeatable=repeatable,
-                    retry_timeout=retry_timeout,
-                    wait=wait,
-                    version=version,
-                    if_absent=if_absent,
-                )
         repeatable = repeatable or method == "GET"
-        headers = _headers(key or None, version, if_absent=if_absent)
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
+        needs_key = key is True or (key is None and not once and method in ("PUT", "DELETE"))
+        async with self.slot(None if sent else traffic, retry_timeout):
+            # The key is taken after the slot, because the cluster stores each lane.
+            new = self.lanes.take() if needs_key else None
+            try:
+                key = key if isinstance(key, str) else new
+                headers = _headers(key or None, version, if_absent=if_absent)
+                return await self._send(
+                    (method, target, body, headers),
+                    retry_timeout,
+                    wait,
+                    sent,
+                    repeatable=repeatable,
+                    once=once and not key,
+                )
+            finally:
+                if new is not None:
+                    self.lanes.retire(new)
+
+    def slot(
+        self, traffic: Traffic | None, retry_timeout: float | None = None
+    ) -> AbstractAsyncContextManager[None]:
+        """Return a context manager that queues for a slot; see `request` for the arguments.
+
+        A call of several steps takes one slot for all, and makes its requests with `traffic=None`.
+        """
+        if traffic is None:
+            return nullcontext()
+        window = self._windows[traffic]
+        if window.is_full:
+            check_process(self._process)  # the parent's calls never end in a forked child
+        return Slot(window, self.retry_timeout if retry_timeout is None else retry_timeout)
+
+    async def _send(
+        self,
+        request: tuple[str, str, Any, dict[str, str]],
+        retry_timeout: float,
+        wait: float,
+        sent: SentRequest | None,
+        *,
+        repeatable: bool,
+        once: bool,
+    ) -> Response:
+        """Send a method, target, body and headers, with retries; see `request`."""
         until, backoff, unsure, is_replaced = 0.0, Backoff(), False, False
         failure: Exception | None = None
         while True:
@@ -209,9 +244,7 @@ class ClusterConnection:
             presented = None if first else self._credential.value
             try:
                 response = (
-                    first.response()
-                    if first
-                    else await connection.request(method, target, body, headers, wait=wait)
+                    first.response() if first else await connection.request(*request, wait=wait)
                 )
             except NoResponse as error:
                 unsure = unsure or (error.sent and not repeatable)
@@ -235,7 +268,7 @@ class ClusterConnection:
                     self._give_up(failure, unsure=unsure and revoked)
                 await self._leave_node(connection, failure)
             until = until or now() + retry_timeout
-            if (unsure and once and not key) or now() >= until:
+            if (unsure and once) or now() >= until:
                 self._give_up(failure, unsure=unsure)
             await backoff.sleep(until, requested_delay(failure))
 
@@ -300,10 +333,12 @@ class ClusterConnection:
 
     # Connections.
 
-    def stream(self) -> Stream | None:
-        """Return a WebSocket with capacity for another request, or None."""
+    def stream(self, traffic: Traffic = "ordinary") -> Stream | None:
+        """Return a WebSocket whose load is so low that a request needs no slot, or None."""
         connection = self._available()
-        return connection if isinstance(connection, Stream) else None
+        if isinstance(connection, Stream) and connection.load < SLOTS:
+            return None if self._windows[traffic].is_full else connection
+        return None
 
     def _available(self) -> NodeConnection | None:
         """Return an open connection with capacity for another request, or None."""
@@ -362,7 +397,7 @@ class ClusterConnection:
                 if not await self._replace_credential(presented, until):
                     raise
                 failures = {urls[0]: error}
-            if not failures:
+            if not failures or self._available():  # a suspected node may have responded meanwhile
                 self._connect_error = None
                 continue
             # Keep the earlier error if the last attempt merely ran out of time.
@@ -398,7 +433,7 @@ class ClusterConnection:
                 self._connections.append(connected.connection)
                 self._watch_nodes.status = connected.status
                 if self._monitored not in self._connections:
-                    self._spawn(self._follow_leader(connected))
+                    self._spawn(self._follow_leader(*connected))
                 return {}
         if successor is not None:
             _log.warning("cluster %s was replaced by its successor %s", self.cluster, successor)
@@ -432,12 +467,11 @@ class ClusterConnection:
         self._avoided_until.pop(url, None)
         return connected
 
-    async def _follow_leader(self, connected: Connected) -> None:
+    async def _follow_leader(self, connection: NodeConnection, status: dict[str, Any]) -> None:
         """Switch to the leader, now and after each leader change.
 
         Also retry the WebSocket if it failed at a proxy without being declined.
         """
-        connection, status = connected
         self._monitored = connection
         while connection in self._connections and connection.is_open:
             self._watch_nodes.status = status
@@ -456,6 +490,8 @@ class ClusterConnection:
                     return
             with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
                 status = await self._dialer.status(connection)
+        if self._monitored is connection:
+            self._monitored = None
 
     async def _try_open(self, url: str) -> Connected | None:
         """Connect to a node, or return None: its address may belong to a private network."""
@@ -485,19 +521,50 @@ class ClusterConnection:
         old, self._connections = self._connections, [connected.connection]
         for one in old:
             self._spawn(_retire(one))
-        self._spawn(self._follow_leader(connected))
+        self._spawn(self._follow_leader(*connected))
 
-    def fail_over(self, connection: NodeConnection | None = None) -> None:
-        """Stop using a node, by default the current one, that is shutting down or unresponsive.
+    def fail_over(self, connection: NodeConnection) -> None:
+        """Stop using a node that is shutting down or unresponsive.
 
         Requests in flight may still get their responses.
         """
-        if connection is None or connection in self._connections:
-            old, self._connections = self._connections, []
-            for one in old:
-                self._avoid(one.url)
-                self._left_until[one.url] = self._avoided_until[one.url]
+        if connection in self._connections:
+            for one in self._detach_all():
                 self._spawn(_retire(one))
+
+    def suspect(self, overdue: asyncio.Task[bool]) -> None:
+        """Fail over, but return to the current node if it responds before another one does.
+
+        If all nodes are slow, a new connection takes several round trips, and the old one none.
+
+        Args:
+            overdue: a request in flight; its result is whether it has succeeded.
+        """
+        for one in self._detach_all():
+            self._spawn(self._resume_or_retire(one, overdue))
+
+    async def _resume_or_retire(
+        self, connection: NodeConnection, overdue: asyncio.Task[bool]
+    ) -> None:
+        try:
+            await asyncio.wait([overdue])
+        except asyncio.CancelledError:
+            await connection.close()
+            raise
+        if self._connections or self._closed or overdue.cancelled() or not overdue.result():
+            await _retire(connection)
+            return
+        self._connections = [connection]
+        if self._monitored is not connection:
+            await self._follow_leader(connection, self._watch_nodes.status)
+
+    def _detach_all(self) -> list[NodeConnection]:
+        """Send no more requests over the current connections, and return them."""
+        old, self._connections = self._connections, []
+        for one in old:
+            self._avoid(one.url)
+            self._left_until[one.url] = self._avoided_until[one.url]
+        return old
 
     def _avoid(self, url: str) -> None:
         """Try this node after all others, and do not switch to it for a while."""
