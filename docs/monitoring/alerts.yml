@@ -186,11 +186,13 @@ groups:
           what_to_do: "List them with `raftcoord tx ls --state lost`. Finish or undo each by hand, then run `raftcoord tx forget`."
 
       - alert: RaftcoordOverloaded
-        expr: sum by (instance) (rate(raftcoord_refused_total{why!="caller"}[5m])) > 1
+        expr: >
+          sum by (instance) (rate(raftcoord_refused_total{why!="caller"}[5m])) > 1
+          or sum by (instance) (rate(raftcoord_queue_wait_seconds_sum[5m])) > 1000
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} is overloaded and rejects requests."
+          summary: "{{ $labels.instance }} is overloaded: it rejects requests, or over 1,000 wait on average."
           what_to_do: "Check for other load on the machine, and limit busy clients with `limits.requests_per_second`."
 
       - alert: RaftcoordAuditIncomplete

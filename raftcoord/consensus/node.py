@@ -257,6 +257,10 @@ class Node:
             self._raft is not None and self.core.role == LEADER and self.raft.proposals.is_ready()
         )
 
+    def is_behind(self) -> bool:
+        """Return whether entries pile up in the log; a keepalive would have to wait for them."""
+        return self.core.last_index() - self.core.applied > 4
+
     def propose(
         self,
         payload: bytes,

@@ -2,10 +2,11 @@
 
 - `process` wires one node together, `config` reads its settings, and `app` lists its routes.
 - `connections` accepts connections and dispatches requests.
+- `flow` decides which work runs now, and which waits.
 - `routes` declares the operations of the API, and `schemas` the types of their responses.
 - `handling` and `context` have the parts that handlers are built from.
 - `gateway` submits commands to the log and reads the state machine.
 - `saga_callbacks` runs and retries the steps of sagas, and sends decisions to participants.
-- `operations` has metrics, health checks, the audit log, traces, certificates and quotas.
+- `operations` has metrics, health checks, the audit log, traces, and certificates.
 - `console` has the files of the web console.
 """

@@ -7,7 +7,7 @@ from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.http2 import Handover, Http2Protocol, NoGrpc
 from raftcoord.server.connections.origins import Origins
 from raftcoord.server.context import AppContext
-from raftcoord.server.handling.pacing import Pacer
+from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.handling.router import Router
 from raftcoord.server.routes import (
     access,

@@ -23,13 +23,15 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.machine import Machine
 from raftcoord.server.config.sections import DtmConfig, HealthConfig
+from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.flow.quotas import Quotas
+from raftcoord.server.flow.start_queue import StartQueue
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.encoded import to_json
-from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
@@ -39,7 +41,6 @@ from raftcoord.server.operations.capacity import Capacity
 from raftcoord.server.operations.expiry import Expiry
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.members import Members
-from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.traces import Traces
 from raftcoord.server.saga_callbacks.urls import AllowList
@@ -84,6 +85,7 @@ class AppContext:
         surveyor: finds the owed handoffs and the failing callbacks.
         capacity: estimates how long the memory budget lasts.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
+        starts: decides which requests start.
     """
 
     gateway: Gateway
@@ -108,6 +110,7 @@ class AppContext:
     dtm: DtmConfig = field(default_factory=DtmConfig)
     surveyor: Surveyor = field(default_factory=Surveyor)
     capacity: Capacity = field(default_factory=Capacity)
+    starts: StartQueue = field(default_factory=StartQueue)
 
     @property
     def machine(self) -> Machine:

@@ -24,10 +24,11 @@ from raftcoord.server.config.config import Config
 from raftcoord.server.config.logs import configure, formatter
 from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
 from raftcoord.server.connections.dispatch import HttpApp
-from raftcoord.server.connections.listening import bind, listen
+from raftcoord.server.connections.listener import Listener, bind, listen
 from raftcoord.server.connections.server import HttpServer
-from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.context import AppContext
+from raftcoord.server.flow.quotas import Quotas
+from raftcoord.server.flow.start_queue import StartQueue
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.operations.audit import Audit
@@ -44,7 +45,6 @@ from raftcoord.server.operations.leader_duties import (
 )
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.memory_limit import MemoryLimit, read_limit
-from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.operations.stderr import log_writer, never_blocking
@@ -262,7 +262,7 @@ class Process:
             max_in_flight=limits.max_pending_commands,
             max_waiting=limits.max_lock_waiters,
             max_watches=limits.watches if config.has_watch_limit else None,
-            target_latency=limits.target_latency,
+            now=environment.monotonic,
         )
         self.node = Node(
             node_settings(config, start, levels, self.traces),
@@ -318,6 +318,7 @@ class Process:
                 capacity=self.capacity,
                 dtm=config.dtm,
                 random_bytes=environment.random_bytes,
+                starts=StartQueue(limits.max_queue_wait, self.node.is_behind),
             ),
             revision=lambda: self.node.applied,
             incident=lambda: environment.random_bytes(6).hex(),
@@ -381,16 +382,17 @@ class Process:
             node=self.config.id,
             per_address=limits.connections_per_address,
         )
-        loop = asyncio.get_running_loop()
         host, port = listener.getsockname()[:2]
-        self.server: asyncio.Server | TlsListener
-        if self.certificates is None:
-            self.server = await loop.create_server(self.http_server, sock=listener, backlog=1_024)
-        else:
-            self.server = TlsListener(listener, self.http_server, self.certificates.http_context)
+        await self.accept(listener)
+        if self.certificates is not None:
             self.certificates.watch()
         url = "http" if self.certificates is None else "https"
         _log.info("%s: listening at %s://%s:%d", self.config.id, url, _bracketed(host), port)
+
+    async def accept(self, listener: socket.socket) -> None:
+        """Pass the connections of a listening socket to the HTTP server."""
+        context = None if self.certificates is None else self.certificates.http_context
+        self.server = Listener(listener, self.http_server, context)
 
     async def stop(self) -> None:
         """Transfer leadership, drain in-flight requests and shut down, each with a timeout."""

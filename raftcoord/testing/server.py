@@ -3,6 +3,7 @@
 import itertools
 import random
 from operator import attrgetter
+from typing import Any
 
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.app import build
@@ -28,7 +29,7 @@ class InMemoryServer:
         notifier: the sender of callbacks, after `enable_callbacks`.
     """
 
-    def __init__(self, gateway_class: type[Gateway] = Gateway, /, **gateway: int) -> None:
+    def __init__(self, gateway_class: type[Gateway] = Gateway, /, **gateway: Any) -> None:
         self.machine = Machine()
         self.node = LocalNode(self.machine)
         self.gateway = gateway_class(self.machine, **gateway)

@@ -11,7 +11,7 @@ import msgspec
 
 from raftcoord.commands import LEVELS, Batch, Envelope, decode
 from raftcoord.machine import Machine, levels
-from raftcoord.server.connections.listening import bind
+from raftcoord.server.connections.listener import bind
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.saga_callbacks.urls import AllowList
@@ -95,8 +95,7 @@ class Harness(InMemoryServer):
     """
 
     def __init__(self, *, level: int | None = None, **gateway: Any) -> None:
-        # On a busy machine, the default target would make the server reject bursts of requests.
-        super().__init__(**{"target_latency": TIMEOUT, **gateway})
+        super().__init__(**gateway)
         start_at(self.machine, level or LEVEL)
 
     def allow(self, *urls: str) -> None:
@@ -180,6 +179,12 @@ def sent(entries: list[bytes]) -> list[Envelope]:
 def raise_level(server: Harness) -> None:
     """Raise a server that started lower to the highest feature level, as an upgrade does."""
     server.node.append(features(LEVELS).raising(LEVELS.highest))
+
+
+def reject_ordinary_requests(server: Harness) -> None:
+    """Let the start queue act as if it were full."""
+    server.context.starts.admit = lambda: False
+    server.context.starts.enter = lambda *_: None
 
 
 FAST_PATH = True

@@ -178,7 +178,7 @@ async def first_connection(team: Team) -> None:
     connection = await send(team, "GET", target)
     assert (await connection.read_response()).status == 200
     assert (await connection.request("GET", target, None, team.call.headers)).status == 200
-    assert team.server.http_server.admission.free == 0, "TlsListener adds its spare handshakes"
+    assert team.server.http_server.admission.free == 0, "Listener adds its spare handshakes"
 
 
 NODE_LIMITS = [

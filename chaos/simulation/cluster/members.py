@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Literal, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from chaos.simulation.clients.direct import DirectServer
 from chaos.simulation.cluster.builds import NEW, reject_new_commands
@@ -58,6 +59,14 @@ class Listener:
 
     def listen(self, backlog: int) -> None:
         """Do nothing; the virtual loop listens in `create_server`."""
+
+
+class VirtualProcess(Process):
+    """A server that gets its connections from the virtual loop, which has no sockets."""
+
+    async def accept(self, listener: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        self.server = cast(Any, await loop.create_server(self.http_server, sock=listener))
 
 
 class Member:
@@ -141,7 +150,7 @@ class Member:
             callbacks=CallbacksConfig((URL,), SECRET),
         )
         self.runs = self.levels
-        process = Process(config, self.start_as, env, sender, self.levels)
+        process = VirtualProcess(config, self.start_as, env, sender, self.levels)
         if self.levels.highest < NEW.highest:
             reject_new_commands(process.gateway, self.levels.highest)
         settings = process.node.settings

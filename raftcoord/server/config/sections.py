@@ -150,7 +150,11 @@ class LimitsConfig:
         "count", "maximum open connections per address; 0 disables the limit", 0, high=1_000_000
     )
     target_latency: float = _key(
-        "seconds", "request latency above which the node may shed load", 0.025, low=0.001, high=60
+        "seconds",
+        "an overloaded node may reject a request that has waited 80 times this long",
+        0.025,
+        low=0.001,
+        high=60,
     )
     max_pending_commands: int = _key(
         "count", "maximum commands waiting for their outcome", 4_096, low=64, high=8_192
@@ -170,6 +174,11 @@ class LimitsConfig:
         low=1,
         high=100_000,
     )
+
+    @property
+    def max_queue_wait(self) -> float:
+        """Seconds after which the start queue may reject a request: 2 by default."""
+        return 80 * self.target_latency
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,6 @@
 - `stream` serves many concurrent requests on one WebSocket.
 - `http2` hands a connection over to `server.grpc`.
 
-All of them pass every request to `dispatch`. `listening`, `tls_listener`, `admission`,
-`connection`, `input_queue` and `origins` support them.
+All of them pass every request to `dispatch`. `listener`, `admission`, `connection` and `origins`
+support them.
 """

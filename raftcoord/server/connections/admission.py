@@ -16,7 +16,7 @@ from typing import Final
 
 from raftcoord.errors import Overloaded
 from raftcoord.server.connections.connection import Connection
-from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
+from raftcoord.server.flow.shared_limit import RESERVE_OF_FILES, SharedLimit
 from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.door")

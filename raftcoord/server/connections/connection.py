@@ -2,7 +2,8 @@
 
 The end of the input does not show whether the client has gone or has only closed its sending side
 (RFC 9112 §9.6). Complete requests therefore still get their responses, unless they have called
-`Request.end_with_input`. asyncio cannot keep a TLS connection half open.
+`Request.end_with_input`; one that has to wait in the start queue is rejected. asyncio cannot keep a
+TLS connection half open.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import NamedTuple
 
 from aiohttp import StreamReader
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
@@ -19,8 +21,8 @@ from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.http2 import PREFACE_START, Handover, Http2Protocol
-from raftcoord.server.connections.input_queue import InputQueue
-from raftcoord.server.gateway.shared_limit import SharedLimit
+from raftcoord.server.flow.shared_limit import SharedLimit
+from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import CLOSE, Response, SerializedResponse, serialize
@@ -39,15 +41,27 @@ MAX_DEFERRED = 16 << 10
 _QUOTATION = re.compile(r"""[\s:(]*(?:\n|(?:bytearray\(|\b)b['"]|(?<!\w)['"]).*""", re.DOTALL)
 """The end of a parser's message that quotes the input, which may be an Authorization line."""
 
-Handle = Callable[["Connection", Request], Awaitable[Response]]
+
+class Shared(NamedTuple):
+    """The parts of a server that its connections share.
+
+    Attributes:
+        places: counts the regular connections per identity.
+        inputs: paces the parsing of input.
+        closes: paces the clean-up of lost connections.
+        handle: checks and handles a request, after a switch to HTTP/2.
+    """
+
+    server: Server
+    app: HttpApp
+    places: SharedLimit
+    inputs: TurnQueue
+    closes: TurnQueue
+    handle: Callable[["Connection", Request], Awaitable[Response]]
 
 
 class Connection(RequestHandler):
     """aiohttp's connection, with a timeout for request heads and with errors as problems.
-
-    Args:
-        places: those of the server's regular connections.
-        handle: checks and handles a request, after a switch to HTTP/2.
 
     Attributes:
         address: the client's IP address; empty if unknown.
@@ -60,35 +74,30 @@ class Connection(RequestHandler):
         "_deferred",
         "_finished_count",
         "_first_bytes",
-        "_handle",
         "_head_timer",
         "_http2",
         "_input_ended",
         "_inputs",
         "_last_body",
-        "_places",
         "_request",
+        "_shared",
         "address",
         "identity",
         "is_spare",
     )
 
-    def __init__(
-        self, server: Server, app: HttpApp, places: SharedLimit, inputs: InputQueue, handle: Handle
-    ) -> None:
+    def __init__(self, shared: Shared) -> None:
         super().__init__(
-            server,
+            shared.server,
             loop=asyncio.get_running_loop(),
             access_log=None,  # type: ignore[arg-type]
             keepalive_timeout=KEEP_ALIVE,
             lingering_time=LINGER,
             auto_decompress=False,
         )
-        self._app = app
-        self._places = places
-        self._inputs = inputs
+        self._shared = shared
+        self._app, self._inputs = shared.app, shared.inputs
         self._deferred = b""  # input that waits in `inputs`
-        self._handle = handle
         self._first_bytes: bytes | None = b""  # None once they cannot be HTTP/2's preface
         self._http2: Http2Protocol | None = None
         self._head_timer: asyncio.TimerHandle | None = None
@@ -104,8 +113,13 @@ class Connection(RequestHandler):
         super().connection_made(transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
+        self._deferred = b""
         if self._head_timer is not None:
             self._head_timer.cancel()
+        self._app.context.starts.heard_from(self.transport)
+        self._shared.closes.run(partial(self._clean_up, exc))
+
+    def _clean_up(self, exc: BaseException | None) -> None:
         self._request = self._last_body = self._http2 = None
         super().connection_lost(exc)
 
@@ -119,7 +133,9 @@ class Connection(RequestHandler):
             self._process(data)
         else:
             self._deferred = data
-            self._inputs.defer(self._process_deferred)
+            # Keepalives must not wait behind retries, so neither must the stream that carries both.
+            is_retry = self._app.context.starts.heard_from(self.transport) and not self._upgraded
+            self._inputs.defer(self._process_deferred, last=is_retry)
 
     def _process_deferred(self) -> None:
         data, self._deferred = self._deferred, b""
@@ -149,7 +165,7 @@ class Connection(RequestHandler):
         self.keep_alive(False)  # cancels aiohttp's idle timer
         if self._head_timer is not None:
             self._head_timer.cancel()
-        handle = partial(self._handle, self)
+        handle = partial(self._shared.handle, self)
         handover = Handover(self.transport, handle, lambda: self.is_spare, self.connection_lost)
         self._http2 = self._app.http2(handover)
         self.transport.set_protocol(self._http2)
@@ -195,11 +211,11 @@ class Connection(RequestHandler):
             self._identify(request)
 
     def _identify(self, request: Request) -> None:
-        # After `connection_lost`, the place has been released already.
+        # After `_clean_up`, the place has been released already.
         if self.transport is not None and (identity := self._app.identity_of(request)):
             self.identity = identity
             if not self.is_spare:
-                self._places.assign(identity)
+                self._shared.places.assign(identity)
 
     async def finish_response(
         self, request: BaseRequest, resp: StreamResponse, start_time: float | None

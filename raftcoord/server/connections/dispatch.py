@@ -1,4 +1,4 @@
-"""The path of every request: route, authorize, charge, handle, audit and measure it."""
+"""The path of every request: route, queue, authorize, charge, handle, audit and measure it."""
 
 import asyncio
 import logging
@@ -6,24 +6,29 @@ from collections.abc import Callable
 from copy import copy
 from functools import partial
 
+from msgspec.structs import replace
+
 from raftcoord.errors import InternalError, RaftcoordError
 from raftcoord.server.connections.http2 import Handover, Http2Protocol, NoGrpc
 from raftcoord.server.connections.origins import Origins
 from raftcoord.server.context import AppContext
+from raftcoord.server.flow.quotas import network
+from raftcoord.server.gateway.outcomes import too_many
 from raftcoord.server.gateway.request_ids import given_id
 from raftcoord.server.handling.conditions import reject_conditions
 from raftcoord.server.handling.problems import problem
-from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import NO_STORE, SAFE_METHODS, Response, Rest, serialize
 from raftcoord.server.handling.route import Route
 from raftcoord.server.handling.router import Router
-from raftcoord.server.operations.quotas import network
 from raftcoord.server.operations.request_log import RequestLog
 
 _log = logging.getLogger("raftcoord.door")
 
 CANCELLED = 499
 """Status recorded when the client cancels a request or disconnects."""
+_OVERLOADED = problem(too_many(), headers=NO_STORE)
+"""Building it each time would add half to the cost of a rejection."""
 
 
 class HttpApp:
@@ -104,23 +109,25 @@ class HttpApp:
         span = None if traces is None else traces.begin(request)
         request.began, request.pacer = context.requests.now(), context.pacer
         try:
-            try:
-                route = route or self.resolve(request)
-            except RaftcoordError:
-                self._charge(request)  # requests for unknown routes count too
-                raise
-            if gateway.machine.access.begun:
-                await context.auth.admit(gateway, request, route, partial(self._charge, request))
-            elif context.quotas is not None:
-                self._charge(request)
-            if request.method not in SAFE_METHODS and not route.conditional:
-                reject_conditions(request.headers)
-            response = await route.handler(context, request)
-            # A watch is always guarded, because access control can be enabled while it is open.
-            if gateway.machine.access.begun or response.messages is not None:
-                context.auth.check_response(gateway, request, route, response)
+            route = route or self._resolve_or_charge(request)
+            if context.starts.admit() or await self._wait_for_start(request, route):
+                if gateway.machine.access.begun:
+                    charge = partial(self._charge, request)
+                    await context.auth.admit(gateway, request, route, charge)
+                elif context.quotas is not None:
+                    self._charge(request)
+                if request.method not in SAFE_METHODS and not route.conditional:
+                    reject_conditions(request.headers)
+                response = await route.handler(context, request)
+                # A watch is always guarded, because access control can be enabled while it is open.
+                if gateway.machine.access.begun or response.messages is not None:
+                    context.auth.check_response(gateway, request, route, response)
+            else:
+                context.starts.rejected["reads" if route.is_read else "commands"] += 1
+                response = replace(_OVERLOADED, value=_OVERLOADED.value.copy())
         except asyncio.CancelledError:  # the client disconnected; the request is still audited
             gateway.abandon(request.sent)
+            self._report_departure(request)
             self._audit(route, request, Response(None, status=CANCELLED))
             context.requests.timings[route, CANCELLED].add(context.requests.now() - request.began)
             if span is not None:
@@ -128,14 +135,49 @@ class HttpApp:
             raise
         except Exception as error:  # noqa: BLE001  # even a bug gets a response
             response = self.error_response(error, request)
+        if request.queued and request.has_left():
+            self._report_departure(request)
         if context.audit is not None:
             self._audit(route, request, response)
         context.requests.answered(request, response)
         if traces is not None and span is not None:
             traces.end(span, request, route, response)
-        if response.problem and route is not None and route.protocol.translate is not None:
-            return route.protocol.translate(response)
-        return response
+        return _in_protocol(route, response) if response.problem else response
+
+    def _resolve_or_charge(self, request: Request) -> Route:
+        try:
+            return self.resolve(request)
+        except RaftcoordError:
+            self._charge(request)  # requests for unknown routes count too
+            raise
+
+    async def _wait_for_start(self, request: Request, route: Route) -> bool:
+        """Queue a request unless it has priority. Return False if it must be rejected.
+
+        This precedes access control and quotas, so that their rejections take turns too.
+        """
+        context, size = self.context, request.size
+        if callable(route.priority) and size <= PACED_BODY:
+            await request.read()  # the body may decide
+        if route.is_probe or route.has_priority(request) or context.starts.admit():
+            return True
+        if request.has_left():
+            return False
+        identity = self.identity_of(request) if context.machine.access.begun else ""
+        may_start = context.starts.enter(identity, request.transport, size)
+        if may_start is None:
+            return False
+        try:
+            return await may_start and not request.has_left()
+        finally:
+            request.queued = context.requests.now() - request.began
+
+    def _report_departure(self, request: Request) -> None:
+        """Tell the start queue that a client has left, if it has waited mostly there."""
+        if 2 * request.queued > self.context.requests.now() - request.began:
+            # A program that exits with a thousand requests on its stream is only one caller.
+            caller = request.transport if request.has_left() else object()
+            self.context.starts.abandoned(caller, request.queued)
 
     def serialize(
         self, request: Request, response: Response, connection: bytes = b""
@@ -174,3 +216,9 @@ class HttpApp:
         )
         detail = f"internal error; search this node's log for incident {incident}"
         return problem(InternalError(detail, incident=incident))
+
+
+def _in_protocol(route: Route | None, error: Response) -> Response:
+    """Return an error response in the form of its route's protocol."""
+    translate = None if route is None else route.protocol.translate
+    return error if translate is None else translate(error)

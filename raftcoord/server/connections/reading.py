@@ -9,14 +9,11 @@ import asyncio
 import logging
 
 from aiohttp.http import StreamWriter
-from aiohttp.web import RequestHandler, Server
+from aiohttp.web import RequestHandler
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.server.connections.connection import Connection, Handle
-from raftcoord.server.connections.dispatch import HttpApp
+from raftcoord.server.connections.connection import Connection, Shared
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
-from raftcoord.server.connections.input_queue import InputQueue
-from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import encode_ahead, is_large, write_in_pieces
@@ -58,16 +55,8 @@ class ReadingConnection(Connection):
         "_worker",
     )
 
-    def __init__(
-        self,
-        server: Server,
-        app: HttpApp,
-        places: SharedLimit,
-        inputs: InputQueue,
-        handle: Handle,
-        heads: HeadReader,
-    ) -> None:
-        super().__init__(server, app, places, inputs, handle)
+    def __init__(self, shared: Shared, heads: HeadReader) -> None:
+        super().__init__(shared)
         self._heads = heads
         self._boundaries = BoundaryTracker(heads)
         self._worker: asyncio.Task[None] | None = None
@@ -78,7 +67,7 @@ class ReadingConnection(Connection):
         self._buffered: list[bytes] = []  # input that arrived while a request was in progress
         self._buffer_full = False
 
-    def connection_lost(self, exc: BaseException | None) -> None:
+    def _clean_up(self, exc: BaseException | None) -> None:
         self._pop_incomplete()
         self._buffered.clear()
         if self._worker is not None:
@@ -86,7 +75,7 @@ class ReadingConnection(Connection):
             self._worker = None  # break the reference cycle
         if self._is_serving:
             self._finish()
-        super().connection_lost(exc)
+        super()._clean_up(exc)
 
     def _process_keepalive(self) -> None:
         """Keep aiohttp from closing the connection as idle while a request is in progress here."""

@@ -14,12 +14,13 @@ from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.server.connections.admission import Admission
-from raftcoord.server.connections.connection import Connection
+from raftcoord.server.connections.connection import Connection, Shared
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import HeadReader
-from raftcoord.server.connections.input_queue import InputQueue
 from raftcoord.server.connections.reading import ReadingConnection, is_supported
 from raftcoord.server.connections.stream import StreamSocket
+from raftcoord.server.flow.quotas import network
+from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.gateway.request_ids import given_id
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
@@ -32,7 +33,10 @@ from raftcoord.server.handling.response import (
     is_large,
 )
 from raftcoord.server.handling.streaming import ChunkStream, EventStream, FileStream
-from raftcoord.server.operations.quotas import network
+
+INPUTS_PER_TURN = 512
+"""Reads that a turn parses, and requests of streams. The loop reads all sockets before it runs its
+timers, so thousands of requests at once would delay the heartbeats until an election."""
 
 
 class HttpServer(Server):
@@ -62,14 +66,15 @@ class HttpServer(Server):
         self.app = app
         self.admission = Admission(limit, node)
         app.context.gateway.other_limits["limits.connections"] = lambda: self.admission.places
-        self._inputs = InputQueue(self._loop)
-        self._stream_inputs = InputQueue(self._loop)
+        inputs, closes = TurnQueue(INPUTS_PER_TURN), TurnQueue(INPUTS_PER_TURN // 2)
+        self._shared = Shared(self, app, self.admission.places, inputs, closes, self._handle)
+        self._stream_inputs = TurnQueue(INPUTS_PER_TURN)
         self._per_address = per_address
         self._by_network: Counter[str] = Counter()
 
     def __call__(self) -> RequestHandler:
-        shared = (self, self.app, self.admission.places, self._inputs, self._handle)
-        return Connection(*shared) if self.heads is None else ReadingConnection(*shared, self.heads)
+        shared = self._shared
+        return Connection(shared) if self.heads is None else ReadingConnection(shared, self.heads)
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
         """Enforce the connection limits."""

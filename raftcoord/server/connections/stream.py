@@ -22,7 +22,7 @@ from multidict import CIMultiDict
 
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError
 from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
-from raftcoord.server.connections.input_queue import InputQueue
+from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.handling import streaming
 from raftcoord.server.handling.auth import HEADER
 from raftcoord.server.handling.encoded import to_msgpack
@@ -31,10 +31,8 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response, date, encode_ahead, is_large
 
 MAX_FRAME = 1 << 20
-WORK_PER_ITERATION = 32 << 10
-"""Bytes of requests started before yielding to the event loop. A frame can hold 300,000."""
-REQUEST_WORK = 256
-"""Bytes that a request counts for besides its target and body."""
+BYTES_PER_INPUT = 256
+"""Bytes of a request's target and body that weigh as much as a further request."""
 MAX_IN_FLIGHT = 1_024
 MAX_HEADERS = 128
 """Headers of one request, as over HTTP. A frame can hold 100,000."""
@@ -70,7 +68,7 @@ class Stream:
     def __init__(
         self,
         app: HttpApp,
-        inputs: InputQueue,
+        inputs: TurnQueue,
         transport: asyncio.Transport,
         authorization: str | None = None,
     ) -> None:
@@ -85,7 +83,7 @@ class Stream:
         self._ready: dict[int, Response] = {}
         self._rows: list[tuple[Any, ...]] = []
         self._flush_scheduled = False
-        self._bytes_written = self._work = 0
+        self._bytes_written = 0
         self._checking_reader = False
         self._burst_end: asyncio.Handle | None = None
         self._reset_burst()
@@ -106,11 +104,13 @@ class Stream:
         if self._burst_end is not None:
             self._burst_end.cancel()  # a buffered frame arrives before it runs
         for index, frame in enumerate(frames):
-            if self._burst_started == self._burst_admitted:
+            self._burst_started += 1 + (len(frame.body) + len(frame.target)) // BYTES_PER_INPUT
+            if (missing := self._burst_started - self._burst_admitted) > 0:
+                # With one request per wait, a keepalive would follow a burst only after seconds.
                 # The number of buffered frames is unknown, so assume that the burst doubles.
-                wanted = max(len(frames) - index, self._burst_started)
-                self._burst_admitted += await self._inputs.reserve(wanted)
-            self._burst_started += 1
+                wanted = max(len(frames) - index, self._burst_admitted)
+                self._burst_admitted += await self._inputs.reserve(missing, wanted)
+                await self.drain()
             if frame.method == "CANCEL":
                 self._cancel(frame.id)
             elif frame.id in self._open:
@@ -118,11 +118,6 @@ class Stream:
                 raise Malformed(detail, field="id", allowed="an unused id")
             else:
                 self._start(frame)
-            self._work += REQUEST_WORK + len(frame.body) + len(frame.target)
-            if self._work >= WORK_PER_ITERATION:
-                self._work = 0
-                await asyncio.sleep(0)
-                await self.drain()
         self._burst_end = self._loop.call_soon(self._reset_burst)
 
     def _reset_burst(self) -> None:
@@ -220,8 +215,8 @@ class Stream:
         self._app.context.gateway.abandon(request.sent)
         if task is None:
             return
-        if request.pacer is None:  # `HttpApp.handle` sets it first
-            # The task has not started. A release that is followed by a close must still be sent.
+        if not request.has_started and self._has_priority(request):
+            # A release that is followed by a close must still be sent.
             self._loop.call_soon(task.cancel)
         else:
             task.cancel()
@@ -330,7 +325,7 @@ def _frame_header(size: int) -> bytes:
 class StreamSocket(WebSocketResponse):
     """The response that upgrades a connection to a stream."""
 
-    def __init__(self, app: HttpApp, inputs: InputQueue) -> None:
+    def __init__(self, app: HttpApp, inputs: TurnQueue) -> None:
         super().__init__(heartbeat=HEARTBEAT, max_msg_size=MAX_FRAME, compress=False)
         # The default Server header reveals the versions of aiohttp and Python.
         self.headers.update({"Date": date(), "Server": "raftcoord"})

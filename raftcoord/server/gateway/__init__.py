@@ -11,8 +11,6 @@
 - `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
 - `shared_changes`: large changes of keys, encoded once for all their watchers.
 - `publishers`: watches that are sent a state and then its changes, computed once for all.
-- `shared_limit`: a limit with a reserve, so that one identity cannot lock out the others.
-- `concurrency_limit`: load shedding based on latency.
 - `request_ids`: client-supplied request ids and trace contexts.
 
 A "turn" is one run of consensus on the event loop; requests that arrive between two turns are sent

@@ -11,14 +11,14 @@ backlog do not block the event loop.
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections import Counter, deque
+from collections import Counter
+from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from raftcoord.errors import NotReady, RevisionForgotten
+from raftcoord.errors import NotReady
+from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.flow.shared_limit import SharedLimit
 from raftcoord.server.gateway.publishers import too_many_watches
-from raftcoord.server.gateway.shared_limit import SharedLimit
-
-READ_PER_TURN = 64
 
 _T = TypeVar("_T")
 
@@ -45,7 +45,7 @@ class Cursor(ABC, Generic[_T]):
 
     @abstractmethod
     def _read(self) -> list[_T] | None:
-        """Advance a little, and charge `Watchers.read`. Return None if nothing is left to read."""
+        """Advance a little. Return None if nothing is left to read."""
 
     async def next(self, seconds: float) -> list[_T]:
         """Return the next changes, or [] after `seconds` without any.
@@ -57,14 +57,9 @@ class Cursor(ABC, Generic[_T]):
         now = asyncio.get_running_loop().time
         deadline = now() + seconds
         while True:
-            await self._owner.wait_for_turn()
+            await self._owner.pacer.next_turn()
             self._owner.check_open()
-            try:
-                found = self._read()
-            except RevisionForgotten:
-                # The caller will read the whole state instead; charge a full turn's budget.
-                self._owner.read += READ_PER_TURN
-                raise
+            found = self._read()
             if found:
                 return found
             if found is None and not await self._owner.wait_for_events(self, deadline - now()):
@@ -81,19 +76,16 @@ class Watchers:
     Attributes:
         places: those of the open watches.
         revision: last revision that was matched against the waiting watches.
-        read: approximate number of revisions read in this event-loop iteration.
     """
 
-    def __init__(self, revision: int, limit: int) -> None:
+    def __init__(self, revision: int, limit: int, now: Callable[[], float]) -> None:
         self.revision = revision
         self.places = SharedLimit(limit)
         self._closed = False
         self._open: dict[Cursor[Any], str] = {}  # each with its identity
         self._lengths: Counter[int] = Counter()
         self._waiting: dict[str, dict[Cursor[Any], asyncio.Future[None]]] = {}
-        self.read = 0
-        self._queue: deque[asyncio.Future[None]] = deque()
-        self._scheduled = False
+        self.pacer = Pacer(now)
 
     def __len__(self) -> int:
         return len(self._open)
@@ -113,32 +105,6 @@ class Watchers:
             self._lengths[len(watch.prefix)] -= 1
             if not self._lengths[len(watch.prefix)]:
                 del self._lengths[len(watch.prefix)]
-
-    async def wait_for_turn(self) -> None:
-        """Wait until a watch may read; immediate unless this iteration's budget is used up."""
-        loop, is_new = asyncio.get_running_loop(), True
-        while (is_new and self._queue) or self.read >= READ_PER_TURN:
-            future: asyncio.Future[None] = loop.create_future()
-            # A watch that was woken but found the budget used up stays at the front.
-            (self._queue.append if is_new else self._queue.appendleft)(future)
-            self._schedule_turn()
-            await future
-            is_new = False
-
-    def _schedule_turn(self) -> None:
-        if self._queue and not self._scheduled:
-            self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._wake_queued)
-
-    def _wake_queued(self) -> None:
-        """Reset the budget and wake the next watches in the queue."""
-        self.read = 0
-        for _ in range(min(len(self._queue), READ_PER_TURN)):
-            future = self._queue.popleft()
-            if not future.done():
-                future.set_result(None)
-        self._scheduled = False
-        self._schedule_turn()
 
     def check_open(self) -> None:
         """Raise NotReady if the node is stopping."""
@@ -187,8 +153,7 @@ class Watchers:
     def _wake(self, waiting: dict[Cursor[Any], asyncio.Future[None]] | None, seen: int) -> None:
         for watch, future in (waiting or {}).items():
             watch.seen = max(watch.seen, seen)
-            self._queue.append(future)  # even waking thousands of tasks would stall the node
-            self._schedule_turn()
+            self.pacer.wake_later(future)  # even waking thousands of tasks would stall the node
 
     def close(self) -> None:
         """End all watches because the node is stopping."""

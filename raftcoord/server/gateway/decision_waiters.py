@@ -2,8 +2,8 @@
 
 import asyncio
 
+from raftcoord.server.flow.shared_limit import SharedLimit
 from raftcoord.server.gateway.outcomes import too_many_waiters
-from raftcoord.server.gateway.shared_limit import SharedLimit
 
 
 class DecisionWaiters:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from itertools import islice
+from time import monotonic
 from typing import Protocol, TypeVar
 
 from raftcoord.commands import AnyCommand, KeepAlive
@@ -11,7 +12,7 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import NotReady
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
-from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
+from raftcoord.server.flow.shared_limit import SharedLimit
 from raftcoord.server.gateway.decision_waiters import DecisionWaiters
 from raftcoord.server.gateway.first_level import FirstLevel
 from raftcoord.server.gateway.handoff_ages import HandoffAges
@@ -20,7 +21,6 @@ from raftcoord.server.gateway.keepalives import Keepalives
 from raftcoord.server.gateway.outcomes import CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
-from raftcoord.server.gateway.shared_limit import SharedLimit
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, LockWaiters
 from raftcoord.server.gateway.watches import Watches
 
@@ -61,7 +61,7 @@ class Gateway:
             have a separate limit of the same size.
         max_waiting: limit applied separately to waiting acquires, reads and decision waiters.
         max_watches: limit on open watches; None for the defaults.
-        target_latency: see `ConcurrencyLimiter`.
+        now: the clock of the watches' `Pacer`.
 
     Attributes:
         is_open: whether the gateway accepts requests.
@@ -75,7 +75,7 @@ class Gateway:
         max_in_flight: int = MAX_IN_FLIGHT,
         max_waiting: int = MAX_WAITING,
         max_watches: int | None = None,
-        target_latency: float = TARGET_LATENCY,
+        now: Callable[[], float] = monotonic,
     ) -> None:
         self.machine = machine
         self.decisions = DecisionWaiters(max_waiting)
@@ -83,7 +83,7 @@ class Gateway:
         self._max_in_flight = max_in_flight
         self._max_waiting = max_waiting
         self._max_watches = max_watches
-        self._target_latency = target_latency
+        self._now = now
         self.is_open = self._opened = False
 
     def open(self, node: Consensus, name: str, boot: int) -> None:
@@ -95,9 +95,8 @@ class Gateway:
         """
         self.loop = asyncio.get_running_loop()
         self._node = node
-        limit, target_latency = self._max_in_flight, self._target_latency
-        self.submissions = PendingCommands(node, name, boot, limit, self.machine, target_latency)
-        self.reads = ReadBatcher(node, self._max_waiting, target_latency)
+        self.submissions = PendingCommands(node, name, boot, self._max_in_flight, self.machine)
+        self.reads = ReadBatcher(node, self._max_waiting)
         self.acquires = LockWaiters(
             self.machine,
             self.submissions,
@@ -105,7 +104,7 @@ class Gateway:
             self.reads.after_barrier,
             self.clock_lag,
         )
-        self.watches = Watches(self.machine, self._max_watches)
+        self.watches = Watches(self.machine, self._max_watches, self._now)
         self.ages = TransactionAges(self.machine, self.loop.time, self.clock_lag)
         self.handoff_ages = HandoffAges(self.machine, self.loop.time)
         self._keepalives = Keepalives(self.submissions, SUBMIT_TIMEOUT)
@@ -223,9 +222,7 @@ class Gateway:
             await self.reads.wait_for_revision(min_revision, SUBMIT_TIMEOUT)
         if stale:
             return self.reads.stale(query)
-        if priority:
-            return await self.reads.with_priority(query)
-        return await self.reads.linearizable(query)
+        return await self.reads.linearizable(query, priority=priority)
 
     async def confirm(self) -> int:
         """Pass a read barrier with priority, and return the revision after it.

@@ -9,7 +9,6 @@ from msgspec import Struct
 from raftcoord.commands import BatchDone, EncodedPart, Reply
 from raftcoord.consensus.raft.pending import Done, Outcome
 from raftcoord.errors import NoLeader, Overloaded, RaftcoordError
-from raftcoord.server.gateway.concurrency_limit import ConcurrencyLimiter
 from raftcoord.server.gateway.outcomes import (
     CommandOutcome,
     OnDone,
@@ -47,7 +46,6 @@ class Owner(Protocol):
     """The part of `PendingCommands` that this module uses; the methods are documented there."""
 
     proposer: Proposer
-    limiter: ConcurrencyLimiter
     now: Callable[[], float]
 
     def end(self, submission: "Submission", outcome: CommandOutcome) -> None: ...
@@ -99,7 +97,6 @@ class Submission(Struct, eq=False):
 
     def time_out(self) -> None:
         """Fail the command because its deadline has passed."""
-        self._owner.limiter.discard_sample()
         if self.may_have_executed():
             message = "the command timed out: it may have been executed, or may still be"
             error: RaftcoordError = outcome_unknown(message, "timeout", self.key)

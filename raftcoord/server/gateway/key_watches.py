@@ -18,8 +18,6 @@ CONFIRM_INTERVAL: Final = 2.0
 """Seconds between the read barriers that show a watch to be current."""
 MATCHED_AT_ONCE: Final = 16_384
 """Changes times prefix lengths up to which watches are woken by prefix; above it, all are woken."""
-SKIPPED_PER_READ, BYTES_PER_READ = 16, 4_096
-"""Versions without a match, and bytes of values, that count as one revision of a turn."""
 _NO_BATCH: Final = Batch([], 0)
 
 
@@ -77,16 +75,14 @@ class KeyWatch(Cursor[KeyChange]):
             batch = Batch(*history.after(before, self.span, needs_old=self.needs_old))
             shared.offer(read, batch)
         found, self.seen, self.batch = batch.changes, batch.seen, batch
-        skipped = (self.seen - before) // SKIPPED_PER_READ
-        self._owner.read += 1 + len(found) + skipped + batch.size // BYTES_PER_READ
         return found
 
 
 class KeyWatches(Watchers):
     """All watches of keys at this node."""
 
-    def __init__(self, machine: Machine, limit: int) -> None:
-        super().__init__(machine.key_store.version, limit)
+    def __init__(self, machine: Machine, limit: int, now: Callable[[], float]) -> None:
+        super().__init__(machine.key_store.version, limit, now)
         self.machine = machine
         self.shared = SharedChanges()
 

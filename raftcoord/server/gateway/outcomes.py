@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from raftcoord.commands import Replayed, Reply, decode_reply
 from raftcoord.errors import OutcomeUnknown, Overloaded, RaftcoordError, Stale
-from raftcoord.server.gateway.concurrency_limit import RETRY_AFTER
+from raftcoord.server.flow.start_queue import RETRY_AFTER
 
 
 class CommandResult(Struct, frozen=True):
@@ -67,7 +67,7 @@ def too_many_waiters() -> Overloaded:
 
 
 def too_many() -> Overloaded:
-    """Return the error for a command rejected because too many are pending."""
+    """Return the error for a request rejected because too many are pending."""
     return Overloaded(
         "too many requests are pending at this node; try again", retry_after=RETRY_AFTER
     )

@@ -37,11 +37,6 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.commands.versions import BATCHED
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.concurrency_limit import (
-    LIGHT_LOAD,
-    TARGET_LATENCY,
-    ConcurrencyLimiter,
-)
 from raftcoord.server.gateway.group_commit import GroupCommit
 from raftcoord.server.gateway.in_flight import (
     Proposer,
@@ -127,9 +122,9 @@ class PendingCommands:
         boot: start counter in request ids; increases with every start.
         limit: maximum pending commands; priority commands have a separate limit of the same size.
         machine: provides the cluster's feature level.
-        target_latency: see `ConcurrencyLimiter`.
 
     Attributes:
+        rejected: number of commands that found the limit reached.
         prefix: a request id without its sequence number.
         header: the X-Request-Id header line, with `%d` for the sequence number.
     """
@@ -141,17 +136,15 @@ class PendingCommands:
         boot: int,
         limit: int,
         machine: Machine,
-        target_latency: float = TARGET_LATENCY,
     ) -> None:
         self.proposer = proposer
         self.gateway = gateway
         self.boot = boot
-        self._limit = limit
+        self.limit = limit
+        self.rejected = 0
         self._machine = machine
-        self.limiter = ConcurrencyLimiter(2 * limit, target_latency)
         self._loop = asyncio.get_running_loop()
         self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending seq
-        self._done = 0
         self._gathered: tuple[list[Submission], list[Submission]] = ([], [])
         self._group_commit = GroupCommit(self._loop, proposer.wake)
         self._last_batch = 0  # seq of the last batch
@@ -228,8 +221,6 @@ class PendingCommands:
             self._marks[seq] = mark
             if len(self._marks) > WINDOW:
                 self._marks.popitem(last=False)
-        if now >= self.limiter.sample_at and not priority:
-            self.limiter.sample(submission, len(self._open), self._done, now)
         self._load[reserved] += 1
         self._deadlines.add(submission, timeout)
         return submission
@@ -294,23 +285,12 @@ class PendingCommands:
         Args:
             span: count of sequence numbers assigned since `low`.
         """
-        is_full = self._load[priority] >= self._limit
-        if not priority and not is_full:
-            is_full = self.is_overloaded()
+        if not priority:
             span += WINDOW // RESERVED
+        is_full = self._load[priority] >= self.limit
         if is_full or span >= WINDOW:
+            self.rejected += 1
             raise too_many()
-
-    def is_overloaded(self) -> bool:
-        """Return whether the concurrency limit rejects a non-priority command.
-
-        Priority commands count as load, so that begun work finishes first. They cannot take the
-        last places: a leader's votes for saga steps alone can exceed the limit after a pause.
-        """
-        pending = len(self._open)
-        if pending < self.limiter.limit or self._load[False] < LIGHT_LOAD:
-            return False
-        return self.limiter.is_full(pending)
 
     def client_request_id(self, seq: int) -> str:
         """Return the client's id for a recent request, or "" if it has none."""
@@ -334,13 +314,9 @@ class PendingCommands:
         submission.on_done = ignore  # break the reference cycle with the callback's owner
         del self._open[submission.seq]
         self._load[submission.reserved] -= 1
-        self._done += 1
-        if submission is self.limiter.sampled:
-            self.limiter.end(self._done, self._loop.time())
 
     def park(self, entry: SentEntry) -> None:
         """Retry an entry after a backoff, or as soon as a leader is known."""
-        self.limiter.discard_sample()
         entry.park(self.now())
         self._parked.append(entry)
         self._schedule_retry()

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from raftcoord.errors import NoLeader, NotReady, Overloaded, RaftcoordError
-from raftcoord.server.gateway.shared_limit import SharedLimit
+from raftcoord.server.flow.shared_limit import SharedLimit
 
 PAUSE_PER_MESSAGE = 0.0005
 """Seconds of pause for each message of a round, which is much longer than sending it."""

@@ -10,11 +10,7 @@ from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from raftcoord.errors import NoLeader, Overloaded, RaftcoordError, RevisionNotReached
-from raftcoord.server.gateway.concurrency_limit import (
-    RETRY_AFTER,
-    TARGET_LATENCY,
-    ConcurrencyLimiter,
-)
+from raftcoord.server.gateway.outcomes import too_many
 
 _log = logging.getLogger("raftcoord.reading")
 
@@ -87,66 +83,49 @@ class ReadBatcher:
 
     Args:
         limit: maximum number of waiting reads.
-        target_latency: see `ConcurrencyLimiter`.
+
+    Attributes:
+        rejected: number of reads that found the limit reached.
     """
 
-    def __init__(self, reader: Reader, limit: int, target_latency: float = TARGET_LATENCY) -> None:
+    def __init__(self, reader: Reader, limit: int) -> None:
         self._reader = reader
-        self._limit = limit
-        self.limiter = ConcurrencyLimiter(limit, target_latency)
+        self.limit = limit
+        self.rejected = 0
         self._loop = asyncio.get_running_loop()
         self._batch: _Batch | None = None
         self._parked: list[_Batch] = []
         self._retry: asyncio.TimerHandle | None = None
-        self._in_flight = self._total = self._waiting = 0
+        self._in_flight = self._waiting = 0
         self._fresh_at: float | None = None
         self._reaching: dict[int, dict[asyncio.Future[None], bool]] = {}
 
-    async def linearizable(self, query: Callable[[], _T]) -> tuple[_T, int]:
+    async def linearizable(self, query: Callable[[], _T], *, priority: bool) -> tuple[_T, int]:
         """Evaluate a query after a read barrier; return its value and the revision.
+
+        Args:
+            priority: the read is outside the limit, and does not count towards it.
 
         Raises:
             NoLeader: no barrier succeeded in time.
             Overloaded: too many reads are pending.
         """
-        limiter, load, now = self.limiter, self._in_flight, self._loop.time()
-        if limiter.is_full(load):
-            raise _too_many()
+        if self._in_flight >= self.limit and not priority:
+            raise self._reject()
         future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
-        if now >= limiter.sample_at:
-            limiter.sample(future, load + 1, self._total - load, now)
-        self._add(query, future)
-        self._in_flight += 1
-        self._total += 1
-        try:
-            return await future
-        finally:
-            self._in_flight -= 1
-            if future is limiter.sampled:
-                limiter.end(self._total - self._in_flight, self._loop.time())
-
-    async def with_priority(self, query: Callable[[], _T]) -> tuple[_T, int]:
-        """Do the same as `linearizable`, but outside the limit and without counting as load.
-
-        A thousand idle watches check their node at the same moment. As load, they would lower the
-        limit for clients, although they share one barrier.
-
-        Raises:
-            NoLeader: no barrier succeeded in time.
-        """
-        future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
-        self._add(query, future)
-        return await future
-
-    def _add(self, query: Callable[[], _T], future: asyncio.Future[tuple[_T, int]]) -> None:
         batch = self._next_batch()
         if batch.timer is None:
             batch.timer = self._loop.call_later(READ_TIMEOUT, batch.time_out)
         batch.reads.append((query, future))
+        self._in_flight += not priority
+        try:
+            return await future
+        finally:
+            self._in_flight -= not priority
 
-    def _check_capacity(self) -> None:
-        if self._waiting >= self._limit:
-            raise _too_many()
+    def _reject(self) -> Overloaded:
+        self.rejected += 1
+        return too_many()
 
     def after_barrier(self, on_done: Callable[[int | None], None]) -> None:
         """Call `on_done` with the revision after the next barrier, or with None if it fails.
@@ -183,7 +162,8 @@ class ReadBatcher:
         """
         if self._reader.applied >= revision:
             return
-        self._check_capacity()
+        if self._waiting >= self.limit:
+            raise self._reject()
         future: asyncio.Future[None] = self._loop.create_future()
         waiting = self._reaching.setdefault(revision, {})
         waiting[future] = True
@@ -259,7 +239,6 @@ class ReadBatcher:
                 _log.exception("a read barrier callback failed")
 
     def _park(self, batch: _Batch) -> None:
-        self.limiter.discard_sample()
         batch.reads = [read for read in batch.reads if not read[1].done()]
         if batch.reads:
             self._parked.append(batch)
@@ -279,7 +258,3 @@ class ReadBatcher:
                 self._request_barrier(batch)
             else:
                 self._park(batch)
-
-
-def _too_many() -> Overloaded:
-    return Overloaded("too many reads are pending at this node; try again", retry_after=RETRY_AFTER)

@@ -42,6 +42,7 @@ from raftcoord.errors import (
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.flow.shared_limit import SharedLimit
 from raftcoord.server.gateway.early_rejection import is_contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
 from raftcoord.server.gateway.outcomes import (
@@ -52,7 +53,6 @@ from raftcoord.server.gateway.outcomes import (
     too_many_waiters,
 )
 from raftcoord.server.gateway.pending_commands import PendingCommands
-from raftcoord.server.gateway.shared_limit import SharedLimit
 
 CANCEL_TIMEOUT = 30.0
 """Timeout in seconds of each cancel attempt, and the period in which retries may start."""

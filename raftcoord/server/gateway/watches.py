@@ -1,6 +1,7 @@
 """This node's watches on the change feed; `cursors` describes how they wait and read."""
 
 from collections.abc import Callable
+from time import monotonic
 
 from raftcoord.errors import RevisionForgotten
 from raftcoord.machine import Applied, Event, Machine, shown
@@ -42,7 +43,6 @@ class Watch(Cursor[Changes]):
         groups = feed.after(self.seen, self.prefix)
         if not groups:
             return None
-        self._owner.read += len(groups)
         self.seen = groups[-1][0]
         return _visible_changes(groups, self.may_read)
 
@@ -63,18 +63,21 @@ class Watches(Watchers):
 
     Args:
         limit: the setting `limits.watches`; None if it is not set.
+        now: see `Pacer`.
 
     Attributes:
         publishers: the watches of rings, which have their own limit.
         of_keys: the watches of keys, which also have their own limit.
     """
 
-    def __init__(self, machine: Machine, limit: int | None = None) -> None:
+    def __init__(
+        self, machine: Machine, limit: int | None = None, now: Callable[[], float] = monotonic
+    ) -> None:
         of_events, of_keys = (MAX_WATCHES, MAX_KEY_WATCHES) if limit is None else (limit, limit)
-        super().__init__(machine.revision, of_events)
+        super().__init__(machine.revision, of_events, now)
         self.machine = machine
         self.publishers = Publishers(RING_WATCH_FACTOR * of_events)
-        self.of_keys = KeyWatches(machine, of_keys)
+        self.of_keys = KeyWatches(machine, of_keys, now)
 
     def __len__(self) -> int:
         return super().__len__() + len(self.publishers) + len(self.of_keys)

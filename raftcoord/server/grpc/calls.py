@@ -76,6 +76,7 @@ class Call:
         self._limits = limits
         self._target = f"/v3/{path}"
         self._request_kind, self._response_kind = kinds
+        self._message_size = 0  # of the latest message
         self._headers = CIMultiDict[str]()
         for key, name in _HEADERS.items():
             if metadata.get(key):
@@ -89,6 +90,7 @@ class Call:
     async def receive(self, timeout: float | None = None) -> Body | None:
         """Return the next message, or None after the last; see `Stream.receive`."""
         data = await self.stream.receive(timeout)
+        self._message_size = len(data or b"")
         try:
             return None if data is None else decode(self._request_kind, data)
         except RaftcoordError as error:
@@ -111,6 +113,7 @@ class Call:
             message=message,
             encoding=PROTOBUF,
             requires_leader=self.requires_leader,
+            message_size=self._message_size,
         )
         response = await self._connection.handle(request)
         if response.problem:  # the host or the connection was rejected, before any route

@@ -25,6 +25,7 @@ from raftcoord.server.connections.http2 import (
     shutdown_notice_frame,
     stream_limit_frame,
 )
+from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.grpc.limits import (
     CANCELLED_PER_TURN,
     MAX_STREAMS,
@@ -34,7 +35,6 @@ from raftcoord.server.grpc.limits import (
 )
 from raftcoord.server.grpc.services import serve
 from raftcoord.server.grpc.stream import FRAME, CallFailed, Stream
-from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.streaming import SLOW_READER_TIMEOUT
 from raftcoord.server.routes.etcd.wire import Code
 

@@ -14,7 +14,7 @@ from urllib.parse import quote
 from h2.connection import H2Connection
 from hpack import NeverIndexedHeaderTuple
 
-from raftcoord.server.handling.pacing import Pacer
+from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.handling.request import BODY_TIMEOUT, MAX_BODY
 from raftcoord.server.handling.streaming import SLOW_READER_TIMEOUT
 from raftcoord.server.routes.etcd.wire import Code

@@ -12,10 +12,10 @@ from raftcoord.commands import Command
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import BodyTooLarge, Malformed, UnsupportedMedia, redacted
 from raftcoord.server.addresses import peer_address
+from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.gateway.gateway import Sent
 from raftcoord.server.handling.bodies import MAX_QUOTED, Body
 from raftcoord.server.handling.media import JSON, MSGPACK, Headers, is_msgpack, media_type
-from raftcoord.server.handling.pacing import Pacer
 
 MAX_BODY = 1 << 20
 PACED_BODY = 2_048
@@ -50,6 +50,7 @@ class Request(msgspec.Struct, eq=False):
         sent: the command that the handler has sent, if any.
         submitted: the state machine has seen the command, so a permission error has been audited.
         waited: seconds spent in waits that the client asked for, besides a lock's queue.
+        queued: seconds spent in the start queue.
         input_ended: the client has closed its sending side, or the whole connection.
         ends_with_input: `end_with_input` was called.
     """
@@ -75,6 +76,7 @@ class Request(msgspec.Struct, eq=False):
     sent: Sent | None = None
     submitted: bool = False
     waited: float = 0.0
+    queued: float = 0.0
     input_ended: bool = False
     ends_with_input: bool = False
 
@@ -87,6 +89,25 @@ class Request(msgspec.Struct, eq=False):
     def logged_path(self) -> str:
         """The path without secrets: no credential, and no query, which may have a lock's value."""
         return redacted(self.target.partition("?")[0])
+
+    @property
+    def has_started(self) -> bool:
+        """Whether `HttpApp.handle` has begun with it."""
+        return self.pacer is not None
+
+    @property
+    def size(self) -> int:
+        """Bytes of its target and body; an estimate if chunks of the body are still to come."""
+        if self.data is not None:
+            return len(self.target) + len(self.data)
+        assert self.http is not None
+        content = self.http.content
+        body = content.total_bytes if content.is_eof() else self.http.content_length or 1 << 16
+        return len(self.target) + min(body, MAX_BODY)
+
+    def has_left(self) -> bool:
+        """Return whether the client may have gone."""
+        return self.input_ended or (self.transport is not None and self.transport.is_closing())
 
     def end_with_input(self) -> None:
         """Treat the end of the input, now or later, as a disconnect, which cancels the handler.

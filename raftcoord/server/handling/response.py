@@ -19,9 +19,9 @@ from msgspec import Struct
 
 from raftcoord.errors import RaftcoordError
 from raftcoord.incremental import Incremental, batches
+from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.handling.encoded import to_json, to_msgpack
 from raftcoord.server.handling.media import Headers, wants_msgpack
-from raftcoord.server.handling.pacing import Pacer
 
 JSON = b"application/json"
 PROBLEM = b"application/problem+json"

@@ -67,7 +67,8 @@ class Route(Struct, frozen=True, eq=False):
         needs: the permission that is checked before the handler runs, or a function that derives
             it from the request. None admits any identity; a command is authorized in any case.
         priority: whether a request renews, releases or decides something, or manages the node; or
-            a function that decides it. Such requests have a separate rate limit.
+            a function that decides it. Such requests pass the start queue, and have a separate
+            rate limit.
         is_probe: whether it checks this node. It has no rate limit, and a 5xx status is not logged.
         any_host: whether it accepts every Host header, so that any site may read its response.
         is_page: whether any site may link to it, because it holds no data and changes nothing.

@@ -22,7 +22,9 @@ from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.aliases import aliases_of
-from raftcoord.server.handling.pacing import Pacer
+from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.flow.quotas import Quotas
+from raftcoord.server.flow.start_queue import StartQueue
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, Surveyor, backup_age
 from raftcoord.server.operations.capacity import Outlook, shortages
@@ -36,7 +38,6 @@ from raftcoord.server.operations.health import (
 )
 from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
 from raftcoord.server.operations.members import members_of
-from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.stderr import log_writer
 
@@ -63,6 +64,8 @@ class MetricSources(HealthSources, Protocol):
     def expiries(self) -> Callable[[], list[Expiry]]: ...
     @property
     def requests(self) -> RequestMetrics: ...
+    @property
+    def starts(self) -> StartQueue: ...
     @property
     def quotas(self) -> Quotas | None: ...
     @property
@@ -228,7 +231,7 @@ def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
         "waiting",
         "Length of each queue at this node: waiting `acquires`; pending `commands`, which are"
         " `queued` for the log, `appended` or `forwarded` to the leader;"
-        " messages `held` for a sync",
+        " messages `held` for a sync; `requests` that wait to start",
         "queue",
     )
     gateway = context.gateway
@@ -236,32 +239,32 @@ def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
         "acquires": len(gateway.acquires),
         "commands": len(gateway.submissions),
         **{name: status.counters.get(name, 0) for name in _BACKLOG},
+        "requests": context.starts.length,
     }
     for name, depth in depths.items():
         queues.add_metric((name,), depth)
     yield queues
+    waits = HistogramMetricFamily(
+        "raftcoord_queue_wait_seconds", "Time in the start queue, of the requests that had to wait"
+    )
+    _add(waits, (), context.starts.waits)
+    yield waits
     yield _gauge("watchers", "Open watches at this node", len(gateway.watches))
     yield from _refusals(context)
 
 
 def _refusals(context: MetricSources) -> Iterator[Metric]:
-    limiters = {
-        "commands": context.gateway.submissions.limiter,
-        "reads": context.gateway.reads.limiter,
-    }
-    limits = _labelled(
-        "concurrency_limit",
-        "Limit on concurrent `commands` or `reads`; it falls under overload",
-        "what",
-    )
+    commands, reads = context.gateway.submissions, context.gateway.reads
+    limits = _labelled("concurrency_limit", "Limit on started `commands` or `reads`", "what")
+    limits.add_metric(("commands",), 2 * commands.limit)  # with and without priority
+    limits.add_metric(("reads",), reads.limit)
     refused = CounterMetricFamily(
         "raftcoord_refused",
-        "Requests rejected by a concurrency limit (`commands`, `reads`) or rate limit (`caller`)",
+        "Requests rejected as overload (`commands`, `reads`) or by the rate limit (`caller`)",
         labels=("why",),
     )
-    for name, limiter in limiters.items():
-        limits.add_metric((name,), limiter.limit)
-        refused.add_metric((name,), limiter.refused)
+    for name, at_limit in (("commands", commands.rejected), ("reads", reads.rejected)):
+        refused.add_metric((name,), at_limit + context.starts.rejected[name])
     refused.add_metric(("caller",), 0 if context.quotas is None else context.quotas.refused)
     yield limits
     yield refused

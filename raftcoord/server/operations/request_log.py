@@ -90,7 +90,7 @@ class RequestLog:
     def _fields(
         self, request: Request, response: Response, took: float, waited: float
     ) -> dict[str, Any]:
-        ids, spent = {"request": self.name(request)}, {"waited": waited}
+        ids, spent = {"request": self.name(request)}, {"waited": waited, "queued": request.queued}
         if request.sent is not None:
             if (command := self._command_id(request.sent)) != request.id:
                 ids["command"] = command

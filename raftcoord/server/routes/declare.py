@@ -22,10 +22,9 @@ from raftcoord.errors import Malformed
 from raftcoord.kinds import Kind
 from raftcoord.machine import COLLECTIONS
 from raftcoord.server.context import AppContext, PageQuery, ReadQuery, read, submit, to_response
-from raftcoord.server.gateway.outcomes import CommandResult, too_many
+from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Body, body_of
-from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.queries import Parser, Query, parser_of
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
@@ -71,9 +70,6 @@ def write(
     is_paced = iscoroutinefunction(to_command)
 
     async def handler(context: AppContext, request: Request) -> Response:
-        gateway = context.gateway
-        if not is_priority and gateway.is_open and gateway.submissions.is_overloaded():
-            return problem(too_many())  # before parsing, which would add to the overload
         arguments = validate(request)
         if body is None:
             command = to_command(context, request, *arguments)

@@ -3,6 +3,7 @@
 Every response is JSON, must not be cached, and names the underlying resource under /v1.
 """
 
+from contextlib import suppress
 from typing import Annotated, Any
 from urllib.parse import parse_qsl, quote
 
@@ -27,9 +28,9 @@ from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Body, Fields
 from raftcoord.server.handling.fields import Allowed
-from raftcoord.server.handling.media import media_type
+from raftcoord.server.handling.media import is_msgpack, media_type
 from raftcoord.server.handling.problems import problem
-from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Protocol, Route
 from raftcoord.server.routes import declare
@@ -161,7 +162,10 @@ def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollbac
 async def _body(request: Request) -> _Transaction:
     if media_type(request.headers.get("Content-Type")) != _FORM:
         return await request.body(_TRANSACTION)
-    data = await request.read()
+    return _form(await request.read())
+
+
+def _form(data: bytes) -> _Transaction:
     if data.lstrip()[:1] == b"{":  # JSON labelled as a form, as `curl -d` sends it
         return _TRANSACTION.decode(data, msgpack=False)
     if len(data) > MAX_FORM:
@@ -210,7 +214,20 @@ def _resource(number: int | None) -> str:
 
 
 def _releases(request: Request) -> bool:
-    return "expire=0" in request.query_string.split("&", 3)
+    given = [one for one in request.query_string.split("&", 3) if one.startswith("expire=")]
+    with suppress(RaftcoordError):
+        return bool(given) and not _expire(given[0].removeprefix("expire="))
+    return False
+
+
+def _decides(request: Request) -> bool:
+    """Return whether a request is a commit or a rollback, if its body has been read."""
+    data, is_packed = request.data, is_msgpack(request.headers.get("Content-Type", ""))
+    if data and len(data) <= PACED_BODY:
+        with suppress(RaftcoordError):
+            body = _TRANSACTION.decode(data, msgpack=True) if is_packed else _form(data)
+            return not _expire(body.expire)
+    return False
 
 
 ROUTES = declare.group(
@@ -224,7 +241,14 @@ ROUTES = declare.group(
         head=False,
         priority=_releases,
     ),
-    Route("POST", "/transaction", transaction, transactions.SimpleTransaction, _TRANSACTION),
+    Route(
+        "POST",
+        "/transaction",
+        transaction,
+        transactions.SimpleTransaction,
+        _TRANSACTION,
+        priority=_decides,
+    ),
     protocol=Protocol(default_identity="always", writes_with_get=True),
     needs=None,
     tag="simple protocol",

@@ -22,11 +22,12 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from math import inf
 from typing import Generic, NamedTuple, TypeVar
 
-from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
+from raftcoord.server.flow.shared_limit import RESERVE_OF_FILES, SharedLimit
+from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.saga_callbacks.urls import CACHED_URLS, endpoint, receiver
 
 MIN_PER_ENDPOINT = 16
@@ -156,8 +157,7 @@ class RequestSlots(Generic[T]):
         self._node = _GroupSpec(None, total, total, RESERVE_OF_FILES)
         self._cached_specs = lru_cache(CACHED_URLS)(self._specs)
         self._groups: dict[Hashable, _Group[T]] = {}
-        self._ready: deque[Ticket[T]] = deque()
-        self._started = 0
+        self._starts = TurnQueue(STARTS_PER_TURN)
 
     def acquire(
         self, request: T, url: str, participant: str, *, voting: bool, identity: str = ""
@@ -191,7 +191,7 @@ class RequestSlots(Generic[T]):
 
     def close(self) -> None:
         """Drop the requests that are about to start. Release no slot afterwards."""
-        self._ready.clear()
+        self._starts.clear()
 
     def _specs(self, url: str, participant: str, *, voting: bool) -> tuple[_GroupSpec, ...]:
         path, origin = endpoint(url), receiver(url)
@@ -211,16 +211,4 @@ class RequestSlots(Generic[T]):
                 group.waiting.setdefault(ticket.identity, deque()).append(ticket)
                 return
             ticket.held += ((group, group.used),)
-        self._ready.append(ticket)
-        self._start_ready()
-
-    def _start_ready(self) -> None:
-        while self._ready and self._started < STARTS_PER_TURN:
-            if not self._started:
-                self._loop.call_soon(self._next_turn)
-            self._started += 1
-            self._start(self._ready.popleft())
-
-    def _next_turn(self) -> None:
-        self._started = 0
-        self._start_ready()
+        self._starts.run(partial(self._start, ticket))

@@ -38,7 +38,7 @@ from raftcoord.commands.dtm import BRANCH_TIMEOUT
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.shared_limit import SharedLimit
+from raftcoord.server.flow.shared_limit import SharedLimit
 from raftcoord.server.saga_callbacks.dtm import DtmDialect
 from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT, Health, RequestSlots, Ticket
 from raftcoord.server.saga_callbacks.messages import Attempt, NativeDialect, Verdict

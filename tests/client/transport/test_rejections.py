@@ -12,7 +12,7 @@ import pytest
 from raftcoord.client import Client, LockLost, Misused, Unavailable
 from raftcoord.client.transport.retries import is_node_specific
 from raftcoord.errors import Forbidden, LimitReached, OutcomeUnknown, Overloaded, RateLimited
-from raftcoord.server.operations.quotas import Quotas
+from raftcoord.server.flow.quotas import Quotas
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import Driver, InspectedCluster, next_change
 from tests.client.proxy import FaultyProxy

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from raftcoord.commands import Envelope, ReleaseLock, encode
 from tests.server.connections.wire import Step, compare_paths
 from tests.server.handling.test_bad_input import CASES
-from tests.server.harness import Harness, in_loop
+from tests.server.harness import Harness, in_loop, reject_ordinary_requests
 
 LINES = [b"Host: 127.0.0.1", b"Content-Type: application/json"]
 ACQUIRE_BODY = b'{"owner":"w","ttl":30}'
@@ -109,7 +109,7 @@ SCENARIOS: dict[str, list[Step]] = {
     "read and close": [get("a", b"Connection: close")],
     "read without a leader": [lose_leader, get(), ACQUIRE, find_leader, get()],
     "read under overload": [
-        lambda server: setattr(server.gateway.reads.limiter, "limit", 0),
+        lambda server: setattr(server.gateway.reads, "limit", 0),
         get(),
     ],
     "read while the node stops": [lambda server: server.gateway.close(), get()],
@@ -171,7 +171,7 @@ SCENARIOS: dict[str, list[Step]] = {
     "a large body": [post(body=b'{"owner":"w","ttl":1' + b" " * 20_000 + b"}")],
     "the largest plain body": [post(body=b'{"owner":"w","ttl":1' + b" " * 8_171 + b"}")],
     "acquires under overload": [  # enough of them to change the length of the request id
-        lambda server: setattr(server.gateway.submissions, "is_overloaded", lambda: True),
+        reject_ordinary_requests,
         *[ACQUIRE, RELEASE] * 11,
     ],
     "too many waiters": [

@@ -31,7 +31,16 @@ from tests.server.connections.test_parsers_agree import (
     splits,
 )
 from tests.server.connections.wire import Wire, run_until_idle, seeded_server
-from tests.server.harness import Harness, in_loop, opened, raise_level, sent, served, until
+from tests.server.harness import (
+    Harness,
+    in_loop,
+    opened,
+    raise_level,
+    reject_ordinary_requests,
+    sent,
+    served,
+    until,
+)
 
 WAIT = post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait": 60})
 BODY = b'{"owner":"w","ttl":30}'
@@ -184,7 +193,7 @@ async def test_a_request_count_mismatch_is_left_to_aiohttp() -> None:
 @in_loop
 async def test_an_overloaded_node_rejects_writes_without_parsing_them() -> None:
     server, wire = wired()
-    server.gateway.submissions.is_overloaded = lambda: True
+    reject_ordinary_requests(server)
     for data in (post(body=b"{"), post(target="/v1/sessions", body=b"{"), RELEASE):
         wire.send(data)
         await run_until_idle(server, wire)
@@ -206,7 +215,8 @@ async def test_a_command_whose_outcome_is_lost_takes_effect_once() -> None:
 
 
 @in_loop
-async def test_requests_of_one_turn_are_one_entry_and_each_is_answered() -> None:
+async def test_requests_of_one_turn_are_one_entry_and_each_is_answered(monkeypatch) -> None:
+    monkeypatch.setattr("raftcoord.server.flow.start_queue.STARTS_PER_TURN", 300)
     server = seeded_server()
     opened(server, fast_path=True)
     wires = [Wire(server) for _ in range(300)]
@@ -477,7 +487,7 @@ async def test_requests_leave_no_reference_cycles() -> None:
 async def test_errors_are_written_in_the_next_loop_iteration_and_in_order(overloaded: bool) -> None:
     server, wire = wired()
     if overloaded:
-        server.gateway.submissions.is_overloaded = lambda: True
+        reject_ordinary_requests(server)
     wire.send(post(body={"owner": "w", "ttl": -1}))
     wire.send(STATUS)
     assert not wire.written

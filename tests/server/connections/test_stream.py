@@ -10,7 +10,7 @@ import pytest
 
 from bench.stream_client import Reply, StreamClient
 from raftcoord.server.connections import stream
-from raftcoord.server.connections.input_queue import InputQueue
+from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.routes import sessions
 from tests.server.connections.wire import Wire
 from tests.server.harness import TIMEOUT, Harness, in_loop, sent, served, until
@@ -21,7 +21,7 @@ TTL = {"ttl": 60}
 
 
 def open_stream(server: Harness, transport: asyncio.Transport) -> stream.Stream:
-    return stream.Stream(server.http_server.app, InputQueue(asyncio.get_running_loop()), transport)
+    return stream.Stream(server.http_server.app, TurnQueue(512), transport)
 
 
 @asynccontextmanager
@@ -97,11 +97,11 @@ async def test_a_release_takes_effect_even_if_it_is_given_up_at_once(end: str) -
         else:
             await requests.receive(msgspec.msgpack.encode(rows))
             requests.close()
-        await until(lambda: len(sent(server.node.entries)) == 4)  # with the acquire's cancellation
+        await until(lambda: len(sent(server.node.entries)) == 2)  # the acquire never starts
         assert not held(server, "a")
         assert not held(server, "b")
         assert not server.active_requests
-        assert [one.status for one in server.context.requests.counted()] == [200, 499, 499]
+        assert [one.status for one in server.context.requests.counted()] == [200, 499]
 
 
 @in_loop

@@ -7,8 +7,7 @@ import pytest
 from raftcoord.commands import KeepAlive, OpenSession
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.concurrency_limit import LIGHT_LOAD, MIN_LIMIT
-from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, Gateway
+from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.pending_commands import WINDOW, PendingCommands
 from raftcoord.testing.node import Fault, LocalNode
@@ -203,37 +202,6 @@ async def test_pending_commands_are_limited_separately_by_priority() -> None:
     node.resume()
     await asyncio.gather(keepalive, *waiting)
     assert isinstance(await gateway.submit(OpenSession(2_000)), CommandResult)
-
-
-@in_loop
-async def test_priority_commands_leave_places_for_a_light_load() -> None:
-    gateway, node = opened()
-    node.hold()
-    commands = [OpenSession(2_000), *[KeepAlive(())] * MIN_LIMIT]
-    tasks = [asyncio.create_task(gateway.submit(command)) for command in commands]
-    await until(lambda: len(gateway.submissions) == len(tasks))
-    gateway.submissions.limiter.limit = MIN_LIMIT
-    tasks += [asyncio.create_task(gateway.submit(OpenSession(2_000))) for _ in range(LIGHT_LOAD)]
-    await until(tasks[-1].done)
-    node.resume()
-    *accepted, rejected = await asyncio.gather(*tasks, return_exceptions=True)
-    assert {type(one) for one in accepted} == {CommandResult}
-    assert isinstance(rejected, Overloaded)
-
-
-@in_loop
-async def test_a_stall_does_not_lower_the_concurrency_limit() -> None:
-    """Latency is no sign of overload while no request completes."""
-    gateway, node = opened()
-    node.hold()
-    requests = []
-    for _ in range(300):
-        requests.append(asyncio.create_task(gateway.submit(OpenSession(2_000), timeout=0.1)))
-        await asyncio.sleep(0.001)
-    found = await asyncio.gather(*requests, return_exceptions=True)
-    # NoLeader: the process was paused until the timeout while the command waited for its batch.
-    assert {type(one) for one in found} - {NoLeader} == {OutcomeUnknown}
-    assert gateway.submissions.limiter.limit == 2 * MAX_IN_FLIGHT
 
 
 @in_loop

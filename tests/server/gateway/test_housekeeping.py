@@ -8,7 +8,6 @@ import pytest
 from raftcoord.commands import NoteCallbacks, OpenSession
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway import key_watches, publishers, read_batcher
-from raftcoord.server.gateway.concurrency_limit import ConcurrencyLimiter
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.routes import watch
 from tests.server.harness import in_loop, served, until
@@ -24,7 +23,7 @@ def _frequent_checks(monkeypatch):
 
 
 async def reject_all_reads(server):
-    server.gateway.reads.limiter = ConcurrencyLimiter(0, 1)
+    server.gateway.reads.limit = 0
     assert (await server.get("/v1/locks")).json()["type"] == "overloaded"
 
 

@@ -11,12 +11,12 @@ from hyperframe.frame import GoAwayFrame
 
 from cluster.harness.grpc_client import connected
 from raftcoord.server.app import build
+from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.gateway import read_batcher
 from raftcoord.server.grpc import calls, connection, limits, stream
 from raftcoord.server.grpc.messages import decode, encode
 from raftcoord.server.grpc.services import METHODS
 from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count
 from tests.server.handling.test_access import ApiClient, identity

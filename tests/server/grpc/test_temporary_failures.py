@@ -6,9 +6,9 @@ import pytest
 
 from cluster.harness.grpc_client import connected
 from raftcoord.errors import NoLeader
+from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.gateway import key_watches, read_batcher
 from raftcoord.server.grpc import limits, watches
-from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import create, put, serving, status, watch_count
 from tests.server.grpc.test_queues import leases, waiter

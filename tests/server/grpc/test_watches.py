@@ -6,7 +6,7 @@ import pytest
 
 from cluster.harness.grpc_client import connected
 from raftcoord.commands import Span
-from raftcoord.server.gateway.cursors import READ_PER_TURN
+from raftcoord.server.flow.pacing import WOKEN_PER_TURN
 from raftcoord.server.routes.etcd import watch
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count
@@ -143,7 +143,7 @@ async def test_write_is_applied_between_the_close_of_a_watch_and_the_end_of_its_
 async def test_watches_are_woken_over_several_turns():
     async with served() as server:
         watches = server.gateway.watches.of_keys
-        cursors = [watches.open(Span.of_key(b"a"), 1, "") for _ in range(10 * READ_PER_TURN)]
+        cursors = [watches.open(Span.of_key(b"a"), 1, "") for _ in range(10 * WOKEN_PER_TURN)]
         waits = [asyncio.create_task(watches.wait_for_events(one, 60)) for one in cursors]
         await until(lambda: all(map(watches.is_waiting, cursors)))
         watches.close()

@@ -17,7 +17,7 @@ from raftcoord.client import Client
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.machine.machine import Machine
 from raftcoord.server.config.sections import TlsConfig
-from raftcoord.server.connections.tls_listener import TlsListener
+from raftcoord.server.connections.listener import Listener
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.client_certificates import identity_in
 from raftcoord.server.operations.certificates import Certificates
@@ -84,7 +84,7 @@ async def secured(folder: Path) -> AsyncIterator[Secure]:
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     server.port = listener.getsockname()[1]
-    acceptor = TlsListener(listener, manager, Certificates(files, "n1").http_context)
+    acceptor = Listener(listener, manager, Certificates(files, "n1").http_context)
     try:
         secure = Secure(server, folder)
         _, begun = await secure.request(None, "POST", "/v1/access:begin", {"identity": "root"})

@@ -18,8 +18,8 @@ from raftcoord.errors import ConfigInvalid
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.connections.admission import SPARE, Admission
+from raftcoord.server.connections.listener import Listener
 from raftcoord.server.connections.server import HttpServer
-from raftcoord.server.connections.tls_listener import TlsListener
 from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, CertificateFolder
 from tests.cluster.own_nodes import NodeProcess
@@ -169,14 +169,14 @@ class Greeter(asyncio.Protocol):
 def test_pending_handshakes_count_against_the_connection_limit(
     office: CertificateFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.connections.tls_listener.HANDSHAKE_TIMEOUT", 600)
+    monkeypatch.setattr("raftcoord.server.connections.listener.HANDSHAKE_TIMEOUT", 600)
 
     async def scenario() -> None:
         made = Certificates(office.files("n1"), "n1")
         sock = socket.create_server(("127.0.0.1", 0))
         sock.setblocking(False)
         address = sock.getsockname()
-        listener = TlsListener(sock, cast(HttpServer, Greeter()), made.http_context)
+        listener = Listener(sock, cast(HttpServer, Greeter()), made.http_context)
         silent = [await asyncio.open_connection(*address) for _ in range(2 + SPARE + 1)]
         assert await silent[0][0].read() == b""
         trusted = ssl.create_default_context(cafile=office.ca)

@@ -14,7 +14,7 @@ from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import Config, development, load
 from raftcoord.server.config.keys import Key
 from raftcoord.server.config.sections import KEYS, AuditConfig, HttpConfig, LimitsConfig, TlsConfig
-from raftcoord.server.connections.listening import bind
+from raftcoord.server.connections.listener import bind
 from raftcoord.server.process import Process
 from tests.server.harness import until
 

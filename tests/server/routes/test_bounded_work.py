@@ -15,10 +15,11 @@ from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
 from raftcoord.incremental import Incremental
 from raftcoord.server import context
-from raftcoord.server.handling import pacing, streaming
+from raftcoord.server.flow import pacing
+from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.handling import streaming
 from raftcoord.server.handling.bodies import MAX_LIST, Body
 from raftcoord.server.handling.encoded import Encoded
-from raftcoord.server.handling.pacing import Pacer
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.server.routes.transactions import begin

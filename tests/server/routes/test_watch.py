@@ -10,6 +10,7 @@ from raftcoord.commands import AcquireLock, bounds
 from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import COLLECTIONS, LockReleased
 from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
+from raftcoord.server.flow.pacing import BUDGET
 from raftcoord.server.gateway import read_batcher, watches
 from raftcoord.server.routes import watch
 from raftcoord.server.routes.declare import LISTS
@@ -346,7 +347,7 @@ async def test_lagging_watchers_do_not_block_the_event_loop() -> None:
         return groups
 
     machine.feed.after = counted  # type: ignore[method-assign]
-    registry = watches.Watches(machine)
+    registry = watches.Watches(machine, now=lambda: looked / LOOKED_AT_ONCE * 1.01 * BUDGET)
     subscriptions = [registry.open(f"locks/{number}", 0, "") for number in range(200)]
     tasks = [asyncio.create_task(subscription.next(TIMEOUT)) for subscription in subscriptions]
     most = 0

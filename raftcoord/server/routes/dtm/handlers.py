@@ -238,7 +238,7 @@ ROUTES = declare.group(
     *_of_transactions(
         Route("POST", f"{DTM_PREFIX}prepare", prepare),
         Route("POST", f"{DTM_PREFIX}submit", submit_transaction),
-        Route("POST", f"{DTM_PREFIX}abort", abort),
+        Route("POST", f"{DTM_PREFIX}abort", abort, priority=True),
         # Metrics and logs name a handler's last route.
         Route("POST", f"{DTM_PREFIX}registerTccBranch", register_branch),
         Route("POST", f"{DTM_PREFIX}registerXaBranch", register_branch),

@@ -58,6 +58,11 @@ class GrpcRequest(Request, kw_only=True):
     message: Body
     encoding: Encoding
     requires_leader: bool
+    message_size: int = 0
+
+    @property
+    def size(self) -> int:
+        return self.message_size
 
 
 def encoding_of(request: Request) -> Encoding:

@@ -6,51 +6,22 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from raftcoord.server.connections import input_queue
+from raftcoord.server.connections import server as http_server
 from raftcoord.server.connections.connection import MAX_DEFERRED
 from tests.server import harness
 from tests.server.connections.test_half_closed import LIVE, PUT, message
 from tests.server.connections.wire import Wire, run_until_idle
+from tests.server.flow.wires import RELEASE, close, connect, frame
 from tests.server.harness import Harness, in_loop, served
 
 PER_TURN = 4
 STREAM_OK = msgspec.msgpack.encode(200)
-RELEASE = ("POST", "/v1/locks/a/release", {"owner": "w", "token": 1})
-UPGRADE = (
-    b"GET /v1/stream HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
-)
 
 
 @pytest.fixture(autouse=True, params=[True, False], ids=["own parser", "aiohttp"])
 def parser(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(harness, "FAST_PATH", request.param)
-    monkeypatch.setattr(input_queue, "INPUTS_PER_TURN", PER_TURN)
-
-
-def frame(*request: object, ids: range = range(1, 2)) -> bytes:
-    """Return a stream's frame with this request for each id, and a mask of zeros."""
-    payload = msgspec.msgpack.encode([(number, *request) for number in ids])
-    assert len(payload) < 126
-    return bytes((0x82, 0x80 | len(payload), 0, 0, 0, 0)) + payload
-
-
-async def connect(server: Harness, count: int, is_stream: bool = False) -> list[Wire]:
-    wires = [Wire(server) for _ in range(count)]
-    for wire in wires:
-        if is_stream:
-            wire.send(UPGRADE)
-        await run_until_idle(server, wire)
-        wire.written.clear()
-    return wires
-
-
-async def close(server: Harness, wires: list[Wire]) -> None:
-    await run_until_idle(server, wires[-1])
-    for wire in wires:
-        wire.close()
-    await run_until_idle(server, wires[-1])
-    assert server.active_requests == 0
+    monkeypatch.setattr(http_server, "INPUTS_PER_TURN", PER_TURN)
 
 
 async def fill_turn(server: Harness) -> list[Wire]:
@@ -116,7 +87,7 @@ async def test_streams_share_a_limit_on_requests() -> None:
 
 @in_loop
 async def test_a_busy_stream_starts_many_requests_per_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(input_queue, "INPUTS_PER_TURN", 32)
+    monkeypatch.setattr(http_server, "INPUTS_PER_TURN", 32)
     async with served() as server:
         wires = await connect(server, 32, is_stream=True)
         for wire in wires:
@@ -163,7 +134,7 @@ async def test_a_deferred_connection_has_one_place_and_a_limited_buffer() -> Non
     async with served() as server:
         (wire,) = await connect(server, 1)
         others = await fill_turn(server)
-        queue = server.http_server._inputs._waiting
+        queue = server.http_server._shared.inputs._waiting
         before = len(queue)
         put = message("PUT", "/v1/keys/a", {"value": "x" * 4 * MAX_DEFERRED})
         for start in range(0, len(put), 1000):
@@ -211,3 +182,26 @@ async def test_a_deferred_acquire_of_a_lost_connection_is_dropped() -> None:
         wire.abort()
         await close(server, others)
         assert "a" not in server.machine.locks.table.rows
+
+
+@in_loop
+async def test_lost_connections_are_cleaned_up_over_several_turns() -> None:
+    async with served() as server:
+        for wire in await connect(server, 5 * PER_TURN):
+            wire.abort()
+        while before := server.open_connections:
+            await asyncio.sleep(0)
+            assert before - server.open_connections <= PER_TURN
+
+
+@in_loop
+async def test_other_input_passes_the_retries_of_rejected_requests() -> None:
+    async with served() as server:
+        *retries, wire = wires = await connect(server, 10 * PER_TURN)
+        server.context.starts.heard_from = retries.__contains__
+        for each in wires:
+            each.send(LIVE)
+        assert sum(await responses_per_turn([wire], b"HTTP/1.1 200", turns=5)) == 1
+        assert not retries[-1].written
+        await run_until_idle(server, retries[-1])
+        await close(server, wires)

@@ -1,7 +1,6 @@
 """One budget of time per turn of the event loop, shared by all requests with long work.
 
-Followers campaign after 0.4 s without a heartbeat. It is not enough for each request to yield
-regularly: a thousand of them would still fill one turn.
+It is not enough for each request to yield regularly: a thousand of them would still fill one turn.
 """
 
 import asyncio
@@ -15,7 +14,7 @@ from raftcoord.incremental import Incremental
 
 BUDGET = 0.005
 """Seconds after which a turn starts no further step."""
-WOKEN_PER_TURN = 32
+WOKEN_PER_TURN = 64
 LONG_JOBS = 4
 """Computations that may be under way beyond their first slice. Each can hold 100 MB."""
 
@@ -68,6 +67,11 @@ class Pacer:
             self._until = self._now() + BUDGET
             self._schedule_renewal()
         return self._until
+
+    def wake_later(self, future: asyncio.Future[None]) -> None:
+        """Resolve a future in a later turn, after those that wait already."""
+        self._queue.append(future)
+        self._schedule_renewal()
 
     def _schedule_renewal(self) -> None:
         if not self._is_scheduled:

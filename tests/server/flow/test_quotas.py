@@ -7,8 +7,8 @@ import pytest
 
 from raftcoord.errors import RateLimited
 from raftcoord.server.connections.server import HttpServer
-from raftcoord.server.operations import quotas
-from raftcoord.server.operations.quotas import Quotas, network
+from raftcoord.server.flow import quotas
+from raftcoord.server.flow.quotas import Quotas, network
 from tests.memory import kept_entries
 from tests.server.connections.test_stream import streaming
 from tests.server.handling.test_access import ApiClient, identity, locked_down

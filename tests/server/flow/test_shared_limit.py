@@ -3,7 +3,7 @@
 import pytest
 
 from raftcoord.server.connections.admission import SPARE
-from raftcoord.server.gateway.shared_limit import RESERVE_OF_FILES, SharedLimit
+from raftcoord.server.flow.shared_limit import RESERVE_OF_FILES, SharedLimit
 from raftcoord.server.process import RESERVED_FILES
 from tests.memory import kept_entries
 
