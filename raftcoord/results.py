@@ -182,7 +182,7 @@ class ParticipantState(TypedDict):
         acked: whether it has acknowledged the decision.
         callback: the leader's requests to its URL, until it acknowledges.
         result: the result that came with its vote.
-        result_dropped: it had a result, which was too large to keep.
+        result_dropped: it had a result, which could not be stored.
         attempts: its latest 8 attempts, oldest first.
     """
 

@@ -215,7 +215,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         callback = part.get("callback", {})
         _print_fields(
             "  ",
-            result="too large to keep" if part.get("result_dropped") else _json(part, "result"),
+            result="could not be stored" if part.get("result_dropped") else _json(part, "result"),
             url=callback.get("url"),
             failed_tries=callback.get("attempts"),
             last_error=callback.get("error"),

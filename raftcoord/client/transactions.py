@@ -213,7 +213,7 @@ class BaseTracked(Handle):
 
     @property
     def dropped_results(self) -> list[str]:
-        """The participants whose results were too large to store."""
+        """The participants whose results could not be stored."""
         participants = self._view.get("participants", {})
         return [name for name, one in participants.items() if one.get("result_dropped")]
 
@@ -247,16 +247,16 @@ class BaseTracked(Handle):
 
     async def _vote(self, participant: str, vote: Vote, result: Any) -> None:
         body = {"participant": arguments.name("participant", participant), "vote": vote}
-        await self._change("votes", body | _result_fields(result))
+        await self._change("votes", body | result_fields(result))
         if participant in self.dropped_results and result is not DROPPED:
-            text = "dropped the result of %s in transaction %d: it exceeds the limits for results"
+            text = "dropped the result of %s in transaction %d: it exceeds a size or memory limit"
             _log.warning(text, participant, self.id)
 
     async def _acknowledge(self, participant: str) -> None:
         await self._post("acks", {"participant": arguments.name("participant", participant)})
 
 
-def _result_fields(result: Any) -> dict[str, Any]:
+def result_fields(result: Any) -> dict[str, Any]:
     """Return the fields of a vote for its result. Raises WrongType if that is not JSON."""
     if result is None:
         return {}

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, _NamedTextIOWrapper
 
 from raftcoord.cli import common, main
-from raftcoord.client import Client
+from raftcoord.client import Client, Saga
 from raftcoord.commands import (
     AcquireLock,
     AttemptReport,
@@ -218,3 +218,11 @@ def test_a_lost_saga_is_forgotten_only_after_confirmation(cli: Cli) -> None:
     for answer, left in (("\n", 1), ("y\n", 0)):
         assert "assume an abort" in CliRunner().invoke(main, words, input=answer).output
         assert len(cli.json("tx", "ls", "--state", "lost")) == left
+
+
+def test_show_does_not_call_a_result_too_large_that_was_not_json(cli: Cli) -> None:
+    order = Saga("order")
+    order.step(lambda message: object(), name="stock")
+    with cli.here.client() as client:
+        run = order.run(client)
+    assert "result could not be stored" in lines(cli.run("tx", "show", str(run.id)))

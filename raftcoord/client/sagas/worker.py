@@ -4,6 +4,9 @@ A saga is an `in_order` transaction without URLs. The holder of its lock reads t
 calls the next function, and then votes or acknowledges. All progress is in the cluster, so a crash
 at any point repeats at most one call. The lock is released between attempts: a saga that waits for
 a retry occupies no worker.
+
+The cluster rejects a vote that follows an abort. The worker keeps the result of such a step in
+memory, and passes it to the step's undo.
 """
 
 import json
@@ -25,7 +28,14 @@ from raftcoord.client.sagas import refusals
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction, resolve
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.transactions import TrackedTransaction
-from raftcoord.client.transactions import DROPPED, Until, Vote, begin_tracked, has_reached
+from raftcoord.client.transactions import (
+    DROPPED,
+    Until,
+    Vote,
+    begin_tracked,
+    has_reached,
+    result_fields,
+)
 from raftcoord.client.transport.retries import is_transient
 from raftcoord.errors import (
     LimitReached,
@@ -116,6 +126,7 @@ class SagaWorker:
         self._ttl = ttl
         self._jobs: dict[int, Any] = {}
         self._retries: dict[int, _Retry] = {}
+        self._late_results: dict[tuple[int, str], Any] = {}
 
     async def run(self, key: str, options: TrackedOptions, timeout: float, wait: float) -> Tracked:
         """Begin or resume one saga; see `Saga.run`."""
@@ -174,6 +185,9 @@ class SagaWorker:
         views = await self.adapter.request(self._list_unfinished())
         self._retries = {number: self._retries.get(number) or _Retry() for number in views}
         await self._join(keep=concurrency)
+        for number, name in self._late_results.copy():  # the jobs' threads change the original
+            if number not in views and number not in self._jobs:
+                del self._late_results[number, name]
         for number, retry in self._retries.items():
             if number not in self._jobs and not retry.remaining(views[number]):
                 await self._join(keep=concurrency - 1)
@@ -246,7 +260,11 @@ class SagaWorker:
                     await self._report(saga, name, error)
         if refused and vote != "abort":
             vote, result = "abort", refused[0]
-        if vote is None or not await self._vote(saga, name, vote, result):
+        if vote == "commit" and result is not None:
+            self._late_results[saga.id, name] = result  # before the vote, which may raise
+        if vote is not None and await self._vote(saga, name, vote, result):
+            self._late_results.pop((saga.id, name), None)
+        else:
             await resolve(saga.wait(0))
         if saga.decision == "abort" and (
             not grant.remaining() or saga._view["participants"][name]["acked"]
@@ -309,22 +327,38 @@ class SagaWorker:
                 f"this process has no step {name!r}; keep removed steps with retired=True"
             )
         if saga.decision is None:
-            return await self.adapter.call(step._do, message, saga._view["expires_in"])
+            return await self.adapter.call(step._do, message, message.expires_in)
         return await self.adapter.call(step._undo, message, None)
 
     def _message(self, saga: Tracked, name: str) -> Message:
-        view = saga._view
+        view, results, dropped = saga._view, saga.results, saga.dropped_results
+        part, late = view["participants"][name], self._late_results.get((saga.id, name))
+        # Another worker's vote has its own result, which applies until that work is undone.
+        if late is not None and saga.decision and (part["vote"] is None or part["acked"]):
+            if (stored := _as_stored(late)) is not DROPPED:
+                results[name] = stored
+            elif name not in (*results, *dropped):
+                dropped.append(name)
         return Message(
             self.adapter.connection.cluster or "",
             saga.id,
             name,
-            vote=view["participants"][name]["vote"],
+            vote=part["vote"],
             # Copied, so that a step sees the same values with and without a crash before it.
             meta=deepcopy(view.get("meta", {})),
-            results=deepcopy(saga.results),
-            dropped_results=saga.dropped_results,
+            results=deepcopy(results),
+            dropped_results=dropped,
+            expires_in=None if saga.decision else view["expires_in"],
             **{field: view.get(field) for field in ("decision", "reason", "key", "ask", "uid")},
         )
+
+
+def _as_stored(result: Any) -> Any:
+    """Return a result as the cluster would return it, or `DROPPED`."""
+    try:
+        return result_fields(result).get("result", DROPPED)
+    except Malformed:
+        return DROPPED
 
 
 def _vote_of(value: Any) -> tuple[Vote, Any]:

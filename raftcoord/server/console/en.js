@@ -381,7 +381,7 @@ export default {
   "step.not-started": "not started",
   "step.no-vote": "has not voted",
   "result": "Result",
-  "result-dropped": "Its result was too large to keep.",
+  "result-dropped": "Its result could not be stored.",
   "calling": "calling now",
   "next-attempt": "next attempt in {time}",
   "callback-failed": "callback failed {n|time|times}: {error}",

@@ -432,7 +432,7 @@ export default {
   "step.not-started": "未开始",
   "step.no-vote": "尚未投票",
   "result": "结果",
-  "result-dropped": "结果过大，未保存。",
+  "result-dropped": "结果未能保存。",
   "calling": "正在调用",
   "next-attempt": "{time}后重试",
   "callback-failed": "回调失败 {n} 次：{error}",

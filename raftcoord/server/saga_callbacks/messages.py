@@ -36,7 +36,12 @@ _VOTES: dict[int, Vote] = {200: "commit", 201: "commit", 204: "commit", 409: "ab
 
 
 class Attempt(NamedTuple):
-    """Callback about to be sent. It requests a vote if the record has no decision."""
+    """Callback about to be sent. It requests a vote if the record has no decision.
+
+    Attributes:
+        time: cluster time in milliseconds.
+        late_result: the participant's result, if it reached this leader but not the log.
+    """
 
     number: int
     participant: str
@@ -44,6 +49,8 @@ class Attempt(NamedTuple):
     url: str
     options: CallbackOptions
     dialect: "Dialect"
+    time: int
+    late_result: bytes | None
 
     @property
     def timeout(self) -> float:
@@ -105,6 +112,7 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     results: dict[str, msgspec.Raw] | None = None
     dropped_results: tuple[str, ...] = ()
     identity: str | None = None
+    expires_in: float | None = None
 
 
 class NativeDialect:
@@ -167,19 +175,21 @@ class NativeDialect:
             record.meta,
             record.key,
             identity=transactions.stored.owners.of(number) or None,
+            expires_in=None if record.decision else max(record.deadline - attempt.time, 0) / 1000,
         )
         progress = transactions.progress.table.get(number)
         if progress is None:
             return message
-        results = {
-            step: msgspec.Raw(data) for step, data in progress.results if data != DROPPED_RESULT
-        }
+        known = progress.results
+        if attempt.late_result is not None and record.decision == "abort" and vote is None:
+            known = (*known, (name, attempt.late_result))
+        results = {step: msgspec.Raw(data) for step, data in known if data != DROPPED_RESULT}
         return msgspec.structs.replace(
             message,
             ask=progress.ask,
             uid=progress.uid(number),
             results=results if progress.ask else None,
-            dropped_results=tuple(step for step, _ in progress.results if step not in results),
+            dropped_results=tuple(step for step, _ in known if step not in results),
         )
 
 

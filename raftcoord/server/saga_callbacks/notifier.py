@@ -10,6 +10,9 @@ one request in progress per participant of a transaction.
 A vote or acknowledgement in the response is written to the log. Any other outcome is retried, and
 noted in the log so that the next leader continues the backoff (`notes`).
 
+The log rejects a vote that follows an abort. The leader keeps the result of such a step in memory,
+and passes it to the step's undo.
+
 Delivery stops as soon as the node loses leadership. A deposed leader that has not noticed yet may
 still send requests. They reflect committed state, so at worst they arrive twice or late. A slow
 network has the same effect, which is why participants need a barrier (docs/reference/callbacks.md).
@@ -56,6 +59,8 @@ PLAN_CHUNK = 200
 """Callbacks that a new leader schedules per event-loop iteration."""
 SLACK = 64
 """Obsolete entries that the schedule may hold in addition to one per pending callback."""
+MAX_LATE_RESULTS = 4_096
+"""Results that wait in memory for their undos. The memory budget does not count them."""
 
 _ADVANCES = frozenset(("transaction.begun", "transaction.progress", "transaction.decided"))
 
@@ -147,6 +152,7 @@ class DecisionNotifier:
     def _clear(self) -> None:
         self._plans: dict[Key, _Plan] = {}
         self._due: list[tuple[float, int, Key]] = []
+        self._late_results: dict[Key, bytes] = {}
         self._count = 0
         self._slots = RequestSlots(self._start, *self._limits)
         self._notes = NoteWriter(self._log, self._keeps_reports)
@@ -345,6 +351,8 @@ class DecisionNotifier:
             transactions.callbacks.table[key].url,
             transactions.options(number),
             self._native if dtm_plan is None else DtmDialect(dtm_plan, self._dtm_timeout),
+            self._node.cluster_time,
+            self._late_results.get(key),
         )
 
     async def _deliver(self, key: Key, plan: _Plan) -> Health | None:
@@ -381,6 +389,10 @@ class DecisionNotifier:
         if outcome.verdict is not None:
             await self._notes.finish(*key, voting=plan.voting)
             problem = await self._record(attempt, outcome.verdict, outcome.report)
+            if not problem:
+                self._late_results.pop(key, None)
+            elif outcome.verdict.vote == "commit" and outcome.verdict.result is not None:
+                self._keep_for_undo(key, outcome.verdict.result)
             if not problem or not self._is_wanted(key, plan):
                 return None
             plan.unrecorded += 1
@@ -394,6 +406,11 @@ class DecisionNotifier:
         pause = 0 if plan.retry else max(pause, outcome.retry_after)
         self._note(attempt, plan, outcome, pause)  # even after the decision, for the history
         return pause if self._is_wanted(key, plan) else None
+
+    def _keep_for_undo(self, key: Key, result: bytes) -> None:
+        self._late_results[key] = result
+        if len(self._late_results) > MAX_LATE_RESULTS:
+            del self._late_results[next(iter(self._late_results))]
 
     def _note(self, attempt: Attempt, plan: _Plan, outcome: Outcome, pause: float) -> None:
         now = self._loop.time()

@@ -127,6 +127,24 @@ def test_a_step_that_outlives_the_timeout_is_undone(
     assert (order.run(client).reason, order.calls) == ("timeout", "xbBX")
 
 
+@pytest.mark.parametrize(
+    ("result", "results", "dropped"), [((7,), {"b": [7]}, []), (object(), {}, ["b"])]
+)
+def test_each_attempt_of_an_undo_gets_a_result_that_came_after_the_timeout(
+    cluster: InspectedCluster, client: Client, result: Any, results: Any, dropped: list[str]
+) -> None:
+    def slow(message: Message) -> Any:
+        seen.append(message)
+        cluster.advance(11)
+        return result
+
+    seen: list[Message] = []
+    assert Order(b=[slow], B=[OSError(), seen.append]).run(client).reason == "timeout"
+    step, undo = seen
+    assert (undo.vote, undo.results, undo.dropped_results) == (None, results, dropped)
+    assert (0 < step.expires_in <= 10, undo.expires_in) == (True, None)
+
+
 def test_a_lost_lock_stops_the_worker(cluster: InspectedCluster, client: Client) -> None:
     order = Order(x=[lambda _: cluster.end_sessions()])
     assert (order.run(client, wait=0).decision, order.calls) == (None, "x")

@@ -15,6 +15,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.successor import Successor
 from raftcoord.machine.transactions import listing
+from raftcoord.server.saga_callbacks.sender import HttpResponse
 from tests.server.saga_callbacks.leader import SagaLeader, in_skipped_time
 
 DAY = 86_400
@@ -73,6 +74,30 @@ async def test_a_timeout_undoes_the_failing_step_without_its_backoff() -> None:
     assert (saga.state, saga.reason) == ("finished", "timeout")
     assert leader.requests()[-3:] == ["do b", "abort b", "abort a"]
     assert leader.sender.received[-2][2]["vote"] is None
+
+
+@pytest.mark.parametrize(("ask", "seconds"), [("at_once", 60), ("in_order", 1)])
+def test_each_attempt_of_an_undo_gets_a_result_that_came_after_the_abort(
+    ask: str, seconds: int
+) -> None:
+    seen = []
+
+    async def slow(message: dict[str, object]) -> HttpResponse:
+        seen.append((message["decision"], message["results"], message.get("expires_in")))
+        await asyncio.sleep(3)
+        return HttpResponse(503 if len(seen) == 2 else 200, b"7")
+
+    @in_skipped_time
+    async def run() -> None:
+        leader = SagaLeader()
+        leader.sender.responses["http://r/a"] = slow
+        leader.respond("b", 409)
+        await leader.begin("ab", ask, seconds)
+        assert (await leader.after(2)).decision == "abort"
+        assert (await leader.after(20)).state == "finished"
+
+    run()
+    assert seen == [(None, {}, seconds), *[("abort", {"a": 7}, None)] * 2]
 
 
 @in_skipped_time

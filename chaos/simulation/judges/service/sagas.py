@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from dataclasses import replace
 from typing import Any
 
 from msgspec import DecodeError, json
@@ -87,6 +88,8 @@ class SagaRequests(Judge):
             return
         if name not in saga.active:
             raise Violation(SAGAS, f"{text}; it is the turn of {saga.active}")
+        if saga.decision == "abort" and name not in saga.votes:
+            saga = self._with_late_result(saga, message)
         expected = {
             "decision": saga.decision,
             "vote": saga.votes.get(name),
@@ -104,6 +107,21 @@ class SagaRequests(Judge):
             raise Violation(SAGAS, f"{text} again after {time - before:.3f} s")
         self._sent[request] += 1
         self._last_sent[request], self._waiting_since[request] = (time, term), time
+
+    def _with_late_result(self, saga: Saga, undo: dict[str, Any]) -> Saga:
+        """Add the unrecorded result that an undo carries, if its participant has given it."""
+        name = undo["participant"]
+        limit = TransactionBounds.STEP_RESULT_BYTES
+        if saga.level < STEP_DETAILS:
+            limit = TransactionBounds.RESULT_BYTES
+        for vote, result in self._given[undo["transaction"], name]:
+            if vote != "commit" or result is None:
+                continue
+            if name in undo.get("dropped_results", ()) and len(result) > limit:
+                return replace(saga, results={**saga.results, name: DROPPED_RESULT})
+            if result == json.encode(undo.get("results", {}).get(name)):
+                return replace(saga, results={**saga.results, name: result})
+        return saga
 
     def _responded(self, member: str, request: Request, status: int, body: bytes) -> None:
         number, name, decision = request
