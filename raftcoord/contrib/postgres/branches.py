@@ -6,6 +6,8 @@ Source: PostgreSQL's documentation of PREPARE TRANSACTION, COMMIT PREPARED and R
 from __future__ import annotations
 
 import logging
+import math
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
@@ -17,6 +19,7 @@ from raftcoord.client import Misused
 from raftcoord.contrib.postgres.databases import read_only, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated, run
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
+from raftcoord.contrib.postgres.timeouts import limit_waits
 from raftcoord.errors import Malformed, TransactionDecided
 
 MAX_GID_BYTES: Final = 199
@@ -52,8 +55,11 @@ class Branch:
         self._autocommit = connection.autocommit
         self._users = "", ""
 
-    def begin(self) -> None:
+    def begin(self, deadline: float = math.inf) -> None:
         """Begin the database's transaction, and mark it so that `prepare` recognizes it.
+
+        Args:
+            deadline: `time.monotonic()` at the transaction's timeout.
 
         Raises Misused if the database accepts no writes.
         """
@@ -63,10 +69,11 @@ class Branch:
         cursor = run(
             self.connection,
             "select set_config('raftcoord.gid', %s, true), session_user::text, current_user::text,"
-            " current_setting('transaction_read_only') = 'on', current_database()::text",
+            " current_setting('transaction_read_only') = 'on', current_database()::text,"
+            f" {limit_waits(deadline - time.monotonic())}",
             self.gid,
         )
-        ((_, *users, is_read_only, name),) = cursor.fetchall()
+        ((_, *users, is_read_only, name, _),) = cursor.fetchall()
         self._users = users[0], users[1]
         if is_read_only:
             raise Misused(read_only(name), reason="read-only")

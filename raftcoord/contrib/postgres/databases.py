@@ -11,6 +11,7 @@ import psycopg
 from psycopg import errors
 
 from raftcoord.client import Misused
+from raftcoord.contrib.postgres import timeouts
 from raftcoord.contrib.postgres.drivers.base import Rows
 from raftcoord.contrib.postgres.drivers.psycopg3 import (
     Connection,
@@ -39,6 +40,9 @@ _ALONE: Final = (
     "set transaction isolation level read committed; set local enable_seqscan = off;"
     " set local enable_bitmapscan = off; set local enable_sort = off; set local jit = off"
 )
+LOCK_TIMEOUT: Final = 30.0
+"""Seconds that the library's queries wait for a lock. Recovery may be queued behind a VACUUM FULL,
+which waits for a prepared part that only the next recovery can finish."""
 
 _ready: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
 
@@ -57,7 +61,7 @@ def driver_of(connection: Any) -> Connection:
 def alone(connection: Connection) -> Iterator[None]:
     """Run the block in a transaction of its own, with the settings for the library's queries."""
     with connection.transaction():
-        run(connection, _ALONE)
+        run(connection, f"{_ALONE}; select {timeouts.lower('lock_timeout', LOCK_TIMEOUT)}")
         yield
 
 

@@ -10,12 +10,12 @@ import json
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import Any, Final, NoReturn
+from typing import Any, Final, LiteralString, NoReturn
 
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
 from raftcoord.client.sagas import refusals
-from raftcoord.contrib.postgres import begin_hooks, drivers, schema
+from raftcoord.contrib.postgres import begin_hooks, drivers, schema, timeouts
 from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
 from raftcoord.contrib.postgres.outbox import KEY_MARK, to_json_value
@@ -159,6 +159,13 @@ def _identify(message: object) -> tuple[object, ...]:
     return identity, message.participant, message.cluster, message.transaction
 
 
+def _set_up(message: Message) -> LiteralString:
+    """Return the statements that apply the transaction's timeout and create a missing table."""
+    if message.expires_in is None:
+        return schema.STEPS
+    return f"select {timeouts.limit_waits(message.expires_in)};{schema.STEPS}"
+
+
 @contextmanager
 def _suppress_serialization_failure() -> Iterator[None]:
     try:
@@ -205,14 +212,14 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
         raise Misused(text, reason="in-transaction")
     db.check_idle()
-    current = None
+    identity, current = _identify(message), None
     while current is None:
         sessions = Sessions((db.connection, db.wrapper))
         with sessions, db.replicated(), atomic(connection, db):
             sessions.run_begin_hooks()
             with _suppress_serialization_failure(), db.explain_rights("steps"):
-                db.run(schema.STEPS)
-                current = Step(message, *db.run(_LOCK, *_identify(message))[0])
+                db.run(_set_up(message))
+                current = Step(message, *db.run(_LOCK, *identity)[0])
             if current is not None:
                 with suppress(_Discard), atomic(connection, db), sessions.block(), current._block():
                     yield current
@@ -235,14 +242,14 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
     await begin_hooks.async_connect(connection)
     db = await drivers.asynchronous(connection)
     db.check_idle()
-    current = None
+    identity, current = _identify(message), None
     while current is None:
         with Sessions((db.connection, db.wrapper)) as sessions, db.replicated():
             async with db.transaction():
                 await sessions.async_run_begin_hooks()
                 with _suppress_serialization_failure(), db.explain_rights("steps"):
-                    await db.run(schema.STEPS)
-                    current = Step(message, *(await db.run(_LOCK, *_identify(message)))[0])
+                    await db.run(_set_up(message))
+                    current = Step(message, *(await db.run(_LOCK, *identity))[0])
                 if current is not None:
                     with suppress(_Discard):
                         async with db.transaction(), sessions.async_block():

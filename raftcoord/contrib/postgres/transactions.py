@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -13,7 +15,7 @@ from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration, TransactionFields
-from raftcoord.contrib.postgres import orms
+from raftcoord.contrib.postgres import orms, timeouts
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
@@ -71,7 +73,8 @@ def transaction(
         client: client of the cluster that decides.
         databases: for each participant name, an idle psycopg, SQLAlchemy or Django connection, or
             a SQLAlchemy session.
-        timeout: seconds after which an undecided transaction is aborted.
+        timeout: seconds after which an undecided transaction is aborted. It also limits each
+            statement of the block, unless `statement_timeout` or `lock_timeout` is lower.
         guards: conditions that must hold at commit; see `Client.transaction`.
         ttl: seconds after which the transaction is aborted if this process dies.
         prefix: gives the transaction a random key that starts with this text, such as "shop/", for
@@ -116,13 +119,15 @@ def _transaction(
         with client.transaction(
             connections, timeout=timeout, guards=guards, ttl=ttl, **fields
         ) as begun:
+            deadline = time.monotonic() + arguments.seconds("timeout", timeout)
             done.id, prefix = begun.id, prefix_of(client)  # of the cluster that began it
             for name, connection in connections.items():
                 branches[name] = Branch(connection, gid_of(prefix, begun.id, name))
-                branches[name].begin()
-            yield done
-            for each in branches.values():
-                each.prepare()
+                branches[name].begin(deadline)
+            with _explain_timeout(begun.id, deadline):
+                yield done
+                for each in branches.values():
+                    each.prepare()
             has_voted = True
             begun.vote(*connections)
     except BaseException as error:
@@ -138,6 +143,26 @@ def _transaction(
             raise
     else:
         _apply_decision(client, done, branches, "commit")
+
+
+@contextmanager
+def _explain_timeout(number: int, deadline: float) -> Iterator[None]:
+    """Raise TransactionDecided if a database cancels a statement of the block after the deadline.
+
+    The block precedes the vote, so the transaction can only abort.
+    """
+    try:
+        yield
+    except Exception as error:
+        if time.monotonic() < deadline or not timeouts.is_timeout(error):
+            raise
+        text = (
+            f"transaction {number} timed out in a database and was aborted: retry it. To prevent"
+            " deadlocks, use the databases and their rows in the same order everywhere"
+        )
+        raise TransactionDecided(
+            text, id=number, state="aborted", decision="abort", reason="timeout"
+        ) from error
 
 
 def _apply_decision(
@@ -224,6 +249,7 @@ def _branch(
     if before["decision"] == "abort":
         acknowledge_abort(client, before, participant)
     _check(before, participant)
+    deadline = time.monotonic() + before.get("expires_in", math.inf)
     gid = gid_of(prefix_of(client), number, participant)
     if gid in prepared(connection, gid):
         text = f"{gid} is prepared already, by an earlier attempt: `recover` finishes it"
@@ -231,9 +257,10 @@ def _branch(
     part = Branch(connection, gid, before.get("expires_in", 0.0))
     target = f"/v1/transactions/{number}/votes"
     try:
-        part.begin()
-        yield
-        part.prepare()
+        part.begin(deadline)
+        with _explain_timeout(number, deadline):
+            yield
+            part.prepare()
     except BaseException:
         with suppress(psycopg.Error):
             part.finish("abort")

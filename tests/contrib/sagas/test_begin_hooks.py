@@ -13,7 +13,8 @@ from raftcoord.client import Misused
 from raftcoord.contrib import postgres
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.participants import apply, effects
-from tests.contrib.sagas.test_drivers import DO, STOCK, Service
+from tests.contrib.sagas.services import Service
+from tests.contrib.sagas.test_drivers import DO, STOCK
 from tests.contrib.servers import USER
 
 TENANT = text("select current_setting('app.tenant', true)")

@@ -1,0 +1,40 @@
+"""Carries the timeout of a transaction into the database.
+
+Two transactions can wait for each other's rows in different databases, and neither database sees
+the cycle. The cluster aborts both, but their clients are blocked in a statement and never learn of
+it. Each database must therefore end the wait itself.
+
+- `statement_timeout` does not cover the deferred constraints that PREPARE and COMMIT check, and
+  `lock_timeout` restarts with each lock, so both are set.
+- Both count from the start of the wait, which can therefore end up to one timeout late.
+- `transaction_timeout` and `idle_in_transaction_session_timeout` would close the user's connection.
+"""
+
+import math
+from typing import Final, LiteralString
+
+from raftcoord.contrib.postgres.drivers.base import sqlstate
+
+MIN_TIMEOUT: Final = 200
+"""Milliseconds that each statement gets even at the deadline, because ROLLBACK must succeed."""
+MAX_TIMEOUT: Final = 2**31 - 1
+"""Most milliseconds that PostgreSQL accepts: almost 25 days, while a saga may take 30."""
+_QUERY_CANCELED, _LOCK_NOT_AVAILABLE = "57014", "55P03"
+
+
+def lower(setting: LiteralString, seconds: float) -> LiteralString:
+    """Return a SQL expression that sets a timeout for this transaction, unless it is lower."""
+    limit = math.ceil(min(max(seconds * 1000, MIN_TIMEOUT), MAX_TIMEOUT))
+    current = f"nullif(1000 * date_part('epoch', current_setting('{setting}')::interval), 0)"
+    return f"set_config('{setting}', least({current}, {limit})::int::text, true)"
+
+
+def limit_waits(seconds: float) -> LiteralString:
+    """Return a SQL expression that limits each later statement of this transaction."""
+    return f"{lower('statement_timeout', seconds)} || {lower('lock_timeout', seconds)}"
+
+
+def is_timeout(error: BaseException) -> bool:
+    """Return whether the database has cancelled a statement. ORMs wrap the driver's error."""
+    codes = sqlstate(error), sqlstate(error.__cause__ or error)
+    return _QUERY_CANCELED in codes or _LOCK_NOT_AVAILABLE in codes
