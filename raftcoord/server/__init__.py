@@ -2,7 +2,7 @@
 
 - `process` wires one node together, `config` reads its settings, and `app` lists its routes.
 - `connections` accepts connections and dispatches requests.
-- `flow` decides which work runs now, and which waits.
+- `flow` decides which work runs now, and which waits; `collector` limits garbage collection.
 - `routes` declares the operations of the API, and `schemas` the types of their responses.
 - `handling` and `context` have the parts that handlers are built from.
 - `gateway` submits commands to the log and reads the state machine.

@@ -22,6 +22,7 @@ from raftcoord.errors import (
     UpgradeUnfinished,
 )
 from raftcoord.machine.machine import Machine
+from raftcoord.server.collector import paused
 from raftcoord.server.config.sections import DtmConfig, HealthConfig
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.flow.quotas import Quotas
@@ -352,7 +353,8 @@ async def read_paced(
     """
     headers = (await read(context, params, lambda: None)).headers
     await request.next_turn()
-    return ReadResult(*context.gateway.reads.stale(query), headers)
+    with paused():
+        return ReadResult(*context.gateway.reads.stale(query), headers)
 
 
 def page(

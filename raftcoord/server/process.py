@@ -20,6 +20,7 @@ from raftcoord.errors import DataDamaged, DataMissing, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.network import split_address
 from raftcoord.server.app import build
+from raftcoord.server.collector import limit_passes, loading
 from raftcoord.server.config.config import Config
 from raftcoord.server.config.logs import configure, formatter
 from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
@@ -35,7 +36,6 @@ from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.capacity import Capacity
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
-from raftcoord.server.operations.collector import limit_passes, loading
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader_duties import (
     advance_payload,

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from raftcoord.incremental import Incremental
+from raftcoord.server.collector import paused
 
 BUDGET = 0.005
 """Seconds after which a turn starts no further step."""
@@ -47,9 +48,10 @@ class Pacer:
     def _advance(self, work: Incremental[_T], until: float) -> list[_T]:
         """Run at least one step, and more until a time. Return the result in a list, if any."""
         try:
-            next(work)
-            while self._now() < until:
+            with paused():  # most objects of a step are gone at its end
                 next(work)
+                while self._now() < until:
+                    next(work)
         except StopIteration as end:
             return [end.value]
         return []

@@ -12,6 +12,7 @@ from raftcoord.commands import Command
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import BodyTooLarge, Malformed, UnsupportedMedia, redacted
 from raftcoord.server.addresses import peer_address
+from raftcoord.server.collector import paused
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.gateway.gateway import Sent
 from raftcoord.server.handling.bodies import MAX_QUOTED, Body
@@ -152,6 +153,11 @@ class Request(msgspec.Struct, eq=False):
             data = await self.read()
         if len(data) > PACED_BODY:
             await self.next_turn()
+            with paused():
+                return self._decode(decoder, data)
+        return self._decode(decoder, data)
+
+    def _decode(self, decoder: Body[_T], data: bytes) -> _T:
         media = self.headers.get("Content-Type", JSON)
         if media == JSON:
             return decoder.decode(data, msgpack=False)

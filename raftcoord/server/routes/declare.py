@@ -26,7 +26,7 @@ from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Body, body_of
 from raftcoord.server.handling.queries import Parser, Query, parser_of
-from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route
 
@@ -77,6 +77,8 @@ def write(
             command = to_command(context, request, *arguments, await request.body(body))
         if is_paced:
             command = await command
+        elif len(request.data or b"") > PACED_BODY:
+            await request.next_turn()  # encoding the command takes as long as validating it
         result = await execute(context, request, command)
         if respond is None:
             return to_response(result, render)

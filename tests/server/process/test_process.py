@@ -22,9 +22,9 @@ import pytest
 from raftcoord.errors import CannotListen
 from raftcoord.local.data.layout import free_port
 from raftcoord.server import process
+from raftcoord.server.collector import loading
 from raftcoord.server.config.config import development
 from raftcoord.server.connections.listener import bind
-from raftcoord.server.operations.collector import loading
 from tests.cluster.own_nodes import NodeProcess, request
 from tests.project.runner import ROOT
 

@@ -11,11 +11,11 @@ from msgpack import unpackb
 from raftcoord.commands import KeyBounds, Span, bounds, text_start
 from raftcoord.errors import Malformed
 from raftcoord.machine.keys.records import Entry
+from raftcoord.server.collector import paused
 from raftcoord.server.context import AppContext, seconds_left
 from raftcoord.server.handling.encoded import to_json, to_msgpack
 from raftcoord.server.handling.fields import is_far_too_large
 from raftcoord.server.handling.request import PACED_BODY
-from raftcoord.server.operations.collector import paused
 from raftcoord.server.schemas import keys as schemas
 
 KEY_ALLOWED: Final = (

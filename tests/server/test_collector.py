@@ -4,10 +4,14 @@ import gc
 import weakref
 from collections.abc import Callable, Iterator
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
-from raftcoord.server.operations.collector import SLOW_PASS, THAW_AFTER, PassLimit
+from raftcoord.server.collector import SLOW_PASS, THAW_AFTER, PassLimit
+from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.handling.request import PACED_BODY, Request
+from tests.server.harness import in_loop
 
 
 class Connection:
@@ -46,3 +50,15 @@ def test_survivors_of_a_slow_pass_are_skipped_until_the_thaw() -> None:
     now = THAW_AFTER
     gc.collect()
     assert alive() is None
+
+
+@in_loop
+async def test_no_pass_interrupts_a_large_body_or_a_step_of_long_work() -> None:
+    def step():
+        yield
+        return gc.isenabled()
+
+    decoder = SimpleNamespace(decode=lambda *_, **__: gc.isenabled())
+    assert not await Request("POST", "/", {}, data=bytes(PACED_BODY + 1)).body(decoder)
+    assert not await Pacer().run(step())
+    assert gc.isenabled()
