@@ -389,7 +389,7 @@ class LeaseManager:
         if not attempt.done():
             # This node may be stalled while others respond. The attempt goes on, because all nodes
             # may be slow; the timeout of its request ends it.
-            self._connection.suspect(attempt)
+            self._connection.nodes.suspect(attempt)
             lease.renew_at = now()
         elif attempt.cancelled() or not attempt.result():
             lease.renew_at = min(now() + RETRY_DELAY, sent + timeout)

@@ -192,7 +192,7 @@ class EventSource(ABC, Generic[_T]):
                 raise (
                     error
                     if isinstance(error, ClusterError | LimitReached)
-                    else self._connection.unavailable(str(error))
+                    else self._connection.nodes.unavailable(str(error))
                 )
             await backoff.sleep(until, requested_delay(error))
 

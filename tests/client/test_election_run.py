@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import AsyncClient, Client, GuardFailed, LockLost, Unavailable, leases
-from raftcoord.client.transport import cluster as transport
+from raftcoord.client.transport import nodes
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster, drive
 from tests.client.proxy import FaultyProxy
 
@@ -158,7 +158,7 @@ def test_a_candidate_that_outlasts_an_outage_delays_no_other_call(
                 connection = client._binding.connection
                 monkeypatch.setattr(connection, "_open", refuse)
                 monkeypatch.setattr(connection, "retry_timeout", 0.05)
-                monkeypatch.setattr(transport, "CONNECT_TIMEOUT", 0.05)
+                monkeypatch.setattr(nodes, "CONNECT_TIMEOUT", 0.05)
                 cluster.hang_up()
                 await AsyncDriver(cluster).until(connection._connecting.locked)
                 with pytest.raises(Unavailable):

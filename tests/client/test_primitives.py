@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import AsyncClient, Change, LockTimeout
-from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.nodes import Nodes
 from raftcoord.errors import GuardFailed, Malformed, TransactionDecided, VotesMissing
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster, next_change, run_empty_block
 
@@ -150,7 +150,7 @@ def test_a_watch_resumes_after_a_long_outage(
 ) -> None:
     gone = 0.0
 
-    async def open_(connection: ClusterConnection, url: str) -> Any:
+    async def open_(connection: Nodes, url: str) -> Any:
         if time.monotonic() < gone:
             raise ConnectionRefusedError("no node is listening")
         return await connect(connection, url)
@@ -167,8 +167,8 @@ def test_a_watch_resumes_after_a_long_outage(
         assert (await driver.join(waiting)).path == "rings/new"
         await driver.call(watch.close())
 
-    connect = ClusterConnection._open
-    monkeypatch.setattr(ClusterConnection, "_open", open_)
+    connect = Nodes._open
+    monkeypatch.setattr(Nodes, "_open", open_)
     driver.run(scenario, retry_timeout=0.1)
 
 

@@ -48,7 +48,8 @@ def test_a_client_follows_the_leader_and_outlives_it(secure: Secure) -> None:
     others = [url for url in secure.urls if url != leader]
     with Client(others[0], ca=secure.ca) as client, client.lock("orders") as grant:
         wait_for(
-            lambda: client._core.connection._leader_url == leader, "the client is at the leader"
+            lambda: client._core.connection.nodes._leader_url == leader,
+            "the client is at the leader",
         )
         killed = secure.cluster.status()["leader"]
         secure.cluster.run("kill", killed)

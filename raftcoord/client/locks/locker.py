@@ -150,7 +150,7 @@ class Locker:
         until = now() + timeout
         while not self.registry.claim(owner, paths, claimant):
             if now() > until:
-                raise self.connection.unavailable("an earlier release is still pending")
+                raise self.connection.nodes.unavailable("an earlier release is still pending")
             await asyncio.sleep(CLAIM_POLL_INTERVAL)
 
     async def _reenter(self, spec: LockSpec, owner: str, key: object) -> HeldLock | None:

@@ -1,6 +1,7 @@
 """Communication with the cluster.
 
-- `cluster`: leader discovery, failover and the retry loop.
+- `cluster`: requests and their retry loop.
+- `nodes`: leader discovery and failover.
 - `window`: the bound on concurrent calls, and their queue.
 - `watch_nodes`: the choice of a node for watches.
 - `retries`: backoff, and which failures are worth a retry.

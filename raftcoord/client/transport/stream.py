@@ -176,7 +176,7 @@ class Stream:
         credential: Credential | None = None,
         presented: str | None = None,
     ) -> None:
-        import aiohttp  # already loaded; see `cluster._load_dialer`
+        import aiohttp  # already loaded; see `nodes._load_dialer`
 
         self.url = url
         self.is_fallback = False

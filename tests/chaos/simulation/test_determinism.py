@@ -31,7 +31,7 @@ REAL = (
 )
 ALLOWED = {
     ("chaos.simulation.simulate", "monotonic"),  # measures the real duration of the run
-    ("raftcoord.client.transport.cluster", "uniform"),  # seeded by `deterministic`
+    ("raftcoord.client.transport.nodes", "uniform"),  # seeded by `deterministic`
     ("raftcoord.client.transport.retries", "uniform"),
 }
 

@@ -45,7 +45,7 @@ def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 def request(rejection: RaftcoordError, times: int) -> None:
     async def run() -> None:
         connection = ClusterConnection(("http://127.0.0.1:1",), 60.0)
-        connection._connections = [Node(rejection, times)]
+        connection.nodes._connections = [Node(rejection, times)]
         assert (await connection.request("POST", "/v1/sessions", {})).status == 200
 
     asyncio.run(run())

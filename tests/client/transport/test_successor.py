@@ -56,7 +56,7 @@ def test_a_client_stays_with_its_cluster_while_that_has_a_leader(
         tried.do(lambda server: found_cluster(server, "test-2"))
         with Client(cluster.address, retry_timeout=10) as client:
             client.once("any", "slot")
-            client._core.connection._urls += (f"http://{tried.address}",)
+            client._core.connection.nodes.urls += (f"http://{tried.address}",)
             for number in range(5):
                 cluster.hang_up()
                 client.ring(f"r{number}").configure()

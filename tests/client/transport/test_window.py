@@ -151,7 +151,7 @@ def test_a_forked_child_does_not_queue_behind_its_parent(cluster: InspectedClust
     async def scenario(client: AsyncClient) -> None:
         connection = client._binding.connection
         async with connection.slot("ordinary"):
-            connection._process += 1
+            connection.nodes.process += 1
             with pytest.raises(Misused, match="fork"):
                 await connection.request("GET", "/v1/status")
 
