@@ -15,6 +15,7 @@ from raftcoord.commands import AcquireLock, AcquireLocks, AnyCommand
 from raftcoord.machine.events import RequestId
 from raftcoord.server.gateway.gateway import Gateway, Sent
 from raftcoord.server.gateway.waiters import AcquireWait
+from raftcoord.server.operations.leader_duties import advance_payload
 from raftcoord.testing.node import LocalNode
 
 RETRY_DELAY: Final = 0.01
@@ -49,4 +50,5 @@ class RealTimeGateway(Gateway):
                 ]
                 queues.set_requests(sequence, waiter, tuple(asked))
         self.machine._store.commit()
-        self._node.advance(0)
+        # Not `advance`: the machine's next deadline is that of its last entry.
+        self._node.append(advance_payload(self._node.term))
