@@ -6,6 +6,7 @@ import asyncio
 import secrets
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Self, TypeVar
 from weakref import WeakSet
@@ -51,10 +52,12 @@ class MemoryCluster:
         store.commit()
         self._clients: WeakSet[Core] = WeakSet()
         self._ready, self._closed = threading.Event(), threading.Event()
+        self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop
         self._thread = threading.Thread(target=self._run, name="raftcoord-testing", daemon=True)
         self._thread.start()
-        self._ready.wait(TIMEOUT)
+        if not self._ready.wait(TIMEOUT):
+            raise TimeoutError(f"the cluster's thread did not start its server in {TIMEOUT:g} s")
         self.address = f"127.0.0.1:{self._server.port}"
 
     def _run(self) -> None:
@@ -67,7 +70,8 @@ class MemoryCluster:
         self._server.port = listener.sockets[0].getsockname()[1]
         self._ready.set()
         try:
-            await self._loop.run_in_executor(None, self._closed.wait)
+            # Not in an executor: the interpreter joins its threads before `atexit` calls `close`.
+            await self._stopping.wait()
         finally:
             listener.close()
             if self._server.notifier is not None:
@@ -180,8 +184,8 @@ class MemoryCluster:
     def stop_leading(self) -> None:
         """Simulate a cluster without a leader until `lead_again`. Nothing commits meanwhile.
 
-        Reads and writes raise `Unavailable` after the client's `retry_timeout`, which passes in
-        real time. Create the client with a short one.
+        Requests raise `Unavailable` or `OutcomeUnknown` after the client's timeouts, which pass in
+        real time. Create the client with a short `request_timeout`.
         """
         self.do(lambda server: server.set_leading(leads=False))
 
@@ -192,6 +196,8 @@ class MemoryCluster:
     def close(self) -> None:
         """Stop the server."""
         self._closed.set()
+        with suppress(RuntimeError):  # the loop has ended after an earlier call
+            self._loop.call_soon_threadsafe(self._stopping.set)
         self._thread.join(TIMEOUT)
 
     def __enter__(self) -> Self:

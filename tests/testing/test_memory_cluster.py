@@ -7,6 +7,7 @@ import math
 import os
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -142,3 +143,26 @@ def test_do_accepts_the_aliases_of_the_server() -> None:
         server = cluster.do(lambda server: server)
         assert (server.front, server.manager) == (server.context, server.http_server)
         assert server.node.let_go == server.node.resume
+
+
+def test_an_open_cluster_does_not_keep_its_process_alive() -> None:
+    program = (
+        "import atexit; from raftcoord.testing import MemoryCluster;"
+        "MemoryCluster().advance(1); atexit.register(MemoryCluster().close)"
+    )
+    ended = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=50, check=False
+    )
+    assert (ended.returncode, ended.stderr) == (0, b"")
+
+
+def test_calls_give_up_on_a_blocked_server_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    may_go_on = threading.Event()
+    with MemoryCluster() as cluster:
+        monkeypatch.setattr("raftcoord.testing.cluster.TIMEOUT", 0.05)
+        with pytest.raises(TimeoutError):
+            cluster.do(lambda _: may_go_on.wait())
+    monkeypatch.setattr(MemoryCluster, "_run", lambda _: may_go_on.wait())
+    with pytest.raises(TimeoutError, match="did not start"):
+        MemoryCluster()
+    may_go_on.set()
