@@ -20,6 +20,7 @@ from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.owners import OwnerNames, parse_client_name, process_meta
 from raftcoord.client.locks.registry import LockRegistry
 from raftcoord.client.locks.sweeper import Sweeper
+from raftcoord.client.options import Duration, parse_request_timeout
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.membership import Memberships
 from raftcoord.client.runtime import exits
@@ -58,11 +59,13 @@ class Core:
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
         name: str | None = None,
+        request_timeout: Duration | None = None,
     ):
         self.urls = parse_addresses(
             os.environ.get(NODES) or DEFAULT if addresses is None else addresses
         )
         self.retry_timeout = retry_timeout
+        self.request_timeout = parse_request_timeout(request_timeout)
         self.ca, self.cert, self.key = ca, cert, key
         self._tls = ReloadingTls(ca, self.urls, cert, key)
         self.credential = Credential.of(credential)
@@ -108,6 +111,7 @@ class Core:
                 self.cert,
                 self.key,
                 self.name,
+                self.request_timeout,
             )
             self._in_children.setdefault(process, other)
         return self._in_children[process]
@@ -115,7 +119,11 @@ class Core:
     def new_connection(self) -> ClusterConnection:
         """Create a cluster connection for one event loop."""
         return ClusterConnection(
-            self.urls, self.retry_timeout, tls=self._tls, credential=self.credential
+            self.urls,
+            self.retry_timeout,
+            tls=self._tls,
+            credential=self.credential,
+            request_timeout=self.request_timeout,
         )
 
     def locker_for(self, connection: ClusterConnection) -> Locker:

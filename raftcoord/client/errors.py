@@ -8,7 +8,7 @@ from raftcoord.errors import CallerError, LockHeld, NotHolder, NotReady, Unauthe
 
 
 class Unavailable(NotReady):
-    """Raised when no node could serve a request within `retry_timeout`. Nothing was executed.
+    """Raised when no node could serve a request in time. Nothing was executed.
 
     Fields: reason, addresses.
     """

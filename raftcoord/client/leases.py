@@ -432,9 +432,14 @@ class LeaseManager:
 
     async def _verify(self, lease: Lease) -> None:
         """Check with the cluster that each grant of a session is still held."""
+
+        async def verify(grant: Revocable) -> None:
+            async with self._connection.deadlines.exempt():
+                await self.verify(grant)
+
         grants = [resource for resource in lease.resources() if isinstance(resource, Revocable)]
         for at in range(0, len(grants), VERIFY_BATCH):
-            checks = [self.verify(resource) for resource in grants[at : at + VERIFY_BATCH]]
+            checks = [verify(resource) for resource in grants[at : at + VERIFY_BATCH]]
             for error in await asyncio.gather(*checks, return_exceptions=True):
                 if isinstance(error, Exception) and not isinstance(error, RaftcoordError):
                     _log.error("verifying a grant failed", exc_info=error)

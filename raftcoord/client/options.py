@@ -404,6 +404,13 @@ def parse_retry_timeout(retry_timeout: Duration, patience: Duration) -> float:
     return arguments.seconds("patience", patience, positive=True, high=math.inf)
 
 
+def parse_request_timeout(value: Duration | None) -> float:
+    """Return a client's `request_timeout` in seconds; infinity for None. Raises Malformed."""
+    if value is None:
+        return math.inf
+    return arguments.seconds("request_timeout", value, positive=True, high=math.inf)
+
+
 def parse_ttl(value: Duration) -> float:
     """Return a session's TTL in seconds. Raises Malformed."""
     return arguments.seconds("ttl", value, low=MIN_TTL, high=MAX_TTL)

@@ -137,8 +137,9 @@ class EventSource(ABC, Generic[_T]):
     async def ready(self) -> None:
         """Wait until the watch is established or closed. Raises as `next`."""
         check_process(self._process)
-        while self._last_event_id is None and not self._closed:
-            await self._wait_for_message()
+        async with self._connection.deadlines.limit():
+            while self._last_event_id is None and not self._closed:
+                await self._wait_for_message()
 
     async def _wait_for_message(self) -> None:
         """Wait for a message, or raise the error that stopped the listening task."""
@@ -192,7 +193,7 @@ class EventSource(ABC, Generic[_T]):
                 raise (
                     error
                     if isinstance(error, ClusterError | LimitReached)
-                    else self._connection.nodes.unavailable(str(error))
+                    else self._connection.unavailable(str(error))
                 )
             await backoff.sleep(until, requested_delay(error))
 

@@ -47,7 +47,7 @@ TIMEOUT: Final = 30.0
 START_STOP_TIMEOUT: Final = 3.0
 """Retry timeout while the coordinator starts or stops, in seconds."""
 TLS_OPTIONS: Final = ("ca", "cert", "key")
-CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "retry_timeout", "patience")
+CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "retry_timeout", "patience", "request_timeout")
 T = TypeVar("T")
 
 
@@ -59,6 +59,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     - `timeout`: seconds without a heartbeat after which a member is removed. Defaults to 30.
     - `lock_timeout`: seconds after which a lock is released if this process dies. Defaults to 30.
     - `retry_timeout`: see `Client`. `patience` is an alias.
+    - `request_timeout`: see `Client`. Heartbeats, leaving, standing down and `stop` are exempt.
     - `ca`, `cert`, `key`: see `Client`. Each implies TLS.
     - `credential`: see `Client`.
     - `credential_file`: file that contains the credential, to keep the secret out of the URL. It
@@ -132,6 +133,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
                 "DELETE",
                 f"/v1/sessions/{self._session}",
                 key=False,
+                traffic=None,
                 retry_timeout=START_STOP_TIMEOUT,
             )
 
@@ -150,7 +152,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def heartbeat(self) -> float:
         """Renew the session, or rejoin if it expired. Return the seconds to the next heartbeat."""
-        self._submit(self._beat).get()
+        self._submit(self._beat, is_upkeep=True).get()
         return self._timeout * 2 / 3  # tooz waits half of it
 
     async def _beat(self) -> None:
@@ -271,7 +273,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             self._to_rejoin.discard(group_id)
             await self._change(group_id, delete)
 
-        return self._submit(leave)
+        return self._submit(leave, is_upkeep=True)
 
     def get_members(self, group_id: bytes) -> coordination.CoordAsyncResult[set[bytes]]:
         """Return the member ids of a group. Raises GroupNotCreated."""
@@ -359,7 +361,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
                 return False
             return True
 
-        return bool(group_id in self._leading and self._submit(resign).get())
+        return bool(group_id in self._leading and self._submit(resign, is_upkeep=True).get())
 
     def get_leader(  # type: ignore[override]  # tooz's own drivers also return None
         self, group_id: bytes
@@ -393,12 +395,17 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         return self._running()._original_core
 
     def _submit(
-        self, operation: Callable[[], Coroutine[Any, Any, T]]
+        self, operation: Callable[[], Coroutine[Any, Any, T]], *, is_upkeep: bool = False
     ) -> coordination.CoordinatorResult[T]:
-        """Run an operation in the background thread, after all earlier operations."""
+        """Run an operation in the background thread, after all earlier operations.
+
+        Args:
+            is_upkeep: exempts a renewal or clean-up from `request_timeout`.
+        """
 
         async def done() -> T:
-            async with self._in_order:
+            deadlines = self._core.connection.deadlines
+            async with deadlines.exempt() if is_upkeep else deadlines.limit(), self._in_order:
                 return await operation()
 
         with translate_errors():

@@ -160,7 +160,7 @@ def test_a_candidate_that_outlasts_an_outage_delays_no_other_call(
                 monkeypatch.setattr(connection, "retry_timeout", 0.05)
                 monkeypatch.setattr(nodes, "CONNECT_TIMEOUT", 0.05)
                 cluster.hang_up()
-                await AsyncDriver(cluster).until(connection._connecting.locked)
+                await AsyncDriver(cluster).until(connection.nodes._connecting.locked)
                 with pytest.raises(Unavailable):
                     await asyncio.wait_for(client.keys.get("a"), WAIT_TIMEOUT)
                 monkeypatch.undo()

@@ -117,6 +117,24 @@ else:
     raise AssertionError("it took over another coordinator's membership")
 assert new.get_member_capabilities(b"g", b"worker-1").get() == {"of": "new"}
 """
+SILENT_NODE = """
+from tooz import ToozError, coordination
+from raftcoord.testing import MemoryCluster
+
+cluster = MemoryCluster()
+coordinator = coordination.get_coordinator(f"raftcoord://{cluster.address}?request_timeout=2", b"w")
+coordinator.start()
+cluster.do(lambda server: server.node.hold())
+sent, queued = coordinator.create_group(b"g"), coordinator.create_group(b"h")
+for call in (lambda: coordinator.get_lock(b"a").acquire(blocking=False), sent.get, queued.get):
+    try:
+        call()
+    except ToozError as error:
+        print(error)
+cluster.do(lambda server: server.node.resume())
+coordinator.heartbeat()
+coordinator.stop()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -140,6 +158,10 @@ def test_only_leave_group_removes_another_coordinator_with_the_same_id(
     environment: Environment, raftcoord_cluster: MemoryCluster
 ) -> None:
     environment.run("-W", "ignore", "-c", SHARES_ITS_ID, raftcoord_cluster.address)
+
+
+def test_request_timeout_ends_calls_to_a_silent_node(environment: Environment) -> None:
+    assert environment.run("-W", "ignore", "-c", SILENT_NODE).count("request_timeout") == 3
 
 
 def test_a_secured_node_is_reached_by_the_options_of_the_url(

@@ -155,7 +155,8 @@ class EphemeralKeys:
             for key, holdings in self._held.copy().items():
                 for holding in holdings:
                     with suppress(RaftcoordError):
-                        await self._check(key, holding)
+                        async with self._connection.deadlines.exempt():
+                            await self._check(key, holding)
 
     async def _check(self, key: str, holding: _Holding) -> None:
         lease = holding.lease

@@ -157,7 +157,8 @@ class Replica:
 
     async def _difference(self, event: KeyEvent) -> KeyEvent:
         """Return the event with the changes that turn the copy into the keys at its version."""
-        entries = await list_at(self._connection, self.prefix, event.version)
+        async with self._connection.deadlines.exempt():
+            entries = await list_at(self._connection, self.prefix, event.version)
         listed = {one.key: KeyChange(one.key, one.value, one.version) for one in entries}
         written = [change for key, change in listed.items() if self.latest.get(key) != change]
         gone = [key for key in self.latest if key not in listed]

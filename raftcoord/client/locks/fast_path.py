@@ -74,7 +74,8 @@ class FastAcquire:
         """Send the request. Return False, without side effects, if the fast path does not apply."""
         (spec, owner, wait, _), locker = self._args, self._locker
         stream = locker.connection.stream("waiting" if wait else "ordinary")
-        if stream is None or not spec.is_simple:
+        # The stream's shared timer is too coarse for a `request_timeout`.
+        if stream is None or not spec.is_simple or locker.connection.deadlines.is_enabled:
             return False
         paths = spec.paths
         if not locker.registry.claim_new(owner, paths[0], self):

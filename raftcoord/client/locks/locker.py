@@ -108,24 +108,25 @@ class Locker:
         paths, timeout = spec.paths, self.timeout_for(wait)
         attempt = _Acquire(self, spec, owner, wait, key, first)
         try:
-            if first is None:
-                await self._claim(owner, paths, timeout, attempt)
-            else:
-                self.registry.pass_claim(owner, paths, first.resource, attempt)
-                first.lease.transfer(first.resource, attempt, ignore_loss)
-                timeout -= now() - first.began
-            limit, held = None if timeout == math.inf else timeout, None
-            if first is None and any(self.registry.get(owner, path) for path in paths):
-                async with asyncio.timeout(limit):
-                    held = await self._reenter(spec, owner, key)
-            if held is None:
-                async with attempt.slot(), asyncio.timeout(limit):
-                    held = await attempt.run()
+            async with self.connection.deadlines.limit(wait):
+                if first is None:
+                    await self._claim(owner, paths, timeout, attempt)
+                else:
+                    self.registry.pass_claim(owner, paths, first.resource, attempt)
+                    first.lease.transfer(first.resource, attempt, ignore_loss)
+                    timeout -= now() - first.began
+                limit, held = None if timeout == math.inf else timeout, None
+                if first is None and any(self.registry.get(owner, path) for path in paths):
+                    async with asyncio.timeout(limit):
+                        held = await self._reenter(spec, owner, key)
+                if held is None:
+                    async with attempt.slot(), asyncio.timeout(limit):
+                        held = await attempt.run()
             self.registry.unclaim(owner, paths)
         except BaseException as error:
-            lease = attempt.lease
+            lease, unsure = attempt.lease, attempt.unsure or isinstance(error, OutcomeUnknown)
             if self.registry.pass_claim(owner, paths, attempt):
-                if lease is None or (isinstance(error, RaftcoordError) and not attempt.unsure):
+                if lease is None or (isinstance(error, RaftcoordError) and not unsure):
                     self.registry.unclaim(owner, paths)
                 else:  # the sweeper keeps the claim, so the next acquire finds no stray grant
                     self.sweeper.clean(spec.kind, spec.names, owner, lease)
@@ -150,7 +151,7 @@ class Locker:
         until = now() + timeout
         while not self.registry.claim(owner, paths, claimant):
             if now() > until:
-                raise self.connection.nodes.unavailable("an earlier release is still pending")
+                raise self.connection.unavailable("an earlier release is still pending")
             await asyncio.sleep(CLAIM_POLL_INTERVAL)
 
     async def _reenter(self, spec: LockSpec, owner: str, key: object) -> HeldLock | None:

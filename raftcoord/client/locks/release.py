@@ -81,9 +81,10 @@ async def _release_once(
     while True:
         first, sent = sent, None
         try:
-            response = await connection.request(
-                "POST", target, body, once=True, sent=first, traffic="urgent"
-            )
+            async with connection.deadlines.exempt():
+                response = await connection.request(
+                    "POST", target, body, once=True, sent=first, traffic="urgent"
+                )
         except (NotHolder, SessionGone):
             if not unsure:
                 return None

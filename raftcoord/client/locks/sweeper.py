@@ -83,9 +83,10 @@ class Sweeper:
         """Withdraw the owner's wait or release its grant. Return whether neither is left."""
         body = {"session": lease.id, "owner": owner}
         try:
-            await self._connection.request(
-                "POST", path_of(kind, name, "cancel"), body, traffic="urgent"
-            )
+            async with self._connection.deadlines.exempt():
+                await self._connection.request(
+                    "POST", path_of(kind, name, "cancel"), body, traffic="urgent"
+                )
         except AlreadyHeld as error:
             with suppress(RaftcoordError):
                 await release(self._connection, grant_from_error(kind, error, lease))

@@ -120,7 +120,8 @@ class Membership:
             loop.call_soon_threadsafe(self._changed.set)
 
         await self._stop_reader()
-        lease = await self.leases.get(self._ttl, self)
+        async with self._connection.deadlines.limit():
+            lease = await self.leases.get(self._ttl, self)
         lease.transfer(self, self, ended)
         self._lease, self._acknowledged = lease, 0
         self._own_sessions.add(lease.id)
@@ -148,7 +149,8 @@ class Membership:
             self._changed.clear()
             drains = list(self._drains)  # this pass sees the change that they have made
             try:
-                is_done = await self._reconcile()
+                async with self._connection.deadlines.exempt():
+                    is_done = await self._reconcile()
             except RaftcoordError as error:
                 _log.warning("member %s cannot fetch its ranges, retrying: %s", self._member, error)
                 is_done = False
@@ -231,7 +233,7 @@ class Membership:
 
     async def update(self, fields: Mapping[str, Any]) -> None:
         """Change fields; None removes one. Raises as `Member.update`."""
-        async with self._writing:
+        async with self._connection.deadlines.limit(), self._writing:
             check_fields(fields)
             if self._end_reason is not None:
                 raise self._not_a_member(self._end_reason)
@@ -293,14 +295,16 @@ class Membership:
         while True:
             try:
                 with suppress(UnknownMember):  # then it gives up its ranges anyway
-                    await self.update({"state": "draining"})
+                    async with self._connection.deadlines.exempt():
+                        await self.update({"state": "draining"})
                     is_member = True
                 break
             except SessionGone:
                 await asyncio.sleep(RETRY_DELAY)
         if self._reader is not None:
             with suppress(Misused):  # the reader was stopped, after all ranges were revoked
-                await self._reader.refresh()
+                async with self._connection.deadlines.exempt():
+                    await self._reader.refresh()
         if self._ending is not None and self._ending.done():
             return
         if is_member and not self._record.is_draining:
@@ -381,7 +385,8 @@ class Membership:
                     "DELETE", f"/v1/sessions/{lease.id}", key=False, traffic=None
                 )
         else:
-            await self._record.remove(lease.id)
+            async with self._connection.deadlines.exempt():
+                await self._record.remove(lease.id)
 
 
 class Memberships:

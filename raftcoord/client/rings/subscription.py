@@ -94,7 +94,8 @@ class Subscription:
             self._task = loop.create_task(self._run())
         waiter = loop.create_future()
         self._waiters.append(waiter)
-        await waiter
+        async with self._connection.deadlines.limit():
+            await waiter
 
     async def _run(self) -> None:
         while True:
@@ -102,7 +103,8 @@ class Subscription:
                 with suppress(NotFound):
                     await self._receive()
                 with suppress(RevisionForgotten):
-                    await self._follow_feed()
+                    async with self._connection.deadlines.exempt():
+                        await self._follow_feed()
             except RaftcoordError as error:
                 self._wake(error)
                 if not self._has_state or error.fields.get("reason") == "closed":

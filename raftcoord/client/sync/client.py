@@ -73,6 +73,9 @@ class Client(Forkable, Handle):
             not given, RAFTCOORD_KEY is used.
         name: label of this client in holders, waiters and sessions, up to 100 bytes. It need not
             be unique. Defaults to RAFTCOORD_CLIENT_NAME, then to the host and process id.
+        request_timeout: seconds that a request may take beyond its `wait`, with queueing,
+            connecting and retries. It then raises `Unavailable`, or `OutcomeUnknown` if it may have
+            been executed. Renewals and releases are exempt. By default, there is no limit.
 
     Raises:
         Malformed: an argument is invalid, or a PEM file cannot be used.
@@ -89,9 +92,12 @@ class Client(Forkable, Handle):
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
         name: str | None = None,
+        request_timeout: Duration | None = None,
     ) -> None:
         retry_timeout = parse_retry_timeout(retry_timeout, patience)
-        self._core = Core(addresses, retry_timeout, ca, credential, cert, key, name)
+        self._core = Core(
+            addresses, retry_timeout, ca, credential, cert, key, name, request_timeout
+        )
 
     def _label(self) -> str:
         return ", ".join(self._core.urls)

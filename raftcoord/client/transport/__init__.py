@@ -2,6 +2,7 @@
 
 - `cluster`: requests and their retry loop.
 - `nodes`: leader discovery and failover.
+- `deadlines`: the limit on the duration of a whole call.
 - `window`: the bound on concurrent calls, and their queue.
 - `watch_nodes`: the choice of a node for watches.
 - `retries`: backoff, and which failures are worth a retry.

@@ -12,8 +12,8 @@ A request has one of three outcomes, which callers can distinguish:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final, NoReturn, get_args
 
 from raftcoord.client.errors import Unavailable
@@ -21,6 +21,7 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider
 from raftcoord.client.transport.credentials import Credential
+from raftcoord.client.transport.deadlines import Deadlines
 from raftcoord.client.transport.nodes import Nodes
 from raftcoord.client.transport.retries import (
     Backoff,
@@ -30,6 +31,7 @@ from raftcoord.client.transport.retries import (
     requested_delay,
 )
 from raftcoord.client.transport.stream import (
+    NodeConnection,
     NoResponse,
     OnPartial,
     Response,
@@ -66,6 +68,7 @@ class ClusterConnection:
         connector: factory for the aiohttp connector; None for TCP.
         tls: returns the TLS context for https:// addresses.
         credential: sent with each request and each handshake.
+        request_timeout: seconds that a call may take beyond its `wait`; see `deadlines`.
     """
 
     def __init__(
@@ -75,12 +78,15 @@ class ClusterConnection:
         connector: Callable[[], aiohttp.BaseConnector] | None = None,
         tls: TlsProvider = lambda: None,
         credential: Credential | None = None,
+        request_timeout: float = math.inf,
     ) -> None:
         self.retry_timeout = retry_timeout
         self.lanes = KeyLanes()
         self._credential = credential or Credential()
         self.nodes = Nodes(urls, connector, tls, self._credential, self._replace_credential)
-        self._windows = {kind: Window(kind, self.nodes.unavailable) for kind in get_args(Traffic)}
+        self.unavailable = self.nodes.unavailable
+        self.deadlines = Deadlines(request_timeout, self.nodes)
+        self._windows = {kind: Window(kind, self.unavailable) for kind in get_args(Traffic)}
 
     @property
     def cluster(self) -> str | None:
@@ -124,8 +130,8 @@ class ClusterConnection:
             version: ring version that the change is conditional on.
             if_absent: create the resource only if it does not exist; needs feature level 2.
             sent: the first attempt, if the fast path has already made it.
-            traffic: the window in which the request queues. None sends it at once, for the upkeep
-                of a session and for a caller that has a `slot`.
+            traffic: the window in which the request queues. None sends it at once and sets no
+                deadline, for the upkeep of a session and for a caller that has a `slot`.
 
         Raises:
             Unavailable: no node could serve the request in time; nothing was executed.
@@ -137,6 +143,8 @@ class ClusterConnection:
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
         needs_key = key is True or (key is None and not once and method in ("PUT", "DELETE"))
         async with self.slot(None if sent else traffic, retry_timeout):
+            if wait:
+                self.deadlines.allow_wait(wait)
             # The key is taken after the slot, because the cluster stores each lane.
             new = self.lanes.take() if needs_key else None
             try:
@@ -157,7 +165,7 @@ class ClusterConnection:
     def slot(
         self, traffic: Traffic | None, retry_timeout: float | None = None
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that queues for a slot; see `request` for the arguments.
+        """Return a context manager that queues for a slot and sets a deadline; see `request`.
 
         A call of several steps takes one slot for all, and makes its requests with `traffic=None`.
         """
@@ -166,7 +174,18 @@ class ClusterConnection:
         window = self._windows[traffic]
         if window.is_full:
             check_process(self.nodes.process)  # the parent's calls never end in a forked child
-        return Slot(window, self.retry_timeout if retry_timeout is None else retry_timeout)
+        slot = Slot(window, self.retry_timeout if retry_timeout is None else retry_timeout)
+        return self._with_deadline(slot) if self.deadlines.is_enabled else slot
+
+    @asynccontextmanager
+    async def _with_deadline(self, slot: Slot) -> AsyncIterator[None]:
+        async with self.deadlines.limit(), slot:
+            yield
+
+    async def _connect(self, until: float) -> NodeConnection:
+        if self.deadlines.is_enabled:
+            await self.nodes.connect_in_background(until)
+        return await self.nodes.connect(until)
 
     async def _send(
         self,
@@ -185,7 +204,7 @@ class ClusterConnection:
             first, sent = sent, None
             try:
                 connection = first.connection if first else self.nodes.available()
-                connection = connection or await self.nodes.connect(until or now() + retry_timeout)
+                connection = connection or await self._connect(until or now() + retry_timeout)
             except RaftcoordError as error:
                 if self.nodes.is_closed:
                     raise
@@ -194,13 +213,18 @@ class ClusterConnection:
             presented = None if first else self._credential.value
             try:
                 response = (
-                    first.response() if first else await connection.request(*request, wait=wait)
+                    first.response()
+                    if first
+                    else await self.deadlines.attempt(
+                        connection, request, wait, repeatable=repeatable
+                    )
                 )
             except NoResponse as error:
                 unsure = unsure or (error.sent and not repeatable)
                 failure = error
             else:
                 if response.status < 300:
+                    self.nodes.record_response()
                     return response
                 failure = error_of(response)
                 unsure = unsure or (isinstance(failure, OutcomeUnknown) and not repeatable)
@@ -254,7 +278,7 @@ class ClusterConnection:
             return Unavailable(text, reason=failure.slug, addresses=list(self.nodes.urls))
         if isinstance(failure, RaftcoordError) and not isinstance(failure, OutcomeUnknown):
             return failure
-        return self.nodes.unavailable(str(failure))
+        return self.unavailable(str(failure))
 
     async def listen(self, target: str, on_partial: OnPartial, headers: dict[str, str]) -> Response:
         """Run a watch request until it ends, and return its final response.

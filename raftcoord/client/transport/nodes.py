@@ -51,6 +51,11 @@ LEADER_CHECK_INTERVAL: Final = 10.0
 """Seconds between checks for a new leader. A request to a follower takes an extra hop."""
 AVOID_FOR: Final = 5.0
 """Seconds for which a failed node is not used, even if it is reported as the leader."""
+SILENCE_LIMIT: Final = 2.0
+"""Seconds for which all calls to a node may time out before the client leaves it.
+
+A single timeout is no reason: reconnecting adds load to a cluster that is merely slow.
+"""
 _log = logging.getLogger("raftcoord.client")
 _REJECTIONS: Final = (Unauthenticated, Forbidden, RateLimited, LimitReached, Overloaded)
 """Errors with which a running node of the cluster rejects a connection."""
@@ -107,6 +112,8 @@ class Nodes:
         self.is_closed = False
         self.connect_error: RaftcoordError | None = None
         self._monitored: NodeConnection | None = None
+        self._silent_since: dict[NodeConnection, float] = {}  # at most one entry
+        self._connects_in_background = False
 
     @property
     def cluster(self) -> str | None:
@@ -144,6 +151,22 @@ class Nodes:
             return await self._keep_connecting(until)
         finally:
             self._connecting.release()
+
+    async def connect_in_background(self, until: float) -> None:
+        """Start a `connect` that outlives the caller, whose deadline may be too short for it."""
+
+        async def connect() -> None:
+            try:
+                await self.connect(until)
+            except RaftcoordError as error:
+                self.connect_error = copy(error)  # for callers with no time left to try
+            finally:
+                self._connects_in_background = False
+
+        if not self._connects_in_background:
+            self._connects_in_background = True
+            self._spawn(connect())
+        await asyncio.sleep(0)  # the task must get `_connecting` before the caller does
 
     def _too_late(self) -> RaftcoordError:
         """Return the error of a request whose time ran out while other requests were connecting."""
@@ -309,6 +332,19 @@ class Nodes:
         if connection in self._connections:
             for one in self._detach_all():
                 self._spawn(_retire(one))
+
+    def record_response(self) -> None:
+        """Record that a node has served a request."""
+        self._silent_since.clear()
+
+    def record_timeout(self, connection: NodeConnection) -> None:
+        """Record that a call's deadline passed without a response, and leave a silent node."""
+        if connection in self._connections:
+            current = self._connections[0]  # all lead to the same node
+            since = self._silent_since.get(current, now())
+            self._silent_since = {current: since}
+            if now() - since >= SILENCE_LIMIT:
+                self.fail_over(connection)
 
     def suspect(self, overdue: asyncio.Task[bool]) -> None:
         """Fail over, but return to the current node if it responds before another one does.

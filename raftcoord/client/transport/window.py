@@ -1,7 +1,7 @@
 """Back-pressure: a bounded number of calls run, and the others queue in the client.
 
 A program can start more calls at once than a cluster serves within `retry_timeout`. So a call first
-takes a slot in a window, and keeps it through its retries. Its timeouts start with the slot.
+takes a slot in a window, and keeps it through its retries. Its retry timeout starts there.
 
 A single semaphore would fail in three ways:
 
