@@ -156,7 +156,7 @@ def test_a_candidate_that_outlasts_an_outage_delays_no_other_call(
                 candidate = asyncio.ensure_future(client.election("e").lead(ttl=600).acquire())
                 await AsyncDriver(cluster).until(lambda: rival.election("e").state()["queue"])
                 connection = client._binding.connection
-                monkeypatch.setattr(connection, "_open", refuse)
+                monkeypatch.setattr(connection.nodes, "_open", refuse)
                 monkeypatch.setattr(connection, "retry_timeout", 0.05)
                 monkeypatch.setattr(nodes, "CONNECT_TIMEOUT", 0.05)
                 cluster.hang_up()
