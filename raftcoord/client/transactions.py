@@ -25,6 +25,7 @@ from raftcoord.client.options import (
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.stream import Response
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -127,9 +128,7 @@ class TransactionHandle:
 
     async def _post(self, verb: str, body: dict[str, Any] | None) -> None:
         try:
-            response = await self._connection.request(
-                "POST", f"/v1/transactions/{self.id}/{verb}", body, traffic="urgent"
-            )
+            response = await _send(self._connection, self.id, verb, body)
         except TransactionDecided as error:
             self._record_decision(error.fields)
             raise
@@ -236,8 +235,7 @@ class BaseTracked(Handle):
         return self.decision if has_reached(self._view, until) else None
 
     async def _post(self, verb: str, body: dict[str, Any] | None = None) -> None:
-        target = f"/v1/transactions/{self.id}/{verb}"
-        response = await self._connection.request("POST", target, body, traffic="urgent")
+        response = await _send(self._connection, self.id, verb, body)
         self._view |= response.value
 
     async def _change(self, verb: str, body: dict[str, Any] | None = None) -> None:
@@ -254,6 +252,15 @@ class BaseTracked(Handle):
 
     async def _acknowledge(self, participant: str) -> None:
         await self._post("acks", {"participant": arguments.name("participant", participant)})
+
+
+async def _send(
+    connection: ClusterConnection, number: int, verb: str, body: dict[str, Any] | None
+) -> Response:
+    """Send a transaction's command. `request_timeout` does not shorten its clean-up."""
+    deadlines, target = connection.deadlines, f"/v1/transactions/{number}/{verb}"
+    async with deadlines.exempt() if verb in ("rollback", "acks") else deadlines.limit():
+        return await connection.request("POST", target, body, traffic="urgent")
 
 
 def result_fields(result: Any) -> dict[str, Any]:

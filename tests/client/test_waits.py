@@ -195,6 +195,18 @@ def test_renewals_and_releases_may_be_slower_than_request_timeout() -> None:
         assert not world.server.machine.locks.get("a").holders
 
 
+def test_a_rollback_may_be_slower_than_request_timeout() -> None:
+    async def roll_back(client: AsyncClient) -> str | None:
+        async with client.transaction(["a"]) as transaction:
+            world.server.node.hold()
+            asyncio.get_running_loop().call_later(2, world.server.node.resume)
+            await transaction.rollback()
+        return transaction.decision
+
+    with virtual_world(request_timeout=0.5) as world:
+        assert world.run(roll_back) == "abort"
+
+
 def test_connecting_goes_on_after_request_timeout() -> None:
     with virtual_world(latency=0.2, request_timeout=0.5) as world:
         assert seconds_until(Unavailable, world, CALLS["get"]) == 0.5

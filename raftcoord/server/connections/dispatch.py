@@ -159,7 +159,7 @@ class HttpApp:
         context, size = self.context, request.size
         if callable(route.priority) and size <= PACED_BODY:
             await request.read()  # the body may decide
-        if route.is_probe or route.has_priority(request) or context.starts.admit():
+        if route.passes_queue(request) or context.starts.admit():
             return True
         if request.has_left():
             return False

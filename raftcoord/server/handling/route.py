@@ -128,3 +128,8 @@ class Route(Struct, frozen=True, eq=False):
     def has_priority(self, request: Request) -> bool:
         """Return whether a request has priority."""
         return self.priority(request) if callable(self.priority) else self.priority
+
+    def passes_queue(self, request: Request) -> bool:
+        """Return whether a request starts at once, even under overload."""
+        opens_stream = self.untyped is not None and self.untyped.status == 101  # for keepalives
+        return self.is_probe or opens_stream or self.has_priority(request)

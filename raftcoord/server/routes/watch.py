@@ -236,7 +236,6 @@ ROUTES = declare.group(
         "/v1/stream",
         stream,
         needs=None,
-        priority=lambda request: True,  # it may carry keepalives; True would mean monitoring
         id_prefix="stream",
         untyped=Untyped(None, "A WebSocket; the API manual describes its frames.", 101),
     ),
