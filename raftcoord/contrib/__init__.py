@@ -1,6 +1,6 @@
 """Integrations with other software. Each needs that software, or its package extra.
 
-- `apscheduler`, `celery`, `schedules`: one schedule in many processes.
+- `apscheduler`, `celery`, `django_celery_beat`, `schedules`: one schedule in many processes.
 - `postgres`: atomic transactions across PostgreSQL databases.
 - `tooz`, `tooz_locks`: a driver for OpenStack's coordination library.
 """

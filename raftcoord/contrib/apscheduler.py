@@ -5,29 +5,37 @@ scheduler's thread nor an event loop, and a process whose pool is busy leaves th
 """
 
 import asyncio
+import logging
 import math
 import re
+import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
 from apscheduler.events import EVENT_JOB_MISSED, JobExecutionEvent
-from apscheduler.executors.base import BaseExecutor, run_coroutine_job, run_job
+from apscheduler.executors.asyncio import run_coroutine_job  # 3.10 lacks it in `base`
+from apscheduler.executors.base import BaseExecutor, run_job
 from apscheduler.triggers.combining import AndTrigger
 from apscheduler.triggers.date import DateTrigger
-from apscheduler.util import iscoroutinefunction_partial
+from apscheduler.util import convert_to_datetime, iscoroutinefunction_partial
 
 from raftcoord.client import AsyncClient, Client
-from raftcoord.contrib.schedules import TRANSIENT_ERRORS, Claim, job_key, schedule_prefix
+from raftcoord.client.keys.values import MAX_TTL
+from raftcoord.contrib.schedules import TRANSIENT_ERRORS, Claim, job_key, log, schedule_prefix
 from raftcoord.errors import Malformed, RaftcoordError
 
 __all__ = ["Executor"]
 
 RETRY_DELAY: Final = 0.2
 """Seconds between two attempts to claim a run."""
+START_TIMEOUT = 3.0
+"""Seconds after the start at which a silent cluster causes a warning."""
+KEY_MARGIN: Final = 3600
+"""Seconds for which a one-off job's key outlasts its `misfire_grace_time`, for slow clocks."""
 TOLERANCE: Final = timedelta(milliseconds=1)
 """Allowance for rounding: an interval trigger computes with floats."""
 _GENERATED_ID: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")  # uuid4().hex
@@ -56,9 +64,13 @@ class Executor(BaseExecutor):
         super().__init__()
         self._client, self._prefix, self._max_workers = client, schedule_prefix(name), max_workers
         self._coroutine_runs: set[Future[None]] = set()
+        self._requested_runs: dict[str, datetime] = {}
 
     def start(self, scheduler: Any, alias: str) -> None:
         """Create the thread pools. Raises Malformed if one of the jobs cannot run."""
+        if scheduler is not self._scheduler:
+            # EVENT_JOB_MODIFIED does not say what has changed, and can arrive after the run.
+            scheduler.modify_job = partial(self._modify_job, scheduler.modify_job, alias)
         super().start(scheduler, alias)
         self._loop = getattr(scheduler, "_eventloop", None)
         for job in scheduler.get_jobs():
@@ -67,6 +79,7 @@ class Executor(BaseExecutor):
         self._pool = ThreadPoolExecutor(self._max_workers, "raftcoord-job")
         # Coroutine jobs claim in their own pool, so that long functions cannot delay them.
         self._claim_pool = ThreadPoolExecutor(thread_name_prefix="raftcoord-claim")
+        threading.Thread(target=self._check_cluster, name="raftcoord-check", daemon=True).start()
 
     def shutdown(self, wait: bool = True) -> None:
         """Stop retrying. In a loop, cancel coroutines and never wait, as `AsyncIOExecutor` does."""
@@ -74,6 +87,28 @@ class Executor(BaseExecutor):
             run.cancel()
         self._claim_pool.shutdown(wait=False, cancel_futures=True)
         self._pool.shutdown(wait and self._loop is None)
+
+    def _check_cluster(self) -> None:
+        try:
+            Claim(self._client, self._prefix).fetch(START_TIMEOUT)
+        except (RaftcoordError, TimeoutError, CancelledError) as error:
+            if not self._is_stopping():
+                text = "no job will run until %r can read %s: %s"
+                log.warning(text, self._client, self._prefix, str(error))
+
+    def _modify_job(
+        self, modify: Any, alias: str, /, job_id: str, jobstore: str | None = None, **changes: Any
+    ) -> Any:
+        """Modify a job, and note if the caller requests a run before the trigger's next one."""
+        at, job = changes.get("next_run_time"), self._scheduler.get_job(job_id, jobstore)
+        if at and job and job.executor == alias and "trigger" not in changes:
+            zone = self._scheduler.timezone
+            at = convert_to_datetime(at, zone, "next_run_time").astimezone(UTC)
+            _remove_jitter(trigger := deepcopy(job.trigger))
+            regular = trigger.get_next_fire_time(None, datetime.now(zone))
+            if regular is None or at + TOLERANCE < regular:
+                self._requested_runs[job_id] = at
+        return modify(job_id, jobstore, **changes)
 
     def _check(self, job: Any) -> None:
         if _GENERATED_ID.fullmatch(job.id):
@@ -119,14 +154,24 @@ class Executor(BaseExecutor):
     def _claim(self, job: Any, at: datetime, events: list[Any]) -> bool:
         """Return whether this process may start a run. After a failure, add a "missed" event."""
         claim = Claim(self._client, job_key(self._prefix, job.id))
-        deadline = at.timestamp() + (job.misfire_grace_time or math.inf)
+        grace = job.misfire_grace_time or math.inf
+        deadline, ttl = at.timestamp() + grace, grace + KEY_MARGIN
+        # A restarted process adds a one-off job again, so its key must outlast the grace time.
+        expires = isinstance(job.trigger, DateTrigger) and ttl <= MAX_TTL
+        if is_requested := self._requested_runs.get(job.id) == at.astimezone(UTC):
+            self._requested_runs.pop(job.id, None)
+        trigger = DateTrigger(at, "UTC") if is_requested else job.trigger
         failure: Exception = TimeoutError("its misfire_grace_time has passed")
         while (seconds := deadline - (now := datetime.now(UTC)).timestamp()) >= 0:
             try:
                 last_run = claim.read(now, None if seconds == math.inf else seconds)
-                if last_run is not None and not _is_due(job.trigger, last_run, at):
+                if last_run is not None and not _is_due(trigger, last_run, at):
+                    level = logging.WARNING if is_requested else logging.DEBUG
+                    log.log(
+                        level, "skipped the run of %s at %s: it ran at %s", job.id, at, last_run
+                    )
                     return False
-                if claim.write(at):
+                if claim.write(at, ttl=ttl if expires else None):
                     return True
             except (RaftcoordError, TimeoutError) as error:
                 failure = error

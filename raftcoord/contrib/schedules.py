@@ -15,13 +15,15 @@ import re
 import secrets
 import shlex
 import socket
+from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Final
 from urllib.parse import quote
 
 import msgspec
 
-from raftcoord.client import AsyncClient, Client
+from raftcoord.client import AsyncClient, Client, KeyEntry
 from raftcoord.client.core import Forkable
 from raftcoord.client.keys.values import KEY_BYTES
 from raftcoord.client.sync.keys import Keys
@@ -30,24 +32,30 @@ from raftcoord.errors import ClusterError, Malformed, OutcomeUnknown, Preconditi
 PREFIX: Final = "schedules/"
 MAX_CLOCK_SKEW: Final = timedelta(seconds=5)
 """How far a stored time may be in the future without a warning."""
+REMOVED: Final = "removed"
+"""The `rule` of a job that is no longer in the schedule."""
 TRANSIENT_ERRORS: Final = (ClusterError, OutcomeUnknown, TimeoutError)
 _ESCAPED: Final = re.compile(r"[%\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 log = logging.getLogger("raftcoord.schedules")
 
 
-class Record(msgspec.Struct):
+class Record(msgspec.Struct, omit_defaults=True):
     """The value of a job's key.
 
     Attributes:
         time: time of the last run, or the time from which a new job counts.
         started_by: the process that claimed the run; None if the job has not run yet.
         claim: random id by which a process recognizes its write after a lost response.
+        rule: description of the times at which the job is due. None matches every rule.
+        since: time from which `rule` counts, if that is later than `time`.
     """
 
     time: Annotated[datetime, msgspec.Meta(tz=True)]
     started_by: str | None
     claim: str
+    rule: str | None = None
+    since: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
 
 
 def parse_record(value: object) -> Record | None:
@@ -76,11 +84,29 @@ def job_key(prefix: str, job: str) -> str:
     return encoded[: KEY_BYTES - len(suffix)].decode(errors="ignore") + suffix
 
 
+def mark_removed_jobs(client: Client, prefix: str, jobs: Iterable[str]) -> None:
+    """Mark a schedule's permanent keys as `REMOVED`, except those of `jobs`.
+
+    Deleting a key would let two processes that still have the job start the same run.
+    """
+    current = {job_key(prefix, job) for job in jobs}
+    for entry in client.keys.list(prefix):
+        if entry.key in current or entry.expires_in is not None:
+            continue
+        if (record := parse_record(entry.value)) and record.rule != REMOVED:
+            with suppress(PreconditionFailed):  # another process has marked or run the job
+                value = entry.value | {"rule": REMOVED}
+                client.keys.put(entry.key, value, if_version=entry.version)
+
+
 class Claim(Forkable):
     """One process's attempts to claim one run: `read`, then `write` if the run is due.
 
     After an error, retry with the same object. It recognizes its own write whose response was
-    lost, so that the run is still due for this process, and for no other. Both methods block.
+    lost, so that the run is still due for this process, and for no other. Its requests block.
+
+    Attributes:
+        record: what `read` last found, apart from this object's own write.
     """
 
     def __init__(self, client: Client | AsyncClient, key: str) -> None:
@@ -88,7 +114,16 @@ class Claim(Forkable):
         self._key = key
         self._id = secrets.token_hex(8)
         self._version = 0
-        self._last_run: datetime | None = None
+        self.record: Record | None = None
+
+    def fetch(self, timeout: float | None) -> KeyEntry | None:
+        """Return the key's entry without interpreting it. For `timeout`, see `read`."""
+        # A timeout does not cancel the request, so the client still moves on from a hanging node.
+        reading = self._core.background.submit(Keys(self._core)._store.entry(self._key))
+        try:
+            return reading.result(timeout)
+        except TimeoutError:
+            raise TimeoutError("the cluster did not respond in time") from None
 
     def read(self, now: datetime, timeout: float | None = None) -> datetime | None:
         """Return the time of the last run in UTC, or None if the job has no key.
@@ -97,35 +132,55 @@ class Claim(Forkable):
             now: the scheduler's current time.
             timeout: seconds after which to raise TimeoutError; None for the `retry_timeout`.
         """
-        # A timeout does not cancel the request, so the client still moves on from a hanging node.
-        reading = self._core.background.submit(Keys(self._core)._store.entry(self._key))
-        try:
-            entry = reading.result(timeout)
-        except TimeoutError:
-            raise TimeoutError("the cluster did not respond in time") from None
-        if entry is None:
-            self._version, self._last_run = 0, None
+        if (entry := self.fetch(timeout)) is None:
+            self._version, self.record = 0, None
             return None
         remedy = f"run `raftcoord key delete {shlex.quote(self._key)}`"
         if (record := parse_record(entry.value)) is None:
             text = f"the key holds no scheduler's record; if no other program needs it, {remedy}"
             raise Malformed(text, field="value", allowed="a record of a run")
-        if record.time - now > MAX_CLOCK_SKEW:
+        if (latest := record.since or record.time) - now > MAX_CLOCK_SKEW:
             log.warning(
                 "%s is paused: %s stored the future time %s; correct the clocks, then wait or %s",
-                *(self._key, record.started_by or "a scheduler", record.time, remedy),
+                *(self._key, record.started_by or "a scheduler", latest, remedy),
             )
         self._version = entry.version
         if record.claim != self._id:
-            self._last_run = record.time.astimezone(UTC)
-        return self._last_run
+            self.record = record
+        return None if self.record is None else self.record.time.astimezone(UTC)
 
-    def write(self, time: datetime, *, is_run: bool = True) -> bool:
-        """Store a time, and return False instead if the key has changed since `read`."""
+    def write(
+        self,
+        time: datetime,
+        *,
+        is_run: bool = True,
+        rule: str | None = None,
+        ttl: float | None = None,
+    ) -> bool:
+        """Store a time, and return False instead if the key has changed since `read`.
+
+        Args:
+            time: time of the run.
+            is_run: False stores the time from which a new job counts.
+            rule: see `Record`.
+            ttl: seconds after which the key is deleted; None for never.
+        """
         process = self._core.name or f"{socket.gethostname()}:{os.getpid()}"
-        record = Record(time.astimezone(UTC), process if is_run else None, self._id)
+        record = Record(time.astimezone(UTC), process if is_run else None, self._id, rule)
+        return self._put(record, ttl)
+
+    def write_rule(self, rule: str, since: datetime) -> bool:
+        """Store a job's rule unless the key has it, and keep the last run. Return as `write`."""
+        if self.record is None:
+            return self.write(since, is_run=False, rule=rule)
+        later = since.astimezone(UTC) if since > self.record.time else None
+        record = msgspec.structs.replace(self.record, rule=rule, since=later)
+        return self.record.rule == rule or self._put(record)
+
+    def _put(self, record: Record, ttl: float | None = None) -> bool:
+        value = msgspec.to_builtins(record)
         try:
-            Keys(self._core).put(self._key, msgspec.to_builtins(record), if_version=self._version)
+            Keys(self._core).put(self._key, value, ttl=ttl, if_version=self._version)
         except PreconditionFailed:
             return False
         return True

@@ -25,6 +25,7 @@ PACKAGES = (
     *(
         "psycopg[binary]",
         "sqlalchemy[asyncio]",
+        "django-celery-beat",
         "flask",
         "flask-sqlalchemy",
         "pytest",
@@ -259,14 +260,16 @@ def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCl
     environment.run("-c", RQ)
 
 
-def test_schedulers_with_a_fixed_clock(environment: Environment) -> None:
-    cases = environment.folder / "test_schedulers.py"
-    cases.write_text((ROOT / "tests/contrib/schedules/cases.py").read_text())
+@pytest.mark.parametrize("module", ["cases", "wait_cases", "django_cases"])
+def test_cases_of_the_schedulers(environment: Environment, module: str) -> None:
+    cases = environment.folder / f"test_{module}.py"
+    cases.write_text((ROOT / f"tests/contrib/schedules/{module}.py").read_text())
     for name, code in zip(
         ("shop", "blocking", "web"), examples("docs/guides/schedules.md"), strict=True
     ):
         (environment.folder / f"{name}.example").write_text(code)
-    environment.run("-m", "pytest", "-q", "--timeout=120", str(cases))
+    options = "-q", "--timeout=120", "-p", "tests.contrib.schedules.world"
+    environment.run("-m", "pytest", *options, str(cases), PYTHONPATH=str(ROOT))
 
 
 def test_commands_of_the_schedules_page(

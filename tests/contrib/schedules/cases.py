@@ -8,12 +8,10 @@ import threading
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from queue import Queue
-from zoneinfo import ZoneInfo
 
 import pytest
-from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MISSED
+from apscheduler.events import EVENT_JOB_EXECUTED
 from apscheduler.schedulers.background import BackgroundScheduler
-from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import AndTrigger, OrTrigger
 from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
@@ -21,101 +19,13 @@ from apscheduler.triggers.interval import IntervalTrigger
 from celery import Celery
 from celery.schedules import BaseSchedule, crontab
 
+from cluster.harness.waiting import wait_for
 from raftcoord import errors
-from raftcoord.client import Keys, Unavailable
+from raftcoord.client import Unavailable
 from raftcoord.contrib.apscheduler import Executor
 from raftcoord.contrib.celery import Scheduler
 from raftcoord.contrib.schedules import Claim
-
-KEY = "schedules/shop/job"
-START = datetime(2026, 1, 1, tzinfo=UTC)
-BERLIN = ZoneInfo("Europe/Berlin")
-DAY = 86_400
-
-
-def at(seconds):
-    return START + timedelta(seconds=seconds)
-
-
-class World:
-    """A clock, and schedulers that append the time of each run to `runs`."""
-
-    def __init__(self, cluster, client, cleanup):
-        self.cluster, self.client, self.cleanup = cluster, client, cleanup
-        self.now, self.runs, self.missed = START, [], []
-
-    def beat(self, schedule=60, names=("job",), **settings):
-        app = Celery("shop", broker="memory://")
-        app.conf.update(raftcoord_nodes=self.cluster.address, **settings)
-        app.conf.beat_schedule = {name: {"task": "job", "schedule": schedule} for name in names}
-        app.now = lambda: self.now.astimezone(app.timezone)
-        app.send_task = lambda name, *_, **__: name == "job" and self.runs.append(self.now)
-        beat = Scheduler(app)
-        self.cleanup(beat.close)
-        beat.tick()
-        return beat
-
-    def tick(self, time, *beats):
-        self.now = time
-        for beat in beats:
-            while beat.tick() == 0:
-                pass
-
-    def submit(self, *times, trigger=None, grace=600):
-        """Pass due times to the executor of a new scheduler, and wait for its report."""
-        executor, done = Executor(self.client, "shop"), threading.Event()
-        scheduler = BackgroundScheduler(executors={"default": executor})
-        for seen, code in (self.runs, EVENT_JOB_EXECUTED), (self.missed, EVENT_JOB_MISSED):
-            scheduler.add_listener(
-                lambda event, seen=seen: seen.append(event.scheduled_run_time.astimezone(UTC)), code
-            )
-        trigger = trigger or IntervalTrigger(seconds=60)
-        job = scheduler.add_job(lambda: None, trigger, id="job", misfire_grace_time=grace)
-        scheduler.start(paused=True)
-        report = executor._run_job_success
-        executor._run_job_success = lambda *args: (report(*args), done.set())
-        self.now = times[-1].astimezone(UTC)
-        executor.submit_job(job, list(times))
-        assert done.wait(60)
-        scheduler.shutdown()
-
-
-@pytest.fixture
-def world(raftcoord_cluster, raftcoord_client, request, monkeypatch):
-    made = World(raftcoord_cluster, raftcoord_client, request.addfinalizer)
-
-    class Clock(datetime):
-        @classmethod
-        def now(cls, zone):
-            return made.now.astimezone(zone)
-
-    monkeypatch.setattr("raftcoord.contrib.apscheduler.datetime", Clock)
-    monkeypatch.setattr("raftcoord.contrib.celery.RETRY_TIMEOUT", 60)
-    return made
-
-
-@pytest.fixture(params=["celery", "apscheduler"])
-def run(request, world):
-    """Provide a function that lets one of two schedulers try a job with a period of 60 s."""
-    if request.param == "apscheduler":
-        return lambda seconds, process=0: world.submit(at(seconds))
-    beats = [world.beat(), world.beat()]
-    return lambda seconds, process=0: world.tick(at(seconds), beats[process])
-
-
-@pytest.fixture
-def on_next_put(monkeypatch):
-    """Provide a function that replaces the next write; the replacement is passed the real one."""
-    put = Keys.put
-
-    def install(replacement):
-        def once(*args, **options):
-            monkeypatch.setattr(Keys, "put", put)
-            return replacement(lambda: put(*args, **options))
-
-        monkeypatch.setattr(Keys, "put", once)
-
-    return install
+from tests.contrib.schedules.world import BERLIN, DAY, KEY, START, at
 
 
 def test_only_one_of_two_racing_claims_runs(world, run, on_next_put):
@@ -187,6 +97,43 @@ def test_new_beat_continues_the_interval_and_keeps_other_jobs(world):
     assert world.client.keys.get("schedules/shop/old")["started_by"] is None
     assert world.client.keys.get("schedules/shop/celery.backend_cleanup")
     assert world.runs == []
+
+
+MONTHLY = {"minute": 0, "hour": 4, "day_of_month": 1}
+
+
+@pytest.mark.parametrize(("hour", "zone"), [(4, "America/New_York"), (9, "UTC")])
+def test_changed_crontab_waits_for_its_next_time(world, hour, zone):
+    world.tick(at(4 * 3600), world.beat(crontab(**MONTHLY)))
+    for day in 10, 11, 32:  # the last restart makes up the run of 1 February
+        world.now = at(day * DAY)
+        world.beat(crontab(**MONTHLY | {"hour": hour}), timezone=zone)
+    assert world.runs == [at(4 * 3600), at(32 * DAY)]
+
+
+def test_returning_job_waits_for_its_next_time(world):
+    for day, names in (10, ["job"]), (11, []), (45, ["job"]), (46, ["job"]), (60, ["job"]):
+        world.now = at(day * DAY)
+        world.beat(crontab(**MONTHLY), names)
+    assert world.runs == [at(60 * DAY)]
+
+
+def test_running_beats_keep_a_job_that_another_beat_lacks(world):
+    beats = [world.beat(), world.beat()]
+    for seconds in 60, 120:
+        world.now = at(seconds)
+        world.tick(world.now, beats[0])
+        world.beat(names=[])
+        world.tick(world.now, beats[1])
+    assert world.runs == [at(60), at(120)]
+
+
+def test_missed_run_is_made_up_from_a_key_without_a_rule(world):
+    world.client.keys.put(KEY, {"time": START.isoformat(), "started_by": "old", "claim": ""})
+    for day, zone in (10, "UTC"), (45, "Etc/UTC"):
+        world.now = at(day * DAY)
+        world.beat(crontab(**MONTHLY), timezone=zone)
+    assert world.runs == [at(10 * DAY), at(45 * DAY)]
 
 
 def test_odd_names_run_beside_a_failing_job(world):
@@ -262,7 +209,6 @@ def test_executor_keeps_the_triggers_times_across_summer_time(world, month, day,
 
 
 MINUTELY = CronTrigger(second=0, jitter=50, timezone=UTC)
-NIGHTLY = CalendarIntervalTrigger(days=1, hour=23, minute=59, jitter=600, timezone=UTC)
 
 
 @pytest.mark.parametrize(
@@ -272,7 +218,6 @@ NIGHTLY = CalendarIntervalTrigger(days=1, hour=23, minute=59, jitter=600, timezo
         (OrTrigger([MINUTELY], jitter=5), [10, 40, 60], [10, 60]),
         (AndTrigger([CronTrigger(second="*/20"), CronTrigger(second="*/30")]), [0, 60], [0, 60]),
         (IntervalTrigger(seconds=60, jitter=50), [0, 30, 59.9995, 90], [0, 59.9995]),
-        (NIGHTLY, [100, 200, DAY - 60], [100, DAY - 60]),
         (DateTrigger(START), [0, 0, 5], [0, 5]),
     ],
 )
@@ -280,6 +225,41 @@ def test_executor_claims_each_time_separately(world, trigger, offered, started):
     world.submit(*map(at, offered), trigger=trigger, grace=None)
     assert world.runs == list(map(at, started))
     assert MINUTELY.jitter == 50
+
+
+def test_calendar_trigger_allows_for_jitter_past_midnight(world):
+    module = pytest.importorskip("apscheduler.triggers.calendarinterval")  # since 3.11
+    trigger = module.CalendarIntervalTrigger(days=1, hour=23, minute=59, jitter=600, timezone=UTC)
+    world.submit(at(100), at(200), at(DAY - 60), trigger=trigger, grace=None)
+    assert world.runs == [at(100), at(DAY - 60)]
+
+
+@pytest.mark.parametrize(("grace", "expires"), [(DAY, True), (30 * DAY, False), (None, False)])
+def test_one_off_key_expires_once_no_process_can_repeat_the_run(world, grace, expires):
+    world.submit(START, trigger=DateTrigger(START), grace=grace)
+    world.beat(names=[])  # a beat with the same name must not make the key permanent
+    seconds = world.client.keys.entry(KEY).expires_in
+    assert seconds > grace if expires else seconds is None
+
+
+@pytest.mark.parametrize("trigger", [CronTrigger(year=2999), IntervalTrigger(days=1)])
+def test_each_requested_run_starts_once(raftcoord_client, request, caplog, trigger):
+    runs = []
+    caplog.set_level("DEBUG", "raftcoord.schedules")
+    scheduler = BackgroundScheduler(executors={"default": Executor(raftcoord_client, "shop")})
+    options = {"args": [1], "id": "job", "misfire_grace_time": None, "max_instances": 9}
+    job = scheduler.add_job(runs.append, trigger, **options)
+    scheduler.start()
+    request.addfinalizer(scheduler.shutdown)
+    for count, delay in enumerate([0, 0, 0.1], 1):
+        job.modify(next_run_time=(time := datetime.now() + timedelta(seconds=delay)))
+        wait_for(lambda count=count: len(runs) == count, "the requested run")
+    job.modify(next_run_time=time)
+    wait_for(lambda: "skipped" in caplog.text, "the warning")
+    job.remove()
+    scheduler.add_job(runs.append, trigger, next_run_time=datetime.now(), **options)
+    wait_for(lambda: caplog.text.count("skipped") == 2, "the start of another worker")
+    assert len(runs) == 3
 
 
 def test_executor_reports_an_outage_and_a_closed_client(world, monkeypatch, caplog):
