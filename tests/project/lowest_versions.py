@@ -1,7 +1,8 @@
 """`python3 -m tests.project.lowest_versions`: run tests with the oldest dependencies.
 
-It installs the lowest version that `pyproject.toml` allows for each dependency of the product into
-a temporary environment. Arguments replace the default selection of tests.
+It installs the lowest version that `pyproject.toml` allows for each dependency of the product, and
+that docs/start/install.md states for each integration, into temporary environments. Arguments
+replace the default selection of tests.
 """
 
 from __future__ import annotations
@@ -20,10 +21,13 @@ from tests.project.constraints import write_constraints
 
 TOOL_EXTRAS = ("bench", "chaos", "docs")
 """Extras that the product does not import."""
-TEST_TOOLS = (
-    *("pytest", "pytest-timeout", "pytest-xdist", "hypothesis"),
-    *("SQLAlchemy", "greenlet", "asyncpg", "psycopg2-binary"),
-)
+TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "greenlet")
+DATABASE_LIBRARIES = ("psycopg-binary", "psycopg2-binary", "asyncpg", "sqlalchemy")
+COMPANIONS = {
+    "kombu": "5.3.0", "redis": "4.6.0", "werkzeug": "2.3.0", "flask-sqlalchemy": "3.0.5",
+    "starlette": "0.36.3", "httpx": "0.27.0", "rq": "1.16.0", "fakeredis": "2.20.0",
+}
+"""Packages whose pinned versions are too new for the oldest integrations."""
 TESTS = (
     # Of the state machine and consensus, only the parts that encode, hash or use sockets.
     *("tests/machine/compatibility", "tests/machine/resources/test_hashring.py"),
@@ -34,11 +38,16 @@ TESTS = (
     *(f"tests/{name}" for name in ("server", "simple", "cli", "testing", "fuzz")),
     *("tests/contrib/sagas", "tests/contrib/test_postgres.py"),
 )
+INSTALLING_TESTS = ("frameworks", "greenlets", "lock_holders", "tooz")
+"""Tests that build environments of their own, and are all marked `slow`."""
 RUNS = (
     ("-m", "not slow", "-n", "6", "--dist", "worksteal", *TESTS),
-    ("tests/contrib/test_tooz.py",),
+    (
+        *("-n", "3", "--dist", "loadfile", "-k", "not killed and not crontab and not commands_of"),
+        *(f"tests/contrib/test_{name}.py" for name in INSTALLING_TESTS),
+    ),
 )
-"""Arguments for pytest. The tests of the tooz driver are all marked `slow`."""
+"""Arguments for pytest."""
 
 
 def lowest_versions() -> dict[str, str]:
@@ -55,9 +64,15 @@ def lowest_versions() -> dict[str, str]:
     return versions
 
 
+def stated_versions() -> dict[str, str]:
+    """Return the oldest version of each integration, as the manual states it."""
+    _, section = (ROOT / "docs/start/install.md").read_text().split("## Oldest versions")
+    return dict(re.findall(r"[|,] ([\w-]+) (\d[\d.]*)", section.lower()))
+
+
 def main(arguments: list[str]) -> int:
-    versions = lowest_versions()
-    versions["psycopg-binary"] = versions["psycopg"]
+    versions = stated_versions() | lowest_versions() | COMPANIONS
+    versions |= {f"{name}-binary": versions[name] for name in ("psycopg", "psycopg2")}
     pins = Environment.of_project().pins
     tools = [str(pin) for pin in pins["tests"] if pin.name in TEST_TOOLS]
     lowest = [Pin(name, version) for name, version in versions.items()]
@@ -67,12 +82,24 @@ def main(arguments: list[str]) -> int:
         venv.create(folder, with_pip=True)
         python = folder / "bin" / "python"
         # Tests that build their own environments inherit the constraints.
-        external = [pin for pin in pins["external"] if pin.name not in versions]
-        constraints = write_constraints(folder, lowest + external)
+        external = [pin for pin in pins["external"] if pin.name.lower() not in versions]
+        # This project's own tests need the pinned pytest, so its constraint is added last.
+        others = [pin for pin in lowest + external if pin.name != "pytest"]
+        constraints = write_constraints(folder, others)
         variables = {**os.environ, "PIP_CONSTRAINT": constraints, "PYTHONPATH": str(ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        install = [python, "-m", "pip", "install", "-q", *versions, *tools]
+        install = [
+            python,
+            "-m",
+            "pip",
+            "install",
+            "-q",
+            *lowest_versions(),
+            *DATABASE_LIBRARIES,
+            *tools,
+        ]
         subprocess.run(install, env=variables, check=True)
+        write_constraints(folder, lowest + external)
         statuses = [
             subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
             for run in ([arguments] if arguments else RUNS)

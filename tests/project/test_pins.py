@@ -16,7 +16,7 @@ from packaging.version import Version
 from cluster import environment
 from cluster.environment import Pin, canonical, read_pins
 from tests.project.constraints import all_pins
-from tests.project.lowest_versions import lowest_versions
+from tests.project.lowest_versions import lowest_versions, stated_versions
 from tests.project.runner import ROOT
 
 PINS = read_pins(Path(environment.__file__).with_name("pins.txt"))
@@ -95,6 +95,11 @@ def test_every_dependency_has_a_lowest_version_to_test() -> None:
     declared = {each.name for section in project().values() for each in section}
     declared -= {each.name for each in project()["report"]}  # the product does not import it
     assert set(lowest_versions()) >= declared | {"psycopg", "tooz", "opentelemetry-sdk"}
+
+
+def test_manual_states_the_declared_lowest_versions() -> None:
+    for name in "psycopg", "tooz", "opentelemetry-sdk":
+        assert stated_versions()[name] == lowest_versions()[name]
 
 
 def test_pins_match_the_transitive_dependencies() -> None:
