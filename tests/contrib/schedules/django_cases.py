@@ -4,6 +4,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import django
 import pytest
@@ -41,10 +42,14 @@ class Site:
         self.models, self.rows, self.sent = models, models.PeriodicTask.objects, []
         self.rows.all().delete()
         django_site.app.set_current()
-        django_site.app.send_task = lambda name, *_, **__: self.sent.append(name)
+        django_site.app.send_task = self.send_task
         self.beats = [
             Service(django_site.app, scheduler_cls="raftcoord-django").scheduler for _ in range(2)
         ]
+
+    def send_task(self, name, *_, **__):
+        self.sent.append(name)
+        return SimpleNamespace(id=name)
 
     def add(self, name="job", every=3600, **columns):
         interval = self.models.IntervalSchedule.objects.create(every=every, period="seconds")

@@ -6,6 +6,7 @@ import socket
 import threading
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -40,11 +41,16 @@ class World:
         app.conf.update(raftcoord_nodes=self.cluster.address, **settings)
         app.conf.beat_schedule = {name: {"task": "job", "schedule": schedule} for name in names}
         app.now = lambda: self.now.astimezone(app.timezone)
-        app.send_task = lambda name, *_, **__: name == "job" and self.runs.append(self.now)
+        app.send_task = self.send_task
         beat = Scheduler(app)
         self.cleanup(beat.close)
         beat.tick()
         return beat
+
+    def send_task(self, name, *_, **__):
+        if name == "job":
+            self.runs.append(self.now)
+        return SimpleNamespace(id=name)
 
     def tick(self, time, *beats):
         self.now = time
