@@ -24,8 +24,14 @@ TOOL_EXTRAS = ("bench", "chaos", "docs")
 TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "greenlet")
 DATABASE_LIBRARIES = ("psycopg-binary", "psycopg2-binary", "asyncpg", "sqlalchemy")
 COMPANIONS = {
-    "kombu": "5.3.0", "redis": "4.6.0", "werkzeug": "2.3.0", "flask-sqlalchemy": "3.0.5",
-    "starlette": "0.36.3", "httpx": "0.27.0", "rq": "1.16.0", "fakeredis": "2.20.0",
+    "kombu": "5.3.0",
+    "redis": "4.6.0",
+    "werkzeug": "2.3.0",
+    "flask-sqlalchemy": "3.0.5",
+    "starlette": "0.36.3",
+    "httpx": "0.27.0",
+    "rq": "1.16.0",
+    "fakeredis": "2.20.0",
 }
 """Packages whose pinned versions are too new for the oldest integrations."""
 TESTS = (
