@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 PACKAGES = (
     *("fastapi", "httpx", "django", "apscheduler<4", "celery", "rq", "fakeredis", "tooz"),
     *(
-        "psycopg[binary]",
+        *("psycopg", "psycopg-binary"),  # the extra of psycopg 3.2.0 cannot be installed
         "sqlalchemy[asyncio]",
         "django-celery-beat",
         "flask",

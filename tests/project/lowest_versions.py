@@ -14,6 +14,7 @@ import sys
 import tempfile
 import tomllib
 import venv
+from itertools import starmap
 from pathlib import Path
 
 from cluster.environment import ROOT, Environment, Pin
@@ -24,16 +25,16 @@ TOOL_EXTRAS = ("bench", "chaos", "docs")
 TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "greenlet")
 DATABASE_LIBRARIES = ("psycopg-binary", "psycopg2-binary", "asyncpg", "sqlalchemy")
 COMPANIONS = {
+    "click": "8.1.3",
     "kombu": "5.3.0",
     "redis": "4.6.0",
     "werkzeug": "2.3.0",
     "flask-sqlalchemy": "3.0.5",
     "starlette": "0.36.3",
     "httpx": "0.27.0",
-    "rq": "1.16.0",
     "fakeredis": "2.20.0",
 }
-"""Packages whose pinned versions are too new for the oldest integrations."""
+"""Versions of other packages that fit the oldest integrations."""
 TESTS = (
     # Of the state machine and consensus, only the parts that encode, hash or use sockets.
     *("tests/machine/compatibility", "tests/machine/resources/test_hashring.py"),
@@ -77,21 +78,19 @@ def stated_versions() -> dict[str, str]:
 
 
 def main(arguments: list[str]) -> int:
-    versions = stated_versions() | lowest_versions() | COMPANIONS
+    versions = stated_versions() | lowest_versions()
     versions |= {f"{name}-binary": versions[name] for name in ("psycopg", "psycopg2")}
     pins = Environment.of_project().pins
     tools = [str(pin) for pin in pins["tests"] if pin.name in TEST_TOOLS]
-    lowest = [Pin(name, version) for name, version in versions.items()]
-    print(*lowest, flush=True)
+    print(*starmap(Pin, versions.items()), flush=True)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         venv.create(folder, with_pip=True)
         python = folder / "bin" / "python"
-        # Tests that build their own environments inherit the constraints.
-        external = [pin for pin in pins["external"] if pin.name.lower() not in versions]
-        # This project's own tests need the pinned pytest, so its constraint is added last.
-        others = [pin for pin in lowest + external if pin.name != "pytest"]
-        constraints = write_constraints(folder, others)
+        external = {pin.name.lower(): pin.version for pin in pins["external"]}
+        own = external | versions
+        del own["pytest"]  # this project's tests need the pinned version
+        constraints = write_constraints(folder, starmap(Pin, own.items()))
         variables = {**os.environ, "PIP_CONSTRAINT": constraints, "PYTHONPATH": str(ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         install = [
@@ -105,7 +104,8 @@ def main(arguments: list[str]) -> int:
             *tools,
         ]
         subprocess.run(install, env=variables, check=True)
-        write_constraints(folder, lowest + external)
+        # Tests that build their own environments inherit the constraints.
+        write_constraints(folder, starmap(Pin, (external | versions | COMPANIONS).items()))
         statuses = [
             subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
             for run in ([arguments] if arguments else RUNS)
