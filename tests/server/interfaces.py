@@ -46,6 +46,9 @@ def describe_schema(path: str, schema: Any, named: dict[str, Any]) -> Iterator[s
             yield from describe_schema(path, named[name], {**named, name: None})
         if "in" in schema:
             yield (path := f"{path} {schema['in']} {schema['name']}")
+        for name, inner in schema.get("properties", {}).items():
+            if name not in schema.get("required", ()) and "default" not in inner:
+                yield f"{path} {name} default None"  # the document leaves this default out
         for key, value in schema.items():
             if key in ("properties", "responses"):
                 for name, inner in value.items():

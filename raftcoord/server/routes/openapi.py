@@ -2,9 +2,12 @@
 
 It is generated from the structs that requests are decoded into, the types that responses are
 checked against, and the docstrings of both and of the handlers.
+
+Operations list JSON but not MessagePack. A generated Java client names each listed type in
+`Accept`, so it would receive MessagePack, which it cannot parse.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final, get_args, get_type_hints, is_typeddict
 
@@ -26,11 +29,12 @@ from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
 
 _REFERENCE: Final = "#/components/schemas/{name}"
+_FORMATS: Final = {"integer": "int64", "number": "double"}
+"""Without a format, generated clients use 32 bits, which hold neither an id nor a Unix time."""
 _INTEGER: Final = {"type": "integer", "minimum": 0}
 _TEXT: Final = {"type": "string"}
 _KEY: Final = {**_TEXT, "minLength": 1, "maxLength": KeyBounds.KEY_BYTES}
 _NAME: Final = {**_TEXT, "minLength": 1, "maxLength": 256}
-_MEDIA: Final = (JSON, MSGPACK)
 _API_NAMES: Final = {
     form.format(name=name): form.format(name=name.removesuffix("State"))
     for name in vars(results)
@@ -74,6 +78,7 @@ def _build(routes: tuple[Route, ...]) -> Incremental[dict[str, Any]]:
     for schema in named:
         yield
         json_schemas |= _renamed(_schemas(schema)[1])
+    json_schemas["Problem"]["additionalProperties"] = True  # the fields of each type of error
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         yield
@@ -83,7 +88,10 @@ def _build(routes: tuple[Route, ...]) -> Incremental[dict[str, Any]]:
         "info": {
             "title": "raftcoord",
             "version": __version__,
-            "description": "Locks, elections, keys, rings and transactions. Durations are seconds.",
+            "description": (
+                "Locks, elections, keys, rings and transactions. Durations are seconds."
+                f" Requests and responses can also use {MSGPACK} in place of JSON."
+            ),
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,
@@ -103,10 +111,11 @@ def _operation(route: Route) -> dict[str, Any]:
     }
     if details:
         operation["description"] = details
-    if route.body is not None:
+    # Generated clients would demand an empty object for a body without fields.
+    if route.body is not None and route.body.allowed:
         schema = _body_schema(route.body)
-        content = {media: {"schema": schema} for media in _MEDIA}
-        operation["requestBody"] = {"required": "required" in schema, "content": content}
+        content = {JSON: {"schema": schema}}
+        operation["requestBody"] = {"required": bool(schema["required"]), "content": content}
     return operation
 
 
@@ -119,7 +128,7 @@ def _path_parameters(route: Route) -> Iterable[dict[str, Any]]:
                 "name": part[1:-1],
                 "in": "path",
                 "required": True,
-                "schema": _INTEGER if route.numbered else schema,
+                "schema": _portable(_INTEGER) if route.numbered else schema,
                 "description": meaning if route.numbered else meaning + _allowed(text),
             }
 
@@ -131,7 +140,7 @@ def _query_parameters(route: Route) -> Iterable[dict[str, Any]]:
             "name": name,
             "in": "query",
             "required": name in route.query.required,
-            "schema": parameter.schema,
+            "schema": _portable(parameter.schema),
             "description": explained[route.query.attributes[name]],
         }
 
@@ -155,7 +164,31 @@ def _schemas(root: type) -> tuple[dict[str, Any], dict[str, Any]]:
             part["description"] = f"{summary} {details}".rstrip()
         for field, meaning in meanings.of_fields(kind).items():
             part["properties"][field]["description"] = meaning
-    return schema, parts
+    return schema, {name: _portable(part) for name, part in parts.items()}
+
+
+def _portable(schema: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a schema that allows the same values, in a form that client generators understand."""
+    result = dict(schema)
+    kind = schema.get("type")
+    if kind in _FORMATS:
+        result["format"] = _FORMATS[kind]
+    if "enum" in schema and all(isinstance(value, str) for value in schema["enum"]):
+        result["type"] = "string"
+    if schema.get("default") is None:
+        result.pop("default", None)  # OpenAPI Generator would copy the word `null` into Go source
+    # A discriminator needs named variants, but request bodies are inlined. Each has its tag's enum.
+    result.pop("discriminator", None)
+    if "properties" in schema:
+        result["properties"] = {name: _portable(one) for name, one in schema["properties"].items()}
+    elif kind == "object":
+        result.setdefault("additionalProperties", True)  # openapi-typescript assumes false
+    if "anyOf" in schema:
+        result["anyOf"] = [_portable(variant) for variant in schema["anyOf"]]
+    for keyword in ("items", "additionalProperties"):
+        if isinstance(schema.get(keyword), dict):
+            result[keyword] = _portable(schema[keyword])
+    return result
 
 
 def _renamed(schema: Any) -> Any:
@@ -217,7 +250,7 @@ def _responses(route: Route) -> dict[str, Any]:
     responses: dict[str, Any] = {
         "200": {
             "description": description,
-            "content": {media: {"schema": schema} for media in _MEDIA},
+            "content": {JSON: {"schema": schema}},
         }
     }
     if route.conditional and route.method == "GET":
