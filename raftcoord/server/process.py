@@ -24,6 +24,7 @@ from raftcoord.server.collector import limit_passes, loading
 from raftcoord.server.config.config import Config
 from raftcoord.server.config.logs import configure, formatter
 from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
+from raftcoord.server.connections.binding import check_aiohttp
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.listener import Listener, bind, listen
 from raftcoord.server.connections.server import HttpServer
@@ -85,6 +86,7 @@ def run(config: Config, start: Start) -> int:
 
 def _run(config: Config, start: Start) -> int:
     try:
+        check_aiohttp()
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, start))
     except RaftcoordError as error:

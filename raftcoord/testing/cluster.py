@@ -18,6 +18,7 @@ from raftcoord.client.sagas.messages import signing_keys
 from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
 from raftcoord.machine.levels import raise_level
+from raftcoord.server.connections.binding import require_usable
 from raftcoord.testing.server import InMemoryServer
 from raftcoord.testing.waits import RealTimeGateway
 
@@ -45,6 +46,7 @@ class MemoryCluster:
     _level = LEVELS.highest
 
     def __init__(self) -> None:
+        require_usable()
         self._server = InMemoryServer(RealTimeGateway)
         # Without a log entry, so that revisions and tokens count only the test's own requests.
         store = self._server.machine._store

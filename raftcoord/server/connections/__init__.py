@@ -6,5 +6,5 @@
 - `http2` hands a connection over to `server.grpc`.
 
 All of them pass every request to `dispatch`. `listener`, `admission`, `connection` and `origins`
-support them.
+support them. `binding` has the private names of aiohttp.
 """

@@ -14,11 +14,12 @@ from functools import partial
 from typing import NamedTuple
 
 from aiohttp import StreamReader
-from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
+from aiohttp.web import BaseRequest, Server, StreamResponse
 from multidict import CIMultiDict
 
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
+from raftcoord.server.connections.binding import Handler
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.http2 import PREFACE_START, Handover, Http2Protocol
 from raftcoord.server.flow.shared_limit import SharedLimit
@@ -60,7 +61,7 @@ class Shared(NamedTuple):
     handle: Callable[["Connection", Request], Awaitable[Response]]
 
 
-class Connection(RequestHandler):
+class Connection(Handler):
     """aiohttp's connection, with a timeout for request heads and with errors as problems.
 
     Attributes:
@@ -134,7 +135,7 @@ class Connection(RequestHandler):
         else:
             self._deferred = data
             # Keepalives must not wait behind retries, so neither must the stream that carries both.
-            is_retry = self._app.context.starts.heard_from(self.transport) and not self._upgraded
+            is_retry = self._app.context.starts.heard_from(self.transport) and not self.is_upgraded
             self._inputs.defer(self._process_deferred, last=is_retry)
 
     def _process_deferred(self) -> None:
@@ -150,17 +151,17 @@ class Connection(RequestHandler):
                 return
             self._first_bytes = first if PREFACE_START.startswith(first) else None
         super().data_received(data)
-        if self._messages:
-            self._last_body = self._messages[-1][1]
+        if self.parsed_requests:
+            self._last_body = self.parsed_requests[-1][1]
         # If aiohttp still waits for a request, the data was only part of a head.
         if data and self._head_timer is None and self._awaits_request():
-            self._head_timer = self._loop.call_later(
-                HEAD_TIMEOUT, self._on_head_timeout, self._request_count
+            self._head_timer = self.loop.call_later(
+                HEAD_TIMEOUT, self._on_head_timeout, self.parsed_count
             )
 
     def _switch_to_http2(self, received: bytes) -> None:
         """Give the transport another protocol. This object keeps its place in the limits."""
-        if self.transport is None or self._close:
+        if self.transport is None or self.is_closing:
             return
         self.keep_alive(False)  # cancels aiohttp's idle timer
         if self._head_timer is not None:
@@ -177,7 +178,7 @@ class Connection(RequestHandler):
         aiohttp would leave it open and discard its input, so that the client's next request would
         wait for the node's exit. A WebSocket goes on until `shutdown`, and rejects new requests.
         """
-        if self._upgraded:
+        if self.is_upgraded:
             return
         is_idle = self._request is None and self._awaits_request()
         super().close()
@@ -188,7 +189,7 @@ class Connection(RequestHandler):
 
     async def shutdown(self, timeout: float | None = 15.0) -> None:
         """Close the connection, without waiting for the client of a WebSocket to leave."""
-        if self._upgraded:
+        if self.is_upgraded:
             self.force_close()
         await super().shutdown(timeout)
 
@@ -232,18 +233,18 @@ class Connection(RequestHandler):
         """Return whether a request awaits its response, and no body is incomplete."""
         if self._last_body is not None and not self._last_body.is_eof():
             return False
-        return self._request is not None or self._finished_count < self._request_count
+        return self._request is not None or self._finished_count < self.parsed_count
 
     def _awaits_request(self) -> bool:
         """Return whether aiohttp has responded to every request and waits for the next one."""
-        if self._waiter is not None:
-            return not self._waiter.done()
+        if self.request_waiter is not None:
+            return not self.request_waiter.done()
         # The first bytes can arrive before aiohttp's task has started.
-        return not (self._request_count or self._close or self._force_close)
+        return not (self.parsed_count or self.is_closing or self.is_force_closed)
 
     def _on_head_timeout(self, count: int) -> None:
         self._head_timer = None
-        if self._request_count == count and self._awaits_request() and self.transport is not None:
+        if self.parsed_count == count and self._awaits_request() and self.transport is not None:
             detail = f"the request headers did not arrive within {HEAD_TIMEOUT:g} s"
             error = Malformed(detail, field="request", allowed="complete headers")
             self.transport.write(self.closing_response(error, 408))
@@ -271,3 +272,21 @@ class Connection(RequestHandler):
         detail = f"cannot parse the HTTP request: {reason}"
         error = Malformed(detail, field="request", allowed="HTTP/1.1")
         return SerializedResponse(self.closing_response(error, status, request.method), False)
+
+
+class FallbackConnection(Connection):
+    """A connection for an untested aiohttp, whose idle timer may only start after a response."""
+
+    __slots__ = ("_unused_timer",)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._unused_timer = self.loop.call_later(KEEP_ALIVE, self._close_if_unused)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._unused_timer.cancel()
+        super().connection_lost(exc)
+
+    def _close_if_unused(self) -> None:
+        if not self.parsed_count and self._http2 is None:
+            self.force_close()

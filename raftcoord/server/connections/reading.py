@@ -6,19 +6,16 @@ further input.
 """
 
 import asyncio
-import logging
 
 from aiohttp.http import StreamWriter
-from aiohttp.web import RequestHandler
 
 from raftcoord.errors import RaftcoordError
+from raftcoord.server.connections.binding import ReadingHandler
 from raftcoord.server.connections.connection import Connection, Shared
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, HeadReader
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import encode_ahead, is_large, write_in_pieces
-
-_log = logging.getLogger("raftcoord.hot")
 
 BODY_WAIT = 0.1
 """Seconds to wait for a body sent after its head, as by http.client, before aiohttp takes over."""
@@ -26,21 +23,8 @@ MAX_BUFFERED_BYTES = 16_384
 MAX_BUFFERED_CHUNKS = 64
 """Input that is buffered while a request is in progress. Beyond either limit, reading pauses."""
 
-_AIOHTTP_INTERNALS = (
-    *("_close", "_force_close", "_paused", "_request_count", "_waiter"),
-    *("_keepalive_timeout", "_next_keepalive_close_time", "_process_keepalive"),
-)
 
-
-def is_supported() -> bool:
-    """Return whether the installed aiohttp has the internals that `ReadingConnection` uses."""
-    missing = [name for name in _AIOHTTP_INTERNALS if not hasattr(RequestHandler, name)]
-    if missing:
-        _log.warning("requests are slower because aiohttp has no %s", ", ".join(missing))
-    return not missing
-
-
-class ReadingConnection(Connection):
+class ReadingConnection(Connection, ReadingHandler):
     """A connection that serves simple requests without aiohttp's request objects."""
 
     __slots__ = (
@@ -60,7 +44,7 @@ class ReadingConnection(Connection):
         self._heads = heads
         self._boundaries = BoundaryTracker(heads)
         self._worker: asyncio.Task[None] | None = None
-        self._next_request: asyncio.Future[Request] = self._loop.create_future()
+        self._next_request: asyncio.Future[Request] = self.loop.create_future()
         self._is_serving = False
         self._incomplete: list[bytes] = []  # a simple request with a partial body
         self._body_timer: asyncio.TimerHandle | None = None
@@ -77,11 +61,10 @@ class ReadingConnection(Connection):
             self._finish()
         super()._clean_up(exc)
 
-    def _process_keepalive(self) -> None:
+    def before_idle_check(self) -> None:
         """Keep aiohttp from closing the connection as idle while a request is in progress here."""
         if self._is_serving:
-            self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
-        super()._process_keepalive()
+            self.idle_deadline = self.loop.time() + self.idle_timeout
 
     # Input.
 
@@ -115,7 +98,7 @@ class ReadingConnection(Connection):
         if len(body) < head.length:
             if self._body_timer is None:
                 self._incomplete.append(data)
-                self._body_timer = self._loop.call_later(BODY_WAIT, self._flush_incomplete)
+                self._body_timer = self.loop.call_later(BODY_WAIT, self._flush_incomplete)
             return True
         if self._incomplete:
             self._pop_incomplete()
@@ -127,7 +110,7 @@ class ReadingConnection(Connection):
         self.begin(request)
         self._next_request.set_result(request)
         if self._worker is None:
-            self._worker = self._loop.create_task(self._work())
+            self._worker = self.loop.create_task(self._work())
         return True
 
     def _is_idle(self) -> bool:
@@ -135,8 +118,8 @@ class ReadingConnection(Connection):
         return (
             self._awaits_request()
             and self._boundaries.at_boundary
-            and self._boundaries.request_count == self._request_count
-            and not self._paused
+            and self._boundaries.request_count == self.parsed_count
+            and not self.is_writing_paused
             and not self.is_spare
         )
 
@@ -181,7 +164,7 @@ class ReadingConnection(Connection):
 
     async def _serve(self, request: Request) -> None:
         """Handle a request and write its response, then process the buffered input."""
-        self._next_request = self._loop.create_future()
+        self._next_request = self.loop.create_future()
         app, transport, is_written = self._app, self.transport, False
         try:
             response = await app.handle(request)
@@ -191,7 +174,7 @@ class ReadingConnection(Connection):
             if transport is None or transport.is_closing():
                 return
             if rest:
-                await write_in_pieces(StreamWriter(self, self._loop), data, rest)
+                await write_in_pieces(StreamWriter(self, self.loop), data, rest)
             else:
                 transport.write(data)
             is_written = True
@@ -202,8 +185,8 @@ class ReadingConnection(Connection):
                 app.context.gateway.abandon(request.sent)
                 self.force_close()
         self._finish()
-        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
-        if self._close:
+        self.idle_deadline = self.loop.time() + self.idle_timeout
+        if self.is_closing:
             self._buffered.clear()
             transport.close()
         elif self._buffered:

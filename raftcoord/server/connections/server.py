@@ -14,10 +14,11 @@ from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
 from raftcoord.errors import LimitReached, RaftcoordError
 from raftcoord.server.connections.admission import Admission
-from raftcoord.server.connections.connection import Connection, Shared
+from raftcoord.server.connections.binding import is_tested
+from raftcoord.server.connections.connection import Connection, FallbackConnection, Shared
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.heads import HeadReader
-from raftcoord.server.connections.reading import ReadingConnection, is_supported
+from raftcoord.server.connections.reading import ReadingConnection
 from raftcoord.server.connections.stream import StreamSocket
 from raftcoord.server.flow.quotas import network
 from raftcoord.server.flow.turn_queue import TurnQueue
@@ -60,9 +61,7 @@ class HttpServer(Server):
     ) -> None:
         # When a client disconnects, its handler is cancelled, which undoes its acquire.
         super().__init__(self._serve, handler_cancellation=True)
-        self.heads = (
-            HeadReader(app.origins.is_known_host) if read_heads and is_supported() else None
-        )
+        self.heads = HeadReader(app.origins.is_known_host) if read_heads and is_tested() else None
         self.app = app
         self.admission = Admission(limit, node)
         app.context.gateway.other_limits["limits.connections"] = lambda: self.admission.places
@@ -73,8 +72,9 @@ class HttpServer(Server):
         self._by_network: Counter[str] = Counter()
 
     def __call__(self) -> RequestHandler:
-        shared = self._shared
-        return Connection(shared) if self.heads is None else ReadingConnection(shared, self.heads)
+        if self.heads is None:
+            return FallbackConnection(self._shared)
+        return ReadingConnection(self._shared, self.heads)
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
         """Enforce the connection limits."""

@@ -12,7 +12,7 @@ sent in one frame. Closing the connection cancels its requests, as over HTTP.
 
 import asyncio
 from itertools import starmap
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType
@@ -21,6 +21,7 @@ from aiohttp.web import BaseRequest, WebSocketResponse
 from multidict import CIMultiDict
 
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError
+from raftcoord.server.connections.binding import Handler
 from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
 from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.handling import streaming
@@ -337,7 +338,7 @@ class StreamSocket(WebSocketResponse):
         writer = await super().prepare(request)
         # aiohttp checked for the upgrade before this call and considers it declined. It would then
         # close the connection as soon as more than 128 KiB wait to be read.
-        request.protocol._upgraded = True
+        cast("Handler", request.protocol).is_upgraded = True
         transport = request.transport
         if transport is None:
             return writer

@@ -94,9 +94,12 @@ class SerializedResponse(StreamResponse):
     ) -> None:
         # The base class is not initialized: its state only serves to build these bytes.
         self._data, self._rest = data, rest
-        self._keep_alive = keep_alive
-        self._payload_writer = None
+        self._stays_open = keep_alive
         self._on_write_failed = on_write_failed
+
+    @property
+    def keep_alive(self) -> bool:
+        return self._stays_open
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
         """Write the response. Raises ConnectionError if the connection is closed."""

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
+import aiohttp
 from aiohttp import (
     ClientConnectionError,
     ClientConnectorError,
@@ -55,6 +56,11 @@ class AddressPolicy:
         if any(address in network for network in self._networks):
             return True
         return address.is_global and not address.is_multicast
+
+
+def _not_allowed(address: str) -> OSError:
+    text = f"{address} is not public, and callbacks.private does not allow it"
+    return OSError(errno.EACCES, text)
 
 
 def _unwrap_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
@@ -128,6 +134,23 @@ class _ResolverAdapter(AbstractResolver):
         """Do nothing: a lookup cannot be cancelled."""
 
 
+class _FilteringConnector(TCPConnector):
+    """Connector that enforces the policy with aiohttp 3.11, which has no `socket_factory`.
+
+    A resolver is not enough, because aiohttp does not pass it the IP address of a URL.
+    """
+
+    def __init__(self, addresses: AddressPolicy, **options: Any) -> None:
+        super().__init__(**options)
+        self._addresses = addresses
+
+    async def _resolve_host(self, host: str, port: int, traces: Any = None) -> list[ResolveResult]:
+        results = await super()._resolve_host(host, port, traces)
+        if allowed := [result for result in results if self._addresses.allows(result["host"])]:
+            return allowed
+        raise _not_allowed(results[0]["host"])
+
+
 class HttpSender:
     """Sender that connects only to allowed addresses, without redirects, proxies or cookies."""
 
@@ -175,11 +198,12 @@ class HttpSender:
 
     def _open(self) -> ClientSession:
         # The notifier limits concurrency. Responses are not decompressed, which bounds their cost.
-        connector = TCPConnector(
-            limit=0,
-            keepalive_timeout=KEEPALIVE,
-            resolver=_ResolverAdapter(self._resolver),
-            socket_factory=self._socket,
+        resolver = _ResolverAdapter(self._resolver)
+        options: dict[str, Any] = {"limit": 0, "keepalive_timeout": KEEPALIVE, "resolver": resolver}
+        connector = (
+            _FilteringConnector(self._addresses, **options)
+            if aiohttp.__version__.startswith("3.11.")
+            else TCPConnector(socket_factory=self._socket, **options)
         )
         return ClientSession(
             connector=connector,
@@ -194,8 +218,7 @@ class HttpSender:
         """Create a socket for a resolved address, after checking it against the policy."""
         family, kind, protocol, _, sockaddr = address
         if not self._addresses.allows(str(sockaddr[0])):
-            text = f"{sockaddr[0]} is not public, and callbacks.private does not allow it"
-            raise OSError(errno.EACCES, text)
+            raise _not_allowed(sockaddr[0])
         sock = socket.socket(family, kind, protocol)
         sock.setblocking(False)
         return sock

@@ -65,23 +65,6 @@ def wired(**options: Any) -> tuple[Harness, Wire]:
 # Which requests it reads.
 
 
-def test_the_installed_aiohttp_is_supported() -> None:
-    assert reading.is_supported()
-
-
-@in_loop
-async def test_an_unsupported_aiohttp_parses_every_request(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(reading, "_AIOHTTP_INTERNALS", ("_waiter", "_of_another_release"))
-    server, wire = wired()
-    assert "_of_another_release" in caplog.text
-    assert server.http_server.heads is None
-    wire.send(ACQUIRE)
-    await run_until_idle(server, wire)
-    assert wire.written.startswith(b"HTTP/1.1 200 OK")
-
-
 @in_loop
 async def test_simple_requests_between_others_bypass_aiohttp() -> None:
     server, wire = wired()
@@ -183,7 +166,7 @@ async def test_a_request_count_mismatch_is_left_to_aiohttp() -> None:
     server, wire = wired()
     wire.send(OTHER.replace(b"/a/", b"/b/"))
     await run_until_idle(server, wire)
-    wire.protocol._request_count += 1
+    wire.protocol.parsed_count += 1
     wire.send(ACQUIRE)
     await run_until_idle(server, wire)
     assert handled(server) == 0
