@@ -14,6 +14,7 @@ import sys
 import tempfile
 import tomllib
 import venv
+from collections.abc import Sequence
 from itertools import starmap
 from pathlib import Path
 
@@ -47,8 +48,13 @@ TESTS = (
 )
 INSTALLING_TESTS = ("frameworks", "greenlets", "lock_holders", "tooz")
 """Tests that build environments of their own, and are all marked `slow`."""
+READING_TESTS = tuple(
+    f"tests/server/connections/test_{name}.py" for name in ("binding", "parsers_agree", "reading")
+)
+"""Tests of the node's own HTTP parser, which needs the extra `server`."""
+QUICK = ("-m", "not slow", "-n", "6", "--dist", "worksteal")
 RUNS = (
-    ("-m", "not slow", "-n", "6", "--dist", "worksteal", *TESTS),
+    (*QUICK, *TESTS, *(f"--ignore={path}" for path in READING_TESTS)),
     (
         *("-n", "3", "--dist", "loadfile", "-k", "not killed and not crontab and not commands_of"),
         *(f"tests/contrib/test_{name}.py" for name in INSTALLING_TESTS),
@@ -57,13 +63,17 @@ RUNS = (
 """Arguments for pytest."""
 
 
-def lowest_versions() -> dict[str, str]:
-    """Return the lowest declared version of each dependency. Raises ValueError if one has none."""
+def lowest_versions(extra: str | None = None) -> dict[str, str]:
+    """Return the lowest declared version of each dependency. Raises ValueError if one has none.
+
+    Args:
+        extra: return only what this extra declares.
+    """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     optional = [text for name in extras if name not in TOOL_EXTRAS for text in extras[name]]
     versions = {}
-    for text in (*project["dependencies"], *optional):
+    for text in extras[extra] if extra else (*optional, *project["dependencies"]):
         found = re.match(r"([\w-]+)[>=]=([\d.]+)", text)
         if found is None:
             raise ValueError(f"pyproject.toml: {text} has no lowest version; add one with >=")
@@ -93,23 +103,22 @@ def main(arguments: list[str]) -> int:
         constraints = write_constraints(folder, starmap(Pin, own.items()))
         variables = {**os.environ, "PIP_CONSTRAINT": constraints, "PYTHONPATH": str(ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        install = [
-            python,
-            "-m",
-            "pip",
-            "install",
-            "-q",
-            *lowest_versions(),
-            *DATABASE_LIBRARIES,
-            *tools,
-        ]
-        subprocess.run(install, env=variables, check=True)
+        install = [python, "-m", "pip", "install", "-q"]
+        packages = [*lowest_versions(), *DATABASE_LIBRARIES, *tools]
+        subprocess.run([*install, *packages], env=variables, check=True)
         # Tests that build their own environments inherit the constraints.
         write_constraints(folder, starmap(Pin, (external | versions | COMPANIONS).items()))
-        statuses = [
-            subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
-            for run in ([arguments] if arguments else RUNS)
-        ]
+
+        def test(run: Sequence[str]) -> int:
+            return subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
+
+        if arguments:
+            return test(arguments)
+        statuses = [test(run) for run in RUNS]
+        server = lowest_versions("server")
+        write_constraints(folder, starmap(Pin, (own | server).items()))
+        subprocess.run([*install, *server], env=variables, check=True)
+        statuses.append(test((*QUICK, *READING_TESTS)))
         return int(any(statuses))
 
 

@@ -15,6 +15,7 @@ from packaging.version import Version
 
 from cluster import environment
 from cluster.environment import Pin, canonical, read_pins
+from raftcoord.server.connections.binding import TESTED
 from tests.project.constraints import all_pins
 from tests.project.lowest_versions import lowest_versions, stated_versions
 from tests.project.runner import ROOT
@@ -85,9 +86,13 @@ def test_pins_satisfy_the_declared_ranges() -> None:
             assert requirement.specifier.contains(versions[canonical(requirement.name)])
 
 
-def test_only_the_tested_minor_version_of_aiohttp_is_declared() -> None:
-    (declared,) = (each for each in project()["runtime"] if each.name == "aiohttp")
+def test_only_the_extra_server_limits_aiohttp_to_the_tested_minor_version() -> None:
+    table = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    (declared,) = map(Requirement, table["optional-dependencies"]["server"])
+    assert declared == Requirement("aiohttp>={},<{}".format(*TESTED))
+    assert lowest_versions()["aiohttp"] == "3.11"
     (pinned,) = (Version(pin.version) for pin in PINS["runtime"] if pin.name == "aiohttp")
+    assert declared.specifier.contains(pinned)
     assert not declared.specifier.contains(f"{pinned.major}.{pinned.minor + 1}")
 
 
