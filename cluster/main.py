@@ -73,7 +73,7 @@ def _add(parser: argparse.ArgumentParser, parameter: Parameter) -> None:
             help=text,
         )
     else:
-        count = None if parameter.required else "?"
+        count = "+" if parameter.variadic else None if parameter.required else "?"
         parser.add_argument(parameter.name, type=_type(parameter.parse), nargs=count, help=text)
 
 

@@ -75,6 +75,7 @@ nav:
       - guides/postgresql.md
       - guides/errors.md
       - guides/testing.md
+      - guides/chaos.md
       - guides/frameworks.md
       - guides/etcd.md
       - guides/migrating.md

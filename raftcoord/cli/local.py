@@ -36,7 +36,12 @@ def _command(name: str, command: Command) -> click.Command:
 
 def _parameter(parameter: Parameter) -> click.Parameter:
     if not parameter.flags:
-        return click.Argument([parameter.name], type=_type(parameter), required=parameter.required)
+        return click.Argument(
+            [parameter.name],
+            type=_type(parameter),
+            required=parameter.required,
+            nargs=-1 if parameter.variadic else 1,
+        )
     text = parameter.help and _sentence(parameter.help)
     if parameter.parse is None:
         return click.Option(parameter.flags, is_flag=True, help=text)

@@ -2,6 +2,7 @@
 
 - `interface`: the commands and their flags, from which both programs build their parsers.
 - `commands`: the implementation of each command.
+- `chaos`: the command that tests a user's program under faults.
 - `supervision`: the process that starts, watches and restarts the nodes.
 - `data`: the data folder.
 

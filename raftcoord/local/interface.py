@@ -6,13 +6,19 @@ parser from it, because it prints help before click is installed.
 
 from __future__ import annotations
 
+import contextlib
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from raftcoord.local.chaos.schedule import KINDS
 from raftcoord.local.data.layout import LAST_PORT, MOST_NODES, ClusterLayout, Launcher
 from raftcoord.local.errors import ClusterError
+
+LEADER = "leader"
+MOST_COPIES = 100
 
 
 @dataclass(frozen=True)
@@ -26,6 +32,7 @@ class Parameter:
         metavar: the name of an option's value in the help.
         short: an option's short flag.
         required: whether an argument must be given.
+        variadic: whether an argument takes all remaining words.
     """
 
     name: str
@@ -35,6 +42,7 @@ class Parameter:
     short: str | None = None
     default: int | None = None
     required: bool = False
+    variadic: bool = False
 
     @property
     def flags(self) -> list[str]:
@@ -85,6 +93,13 @@ def _node(text: str) -> int:
     return int(number)
 
 
+def _node_or_leader(text: str) -> int | str:
+    try:
+        return text if text == LEADER else _node(text)
+    except ValueError as error:
+        raise ValueError(f"{error}, or {LEADER}") from None
+
+
 def _port(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= LAST_PORT:
         raise ValueError(
@@ -104,6 +119,27 @@ def _integer(text: str) -> int:
         return int(text)
     except ValueError:
         raise ValueError(f"invalid int value: {text!r}") from None
+
+
+def _copies(text: str) -> int:
+    if not 1 <= _integer(text) <= MOST_COPIES:
+        raise ValueError(f"{text!r} is not a number of copies from 1 to {MOST_COPIES}")
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 1 <= float(text) < math.inf:
+            return float(text)
+    raise ValueError(f"{text!r} is not a number of seconds, 1 or more")
+
+
+def _faults(text: str) -> list[str]:
+    kinds = [word.strip() for word in text.split(",")]
+    for kind in kinds:
+        if kind not in KINDS:
+            raise ValueError(f"{kind!r} is not a fault; faults are {', '.join(KINDS)}")
+    return list(dict.fromkeys(kinds))
 
 
 # Actions import their modules lazily, so that `status` does not pay for those of `up`.
@@ -131,10 +167,11 @@ def _logs(places: ClusterLayout, *, node: int | None, lines: int, follow: bool) 
 
 
 def _on_node(name: str) -> Callable[..., int]:
-    def action(places: ClusterLayout, *, node: int) -> int:
-        from raftcoord.local.supervision.control import call_supervisor
+    def action(places: ClusterLayout, *, node: int | str) -> int:
+        from raftcoord.local.supervision.control import call_supervisor, find_leader
 
-        call_supervisor(places, {"do": name, "node": node})
+        number = find_leader(places) if node == LEADER else node
+        call_supervisor(places, {"do": name, "node": number})
         return 0
 
     return action
@@ -164,9 +201,16 @@ def _demo(_: ClusterLayout) -> int:
     return demo()
 
 
+def _chaos(_: ClusterLayout, **options: Any) -> int:
+    from raftcoord.local.chaos.run import ChaosOptions, chaos
+
+    return chaos(ChaosOptions(**options))
+
+
 DATA = Parameter("--data", "the cluster's folder (default: .cluster)", _folder, "DIR")
 YES = Parameter("--yes", "skip the confirmation")
 NODE = Parameter("node", "the node's number (2 or n2)", _node, required=True)
+NODE_OR_LEADER = replace(NODE, help=f"{NODE.help}, or `{LEADER}`", parse=_node_or_leader)
 ONLY_NODE = Parameter("node", "only this node (2 or n2)", _node)
 
 NODE_COMMANDS = {
@@ -217,7 +261,12 @@ COMMANDS = {
             ),
         ),
     ),
-    **{name: Command(text, _on_node(name), (DATA, NODE)) for name, text in NODE_COMMANDS.items()},
+    **{
+        name: Command(
+            text, _on_node(name), (DATA, NODE_OR_LEADER if name in ("kill", "pause") else NODE)
+        )
+        for name, text in NODE_COMMANDS.items()
+    },
     "down": Command("stop the cluster cleanly", _down, (DATA,), "Its data is kept."),
     "wipe": Command(
         "remove the data of a stopped cluster, or of one stopped node",
@@ -234,5 +283,35 @@ COMMANDS = {
         "show that the state survives a killed leader, in under 30 seconds",
         _demo,
         details="The demo starts its own nodes, on free ports and in a temporary folder.",
+    ),
+    "chaos": Command(
+        "run copies of your program under faults, then check their work",
+        _chaos,
+        (
+            Parameter("--check", "a shell command that fails if the work is wrong", str, "COMMAND"),
+            Parameter(
+                "--check-timeout",
+                "fail a check that takes longer (default: 60)",
+                _seconds,
+                "SECONDS",
+                default=60,
+            ),
+            Parameter("--copies", "how many copies (default: 3)", _copies, "COUNT", default=3),
+            Parameter("--seconds", "how long (default: 60)", _seconds, "SECONDS", default=60),
+            Parameter("--seed", "repeat the schedule of an earlier run", _integer, "NUMBER"),
+            Parameter(
+                "--faults", f"some of {', '.join(KINDS)} (default: all)", _faults, "KIND,..."
+            ),
+            Parameter(
+                "program",
+                "your program and its arguments, after --",
+                str,
+                required=True,
+                variadic=True,
+            ),
+        ),
+        "The copies and the check find three temporary nodes in RAFTCOORD_NODES. A copy that exits"
+        " is restarted. The check runs after the copies have stopped. Exit status: 0 the check"
+        " passed; 1 it failed; 2 nothing was tested; 130 interrupted.",
     ),
 }

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import signal
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -66,17 +68,54 @@ def birth(pid: int) -> str | None:
     """Return the start time of a process as an opaque string; None if it is gone or a zombie."""
     if LINUX:
         try:
-            stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
+            fields = _stat(pid)
             boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         except OSError:
             return None
-        # The name in parentheses may contain any character, so count the fields after it (proc(5)).
-        fields = stat.rpartition(")")[2].split()
         return None if fields[0] in ("Z", "X") else f"{boot}:{fields[19]}"
     shown = subprocess.run(
         ["ps", "-o", "lstart=", "-p", str(pid)], capture_output=True, text=True, check=False
     )
     return shown.stdout.strip() or None
+
+
+def _stat(pid: int) -> list[str]:
+    """Return the fields of /proc/PID/stat from the state on. Raises OSError."""
+    with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+        # The name in parentheses may contain any character, so count the fields after it (proc(5)).
+        return file.read().rpartition(b")")[2].decode().split()
+
+
+def descendants(leader: int) -> list[Identity]:
+    """Return the descendants of a session leader and the orphans in its session, parents first."""
+    children = defaultdict(list)
+    for pid, parent in _parents().items():
+        with contextlib.suppress(OSError):
+            is_orphan = parent == 1 and pid != leader and os.getsid(pid) == leader
+            children[leader if is_orphan else parent].append(pid)
+    found, pending = [], children.pop(leader, [])
+    family = {leader}
+    while pending:
+        process = Identity.of(pending.pop())
+        with contextlib.suppress(OSError):
+            # The id may have been reused between the scan and the reading of its start time.
+            if not LINUX or int(_stat(process.pid)[1]) in family:
+                family.add(process.pid)
+                found.append(process)
+        pending += children.pop(process.pid, [])
+    return found
+
+
+def _parents() -> dict[int, int]:
+    """Return the id of each process's parent."""
+    if not LINUX:
+        table = subprocess.check_output(["ps", "-A", "-o", "pid=", "-o", "ppid="], text=True)
+        return {int(pid): int(parent) for pid, parent in map(str.split, table.splitlines())}
+    parents = {}
+    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        with contextlib.suppress(OSError):
+            parents[pid] = int(_stat(pid)[1])
+    return parents
 
 
 def node_environment() -> dict[str, str]:

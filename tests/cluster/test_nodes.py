@@ -35,6 +35,16 @@ def test_with_no_restart_the_dead_stay_dead_until_started(cluster: LocalCluster)
     assert cluster.node("n2")["phase"] == "ready"
 
 
+def test_kill_and_pause_accept_leader(cluster: LocalCluster) -> None:
+    cluster.up("--no-restart")
+    first = cluster.status()["leader"]
+    assert f"killed {first}" in cluster.run("kill", "leader").stdout
+    paused = cluster.run("pause", "leader").stdout
+    assert paused.startswith("paused n")
+    assert not paused.startswith(f"paused {first}")
+    assert "there is no leader" in cluster.refused("kill", "leader")
+
+
 def test_stop_start_pause_resume(cluster: LocalCluster) -> None:
     screen = cluster.up()
     cluster.run("stop", "n3")

@@ -142,6 +142,16 @@ def call_supervisor(
     raise ClusterError("the supervisor ended before it answered")
 
 
+def find_leader(places: ClusterLayout) -> int:
+    """Return the leader's number, after waiting for a running election. Raises ClusterError."""
+    deadline = time.monotonic() + 5
+    while (leader := call_supervisor(places, {"do": "status"})["leader"]) is None:
+        if time.monotonic() > deadline:
+            raise ClusterError(f"there is no leader; `{places.command('status')}` shows the nodes")
+        time.sleep(0.05)
+    return int(leader.removeprefix("n"))
+
+
 def _connect(places: ClusterLayout) -> socket.socket:
     """Connect to the supervisor, retrying briefly if it is still starting."""
     deadline = time.monotonic() + 3

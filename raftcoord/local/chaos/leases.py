@@ -1,0 +1,83 @@
+"""What clients hold in the cluster: locks, elections, memberships of rings, and keys."""
+
+from __future__ import annotations
+
+import socket
+import time
+from dataclasses import dataclass, field
+from typing import Any
+
+from raftcoord.local.http import NoResponse, request
+
+MOST_SESSIONS = 32
+"""Sessions whose memberships and keys are read. Each costs a request."""
+
+
+@dataclass(frozen=True)
+class Lease:
+    """One holding of one client. It stays equal when it is renewed.
+
+    Attributes:
+        subject: what clients compete for, in the timeline's words.
+        token: None for a membership or a key.
+        expires_at: on the monotonic clock.
+        pid: the process on this host that its session names. A client may name any process.
+    """
+
+    subject: str
+    token: int | None
+    session: int | None
+    expires_at: float = field(compare=False)
+    pid: int | None = field(compare=False)
+
+    def __str__(self) -> str:
+        return self.subject if self.token is None else f"{self.subject} with token {self.token}"
+
+    def successor(self, before: list[Lease], after: list[Lease]) -> Lease | None:
+        """Return the lease that replaces this one, given all leases before and after its expiry."""
+        # A ring's remaining members take over; a semaphore's remaining holders do not.
+        rivals = (lease for lease in after if lease.token is None or lease not in before)
+        return next((lease for lease in rivals if lease.subject == self.subject), None)
+
+
+def local_pid(meta: dict[str, Any]) -> int | None:
+    """Return the process id in a session's metadata, unless it belongs to another host."""
+    pid = meta.get("pid")
+    # Clients shorten long host names.
+    is_local = socket.gethostname().startswith(str(meta.get("host", "")))
+    return pid if is_local and isinstance(pid, int) else None
+
+
+async def read_leases(port: int) -> list[Lease]:
+    """Read the leases from the node on `port`. Raises NoResponse."""
+
+    async def get(path: str) -> Any:
+        reply = await request(port, "GET", f"/v1/{path}", timeout=3)
+        if reply.status not in (200, 404):  # a listed session may have ended
+            raise NoResponse(f"GET /v1/{path} returned {reply.status}")
+        return reply.body
+
+    sessions = (await get("sessions?limit=1000"))["sessions"]
+    listed_at = time.monotonic()
+    pids = {None: None} | {one["id"]: local_pid(one.get("meta") or {}) for one in sessions}
+    leases = []
+    for session in sessions[:MOST_SESSIONS]:
+        number, expires_at = session["id"], listed_at + session["expires_in"]
+        held = await get(f"sessions/{number}/holdings")
+        subjects = [f"a part of ring {member['ring']}" for member in held.get("members", ())]
+        subjects += [f"key {key}" for key in held.get("keys", ())]
+        leases += [Lease(subject, None, number, expires_at, pids[number]) for subject in subjects]
+
+    def add(subject: str, holder: dict[str, Any] | None) -> None:
+        # A grant whose session is newer than the list appears in the next reading.
+        if holder is not None and (number := holder.get("session")) in pids:
+            expires_at = time.monotonic() + holder["expires_in"]
+            leases.append(Lease(subject, holder["token"], number, expires_at, pids[number]))
+
+    for election in (await get("elections?limit=1000"))["elections"]:
+        add(f"election {election['name']}", election["leader"])
+    # Locks come last, because they change hands fastest.
+    for lock in (await get("locks?limit=1000"))["locks"]:
+        for holder in lock["holders"]:
+            add(lock["name"], holder)
+    return leases

@@ -1,0 +1,177 @@
+"""A run of `chaos`: start nodes and copies, inject faults, stop the copies, and run the check."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import os
+import random
+import shlex
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from raftcoord.local.chaos.copies import Copy
+from raftcoord.local.chaos.faults import Nemesis, until
+from raftcoord.local.chaos.process_tree import NOT_EXECUTABLE, NOT_FOUND, ProcessTree
+from raftcoord.local.chaos.schedule import FREEZE_HOLDER, KINDS
+from raftcoord.local.commands.demo import INTERRUPTED
+from raftcoord.local.commands.up import node_program
+from raftcoord.local.data.folder import DataFolder, held
+from raftcoord.local.data.layout import ClusterLayout, free_port
+from raftcoord.local.data.state import State
+from raftcoord.local.errors import ClusterError
+from raftcoord.local.processes import node_environment
+from raftcoord.local.supervision.handlers import UNTIL_READY
+from raftcoord.local.supervision.supervisor import Supervisor
+
+PASSED, FAILED, NOT_TESTED = 0, 1, 2
+START_ATTEMPTS = 3
+TERM_GRACE = 5.0
+"""Seconds between SIGTERM and SIGKILL when the copies are stopped."""
+
+
+@dataclass(frozen=True)
+class ChaosOptions:
+    """Options of `chaos`, as `raftcoord.local.interface` describes them."""
+
+    program: Sequence[str]
+    copies: int
+    seconds: float
+    check: str | None
+    check_timeout: float
+    seed: int | None
+    faults: Sequence[str] | None
+
+
+def chaos(options: ChaosOptions) -> int:
+    """Test a program on a temporary cluster, and return the exit status."""
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="raftcoord-chaos-") as name,
+            held(ClusterLayout(Path(name))) as folder,
+        ):
+            folder.prepare(State.fresh(3, free_port(3)))
+            return asyncio.run(ChaosRun(folder, options).run())
+    except (ClusterError, OSError) as error:
+        with contextlib.suppress(OSError):
+            print(f"raftcoord: nothing was tested: {error}", file=sys.stderr)
+        return NOT_TESTED
+
+
+class ChaosRun:
+    """One run. Its steps raise ClusterError if there can be no verdict."""
+
+    def __init__(self, folder: DataFolder, options: ChaosOptions) -> None:
+        self._options = options
+        self._seed = random.randrange(1_000_000) if options.seed is None else options.seed
+        self._kinds = options.faults or KINDS
+        self._node_events: list[str] = []
+        self._supervisor = Supervisor(
+            folder, program=node_program(), restart=False, say=self._node_events.append
+        )
+        self._urls = ",".join(node.url for node in folder.nodes())
+        # The user's RAFTCOORD_ variables hold the credentials of another cluster.
+        self._environment = node_environment() | {"RAFTCOORD_NODES": self._urls}
+        self._status = INTERRUPTED
+
+    async def run(self) -> int:
+        """Run the test until it ends or a signal stops the supervisor. Return the exit status."""
+        nodes = asyncio.create_task(self._supervisor.run())
+        try:
+            await _race(self._test(), self._supervisor.stop_requested.wait())
+        finally:
+            self._supervisor.stop_requested.set()
+            self._supervisor.stop()  # kills the nodes, whose data is discarded
+            await nodes
+        return self._status
+
+    async def _test(self) -> None:
+        options, nodes = self._options, self._supervisor.members
+        await until(lambda: all(node.phase != "starting" for node in nodes), UNTIL_READY)
+        if any(node.phase != "ready" for node in nodes):
+            raise ClusterError("; ".join(["the nodes did not start", *self._node_events]))
+        self._say(f"started three nodes: {self._urls}")
+        with contextlib.ExitStack() as stack:
+            copies = []
+            for number in range(1, options.copies + 1):
+                copies.append(Copy(number, options.program, self._environment, self._say))
+                stack.callback(copies[-1].close)
+            program = shlex.join(options.program)
+            self._say(f"started {len(copies)} x `{program}`, with --seed {self._seed}")
+            nemesis = Nemesis(self._supervisor, copies, self._say)
+            await _race(
+                nemesis.run(self._kinds, self._seed, options.seconds),
+                until(lambda: _cannot_start(copies, START_ATTEMPTS), math.inf),
+                *(copy.keep_running() for copy in copies),
+            )
+            if _cannot_start(copies, 1):
+                raise ClusterError(f"every copy of `{program}` failed at its start")
+            for copy in copies:
+                copy.tree.signal(signal.SIGTERM)
+            await until(lambda: all(copy.tree.exit_code is not None for copy in copies), TERM_GRACE)
+        self._say(f"stopped the copies; exits of their own: {sum(copy.exits for copy in copies)}")
+        self._summarize(nemesis)
+        self._status = await self._check()
+
+    def _summarize(self, nemesis: Nemesis) -> None:
+        counts = ", ".join(f"{nemesis.injected[kind]} {kind}" for kind in self._kinds)
+        self._say(f"faults: {counts}")
+        if nemesis.overtaken:
+            self._say(f"holders overtaken while frozen: {nemesis.overtaken}")
+            return
+        advice = f"add {FREEZE_HOLDER} to --faults"
+        if FREEZE_HOLDER in self._kinds:
+            advice = "copies must compete for a lease, with a ttl well below --seconds"
+        self._say(f"no holder was ever overtaken, so fencing was not tested; {advice}")
+
+    async def _check(self) -> int:
+        command, timeout = self._options.check, self._options.check_timeout
+        if not command:
+            raise ClusterError("there is no check; give a command with --check")
+        check = ProcessTree(["/bin/sh", "-c", command], self._environment)
+        try:
+            await until(lambda: check.exit_code is not None, timeout)
+            code = check.exit_code
+        finally:
+            check.kill()
+        if code in (NOT_EXECUTABLE, NOT_FOUND):
+            raise ClusterError(f"the check `{command}` cannot be run (exit status {code})")
+        if code == 0:
+            self._say("the check passed")
+            return PASSED
+        why = f"it exceeded --check-timeout {timeout:g}" if code is None else f"exit status {code}"
+        self._say(f"the check failed ({why}); --seed {self._seed} repeats the schedule")
+        return FAILED
+
+    def _say(self, text: str) -> None:
+        stamp = f"{time.monotonic() - self._supervisor.began:6.1f} s  "
+        try:
+            print(stamp + text.replace("\n", "\n" + " " * len(stamp)), flush=True)
+        except OSError:
+            # A reader that leaves, as `head` does, must not change the verdict.
+            with open(os.devnull, "wb") as null:
+                os.dup2(null.fileno(), sys.stdout.fileno())
+
+
+def _cannot_start(copies: list[Copy], attempts: int) -> bool:
+    return all(copy.exits >= attempts and not copy.has_started for copy in copies)
+
+
+async def _race(*coroutines: Coroutine[Any, Any, object]) -> None:
+    """Run coroutines until one returns or raises. Cancel the others, and wait for their cleanup."""
+    tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+    for task in done:
+        task.result()
