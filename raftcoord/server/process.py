@@ -24,7 +24,7 @@ from raftcoord.server.collector import limit_passes, loading
 from raftcoord.server.config.config import Config
 from raftcoord.server.config.logs import configure, formatter
 from raftcoord.server.config.sections import CallbacksConfig, LimitsConfig
-from raftcoord.server.connections.binding import check_aiohttp
+from raftcoord.server.connections.binding import require_usable, warn_if_untested
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.listener import Listener, bind, listen
 from raftcoord.server.connections.server import HttpServer
@@ -86,7 +86,7 @@ def run(config: Config, start: Start) -> int:
 
 def _run(config: Config, start: Start) -> int:
     try:
-        check_aiohttp()
+        require_usable()
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, start))
     except RaftcoordError as error:
@@ -189,6 +189,7 @@ async def _serve(config: Config, start: Start) -> None:
             _log.info("%s: the memory limit is %s", config.id, limit)
         with loading():
             await process.start(listener)
+        warn_if_untested()
         limit_passes()
         process.memory.open()  # not in `start`: a simulated node must not read the system's limit
         await stop.wait()

@@ -99,9 +99,8 @@ def require_usable() -> None:
         )
 
 
-def check_aiohttp() -> None:
-    """Warn about an untested aiohttp. Raises ConfigInvalid if it is unusable."""
-    require_usable()
+def warn_if_untested() -> None:
+    """Log a warning if the installed aiohttp has to parse every request."""
     if not is_tested():
         text = "aiohttp %s is not a tested version, so it parses every request, which is slower; %s"
         _log.warning(text, aiohttp.__version__, _ADVICE)

@@ -103,7 +103,8 @@ class Request(msgspec.Struct, eq=False):
             return len(self.target) + len(self.data)
         assert self.http is not None
         content = self.http.content
-        body = content.total_bytes if content.is_eof() else self.http.content_length or 1 << 16
+        received = getattr(content, "total_bytes", 0)  # an empty body lacks it in aiohttp 3.11.0
+        body = received if content.is_eof() else self.http.content_length or 1 << 16
         return len(self.target) + min(body, MAX_BODY)
 
     def has_left(self) -> bool:

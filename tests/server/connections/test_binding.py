@@ -30,7 +30,7 @@ async def test_an_untested_version_parses_every_request_after_one_warning(
     version: str, is_tested: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(aiohttp, "__version__", version)
-    binding.check_aiohttp()
+    binding.warn_if_untested()
     record = await run_scenario([READ, READ], fast_path=True)
     assert record.responses.count(b"HTTP/1.1 200 OK") == 2
     assert record.handled == (2 if is_tested else 0)
