@@ -2,7 +2,8 @@
 
 It installs the lowest version that `pyproject.toml` allows for each dependency of the product, and
 that docs/start/install.md states for each integration, into temporary environments. Arguments
-replace the default selection of tests.
+replace the default selection of tests. In a new clone, run `python3 -m tests` first: a local
+cluster needs its `.venv`.
 """
 
 from __future__ import annotations
@@ -48,13 +49,14 @@ TESTS = (
 )
 INSTALLING_TESTS = ("frameworks", "greenlets", "lock_holders", "tooz")
 """Tests that build environments of their own, and are all marked `slow`."""
-READING_TESTS = tuple(
-    f"tests/server/connections/test_{name}.py" for name in ("binding", "parsers_agree", "reading")
+SERVER_EXTRA_TESTS = tuple(
+    f"tests/server/connections/test_{name}.py"
+    for name in ("attacks", "binding", "heads", "parsers_agree", "reading", "reads")
 )
-"""Tests of the node's own HTTP parser, which needs the extra `server`."""
+"""Tests of the node's own HTTP parser, and of limits that an older aiohttp lacks."""
 QUICK = ("-m", "not slow", "-n", "6", "--dist", "worksteal")
 RUNS = (
-    (*QUICK, *TESTS, *(f"--ignore={path}" for path in READING_TESTS)),
+    (*QUICK, *TESTS, *(f"--ignore={path}" for path in SERVER_EXTRA_TESTS)),
     (
         *("-n", "3", "--dist", "loadfile", "-k", "not killed and not crontab and not commands_of"),
         *(f"tests/contrib/test_{name}.py" for name in INSTALLING_TESTS),
@@ -118,7 +120,7 @@ def main(arguments: list[str]) -> int:
         server = lowest_versions("server")
         write_constraints(folder, starmap(Pin, (own | server).items()))
         subprocess.run([*install, *server], env=variables, check=True)
-        statuses.append(test((*QUICK, *READING_TESTS)))
+        statuses.append(test((*QUICK, *SERVER_EXTRA_TESTS)))
         return int(any(statuses))
 
 
