@@ -102,5 +102,8 @@ def require_usable() -> None:
 def warn_if_untested() -> None:
     """Log a warning if the installed aiohttp has to parse every request."""
     if not is_tested():
-        text = "aiohttp %s is not a tested version, so it parses every request, which is slower; %s"
+        text = (
+            "aiohttp %s is not a tested version, so it parses every request, which is slower and"
+            " may not limit the memory that a client can use; %s"
+        )
         _log.warning(text, aiohttp.__version__, _ADVICE)
