@@ -135,7 +135,7 @@ class HttpApp:
             raise
         except Exception as error:  # noqa: BLE001  # even a bug gets a response
             response = self.error_response(error, request)
-        if request.queued and request.has_left():
+        if request.input_ended:
             self._report_departure(request)
         if context.audit is not None:
             self._audit(route, request, response)
@@ -157,13 +157,16 @@ class HttpApp:
         This precedes access control and quotas, so that their rejections take turns too.
         """
         context, size = self.context, request.size
-        if callable(route.priority) and size <= PACED_BODY:
-            await request.read()  # the body may decide
-        if route.passes_queue(request) or context.starts.admit():
+        if route.priority is not False:
+            if callable(route.priority) and size <= PACED_BODY:
+                await request.read()  # the body may decide
+            if route.has_priority(request) or context.starts.admit():
+                return True
+        elif route.is_probe or route.opens_stream:
             return True
-        if request.has_left():
+        if request.input_ended:
             return False
-        identity = self.identity_of(request) if context.machine.access.begun else ""
+        identity = self.identity_of(request) if context.gateway.machine.access.begun else ""
         may_start = context.starts.enter(identity, request.transport, size)
         if may_start is None:
             return False

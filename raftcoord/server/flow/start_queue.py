@@ -22,7 +22,7 @@ collapse of a queue whose wait exceeds its callers' patience.
 """
 
 import asyncio
-from collections import Counter, OrderedDict, deque
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from math import inf
 from typing import Final
@@ -79,7 +79,7 @@ class StartQueue:
         self._size = 0
         self._served_at = -inf  # when a turn last found waiting requests
         self._limit = inf
-        self._waiting: OrderedDict[str, OrderedDict[object, deque[_Waiter]]] = OrderedDict()
+        self._waiting: OrderedDict[str, OrderedDict[object, list[_Waiter]]] = OrderedDict()
         self._just_rejected: set[object] = set()  # connections
         self._departed: list[object] = []
         self._impatient_until: float | None = None
@@ -87,7 +87,8 @@ class StartQueue:
     def admit(self) -> bool:
         """Return whether a request may start without waiting, and count it."""
         if not self._arrivals:
-            asyncio.get_running_loop().call_soon(self._begin_turn)
+            self._loop = asyncio.get_running_loop()
+            self._loop.call_soon(self._begin_turn)
         self._arrivals += 1
         return self._arrivals <= STARTS_PER_TURN
 
@@ -101,7 +102,8 @@ class StartQueue:
             A future that tells whether it may start; None if it must be rejected now.
         """
         assert self._arrivals, "no turn is scheduled"
-        self.heard_from(connection)
+        if self._just_rejected:
+            self.heard_from(connection)
         connections = self._waiting.get(identity)
         if connections is None:
             connections = self._waiting[identity] = OrderedDict()
@@ -112,18 +114,18 @@ class StartQueue:
             if rounds * len(connections) * len(self._waiting) >= self._limit:  # above a fair share
                 self._reject_arrival(connection)
                 return None
-        loop = asyncio.get_running_loop()
+        loop = self._loop
         if not self.length and loop.time() - self._served_at > self._long_wait:
             self._limit = inf  # the overload has ended
         waiter = _Waiter(loop.time(), REQUEST_BYTES + size, loop.create_future())
-        connections.setdefault(connection, deque()).append(waiter)
+        connections.setdefault(connection, []).append(waiter)
         self.length += 1
         self._size += waiter.size
         return waiter.may_start
 
     def _reject_arrival(self, connection: object) -> None:
         if not self._just_rejected:
-            asyncio.get_running_loop().call_later(RETRY_AFTER, self._just_rejected.clear)
+            self._loop.call_later(RETRY_AFTER, self._just_rejected.clear)
         self._just_rejected.add(connection)
         self._turned_away += 1
         if self._impatient_until is None:  # a few callers that retry at once must not raise it
@@ -146,13 +148,13 @@ class StartQueue:
         if len(self._departed) >= STARTS_PER_TURN:
             self._departed.clear()
             self._limit = max(min(self._limit, self.length // 4), SHORT_QUEUE)
-            self._impatient_until = asyncio.get_running_loop().time() + IMPATIENT_FOR
+            self._impatient_until = self._loop.time() + IMPATIENT_FOR
 
     def _begin_turn(self) -> None:
         if not self._waiting:
             self._arrivals = 0
             return
-        loop = asyncio.get_running_loop()
+        loop = self._loop
         now = self._served_at = loop.time()
         if self._impatient_until is not None and now >= self._impatient_until:
             self._impatient_until = None
@@ -174,8 +176,8 @@ class StartQueue:
                 continue
             waited = now - waiter.since
             self.waits.add(waited)
-            longest = max(longest, waited)
-            is_excess = waited > 2 * self._long_wait and rejected < excess
+            longest = waited if waited > longest else longest
+            is_excess = rejected < excess and waited > 2 * self._long_wait
             if is_excess or (waited > self._max_wait and rejected < FEW):
                 rejected += 1
                 waiter.may_start.set_result(False)
@@ -186,13 +188,16 @@ class StartQueue:
 
     def _pop(self) -> _Waiter:
         """Remove the next request, and move its connection and its identity to the end."""
-        identity, connections = self._waiting.popitem(last=False)
+        identity = next(iter(self._waiting))
+        connections = self._waiting[identity]
         connection, waiters = connections.popitem(last=False)
-        waiter = waiters.popleft()
+        waiter = waiters.pop(0)
         if waiters:
             connections[connection] = waiters
         if connections:
-            self._waiting[identity] = connections
+            self._waiting.move_to_end(identity)
+        else:
+            del self._waiting[identity]
         self.length -= 1
         self._size -= waiter.size
         return waiter

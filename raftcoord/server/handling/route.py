@@ -70,6 +70,7 @@ class Route(Struct, frozen=True, eq=False):
             a function that decides it. Such requests pass the start queue, and have a separate
             rate limit.
         is_probe: whether it checks this node. It has no rate limit, and a 5xx status is not logged.
+        opens_stream: it then passes the start queue, as probes do, for the stream's keepalives.
         any_host: whether it accepts every Host header, so that any site may read its response.
         is_page: whether any site may link to it, because it holds no data and changes nothing.
         audit_name: converts the first path parameter into the resource that the audit log names.
@@ -99,6 +100,7 @@ class Route(Struct, frozen=True, eq=False):
     needs: Need | Callable[[Request], Need | None] | None = FULL_ADMIN
     priority: bool | Callable[[Request], bool] = False
     is_probe: bool = False
+    opens_stream: bool = False
     any_host: bool = False
     is_page: bool = False
     audit_name: Callable[[str], str] | None = None
@@ -128,8 +130,3 @@ class Route(Struct, frozen=True, eq=False):
     def has_priority(self, request: Request) -> bool:
         """Return whether a request has priority."""
         return self.priority(request) if callable(self.priority) else self.priority
-
-    def passes_queue(self, request: Request) -> bool:
-        """Return whether a request starts at once, even under overload."""
-        opens_stream = self.untyped is not None and self.untyped.status == 101  # for keepalives
-        return self.is_probe or opens_stream or self.has_priority(request)

@@ -236,6 +236,7 @@ ROUTES = declare.group(
         "/v1/stream",
         stream,
         needs=None,
+        opens_stream=True,
         id_prefix="stream",
         untyped=Untyped(None, "A WebSocket; the API manual describes its frames.", 101),
     ),
