@@ -7,7 +7,7 @@ is therefore parsed in small slices, and all connections share one `Pacer` for i
 import asyncio
 import logging
 from collections.abc import Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from h2 import events
@@ -16,6 +16,7 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
+from hpack import Encoder, NeverIndexedHeaderTuple
 
 from raftcoord.server.connections.connection import KEEP_ALIVE, LINGER
 from raftcoord.server.connections.dispatch import HttpApp
@@ -61,15 +62,33 @@ class _Excess(Exception):
     """A limit that ends the whole connection."""
 
 
+class _CachingEncoder(Encoder):
+    """HPACK encoder that uses no dynamic table, so that equal headers have equal blocks."""
+
+    def encode(self, headers: Any, huffman: bool = True) -> bytes:
+        # Even an empty table must confirm a size that the client has set (RFC 7541 §4.2).
+        resize = super().encode(()) if self.table_size_changes else b""
+        return resize + _header_block(tuple(headers))
+
+
+@lru_cache(maxsize=16)
+def _header_block(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
+    return Encoder().encode([NeverIndexedHeaderTuple(*header) for header in headers], huffman=False)
+
+
 class _H2(H2Connection):
     DEFAULT_MAX_HEADER_LIST_SIZE = MAX_HEADER_BYTES
     MAX_CLOSED_STREAMS = 2 * SHORT_CALLS  # by default, each connection remembers 65,536
 
     def __init__(self) -> None:
         config = H2Configuration(
-            client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
+            client_side=False,
+            validate_outbound_headers=False,
+            normalize_outbound_headers=False,
+            normalize_inbound_headers=False,  # it only joins cookies
         )
         super().__init__(config)
+        self.encoder = _CachingEncoder()
         limits = {
             SettingCodes.MAX_CONCURRENT_STREAMS: SHORT_CALLS,
             SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADER_BYTES,

@@ -12,7 +12,6 @@ from typing import Final, Protocol
 from urllib.parse import quote
 
 from h2.connection import H2Connection
-from hpack import NeverIndexedHeaderTuple
 
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.handling.request import BODY_TIMEOUT, MAX_BODY
@@ -202,7 +201,7 @@ class Stream:
         trailers = [*self._headers, (b"grpc-status", b"%d" % code)]
         if text:
             escaped = quote(text[:_MAX_TEXT].strip(), _UNESCAPED, errors="replace")
-            trailers.append(NeverIndexedHeaderTuple(b"grpc-message", escaped.encode()))
+            trailers.append((b"grpc-message", escaped.encode()))
         self._owner.h2.send_headers(self._number, trailers, end_stream=True)
         if not self.input_ended:
             self._owner.h2.reset_stream(self._number)  # RFC 9113 §8.1
