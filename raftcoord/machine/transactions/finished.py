@@ -5,6 +5,7 @@ prevents a second run: the decision, and digests of the request.
 """
 
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
@@ -89,6 +90,14 @@ class Row(Record, frozen=True):
 _encode: Callable[[Any], bytes] = msgpack.Encoder().encode
 _details = msgpack.Decoder(Details).decode
 _remains = msgpack.Decoder(Remains).decode
+_row = msgpack.Decoder(Row).decode
+
+
+@lru_cache(maxsize=1)  # a command reads its row up to three times, and it can have 65,000 objects
+def _unpack_whole(packed: bytes) -> Details:
+    row = _row(packed)
+    details = _details(row.body)
+    return replace(details, record=replace(details.record, key=row.key, forget_at=row.forget_at))
 
 
 class FinishedTable:
@@ -127,10 +136,9 @@ class FinishedTable:
 
     def get(self, number: int) -> Details | None:
         """Return a transaction, or None. A shrunk one has only a record, which is a `mark`."""
-        if (row := self.whole.get(number)) is not None:
-            details = _details(row.body)
-            record = replace(details.record, key=row.key, forget_at=row.forget_at)
-            return replace(details, record=record)
+        packed: Any = self.whole.rows.get(number)
+        if packed is not None:
+            return _unpack_whole(packed)
         if (row := self.shrunk.get(number)) is None:
             return None
         left = _remains(row.body)
