@@ -112,7 +112,7 @@ The lookahead spares names that end with a hex digest or a UUID.
 
 def redacted(text: str) -> str:
     """Replace the secret part of each credential in a text by `***`."""
-    return _CREDENTIAL.sub(r"\1\2***", text)
+    return _CREDENTIAL.sub(lambda found: found.expand(r"\1\2***"), text)
 
 
 def printable(text: str) -> str:

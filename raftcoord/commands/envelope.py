@@ -11,7 +11,8 @@ report the level that it lacks. Values from 0x80 on are reserved for another for
 from collections.abc import Iterable
 from functools import cache, reduce
 from hashlib import blake2b
-from operator import or_
+from itertools import compress
+from operator import ne, or_
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -138,19 +139,16 @@ class Envelope(
     key: Key | None = None
     credential: str = ""
 
-    def single(self, part: Part) -> "Envelope":
-        """Return the envelope that a command of the batch would have by itself."""
-        return Envelope(
-            self.gateway,
-            self.boot,
-            part.seq,
-            self.low,
-            part.identity,
-            part.command,
-            part.v,
-            part.key,
-            part.credential,
-        )
+    def split(self) -> "list[Envelope]":
+        """Return the envelopes that the commands of the batch would have by themselves."""
+        assert isinstance(self.command, Batch)
+        gateway, boot, low = self.gateway, self.boot, self.low
+        return [
+            Envelope(
+                gateway, boot, it.seq, low, it.identity, it.command, it.v, it.key, it.credential
+            )
+            for it in self.command.parts
+        ]
 
 
 class EncodedPart(msgspec.Struct, frozen=True, gc=False):
@@ -184,10 +182,8 @@ def keyed(name: str, command: AnyCommand) -> Key:
     newer node that knows more fields.
     """
     tag, defaults = _defaults(type(command))
-    requested = command.requested()
-    fields = {
-        name: value for name, default in defaults if (value := getattr(requested, name)) != default
-    }
+    given = msgspec.structs.asdict(command.requested())
+    fields = dict(compress(given.items(), map(ne, given.values(), defaults)))
     try:
         data = _stable_encoder.encode((tag, fields))
     except _UNENCODABLE as error:
@@ -196,10 +192,9 @@ def keyed(name: str, command: AnyCommand) -> Key:
 
 
 @cache  # `msgspec.structs.fields` evaluates the annotations on every call
-def _defaults(kind: type[Command]) -> tuple[object, list[tuple[str, Any]]]:
-    """Return a command's tag, and the name and default of each field."""
-    fields = [(field.name, field.default) for field in msgspec.structs.fields(kind)]
-    return kind.__struct_config__.tag, fields
+def _defaults(kind: type[Command]) -> tuple[object, list[Any]]:
+    """Return a command's tag, and the default of each field."""
+    return kind.__struct_config__.tag, [field.default for field in msgspec.structs.fields(kind)]
 
 
 def encode(envelope: Envelope, levels: Levels = LEVELS) -> bytes:

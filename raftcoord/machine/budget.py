@@ -133,7 +133,7 @@ class Budget(Resource):
     @property
     def identities(self) -> Mapping[str, int]:
         """Identity → its bytes in all features; empty unless `counts_identities`."""
-        return self._store.by_identity if self.counts_identities else {}
+        return self._store.by_identity() if self.counts_identities else {}
 
     @property
     def is_chosen(self) -> bool:
@@ -153,12 +153,11 @@ class Budget(Resource):
     def limit(self, name: str) -> int | None:
         """Return the budget or another limit in bytes, or None if there is none."""
         counters = self._store.counters
-        chosen = counters.get(_COUNTERS.get(name, ""))
-        if chosen is None and name == HISTORY:
+        if (chosen := counters.get(_COUNTERS.get(name, ""))) is not None:
+            return chosen or None
+        if name == HISTORY:
             return self.buffer_size(KeyBounds.KEY_HISTORY_BYTES)
-        if chosen is None and _BUDGET in counters:
-            return BudgetBounds.MEMORY_LIMITS.get(name)
-        return chosen or None
+        return BudgetBounds.MEMORY_LIMITS.get(name) if _BUDGET in counters else None
 
     def buffer_size(self, most: int) -> int:
         """Return the bytes for a buffer of recent changes: a share of the budget, up to `most`."""
@@ -175,7 +174,9 @@ class Budget(Resource):
     def has_used_share(self, name: str, owner: str, identity: str) -> bool:
         """Return whether a caller, as this owner or identity, may add no more to a feature."""
         if self.counts_identities:
-            return any(it.held >= SHARE * it.free for it in self._shares(identity, name, False))
+            return any(
+                held >= SHARE * free for _, held, free in self._shares(identity, name, False)
+            )
         free = self.free(name)
         return free is not None and self._store.account(name).by_owner.get(owner, 0) >= SHARE * free
 
@@ -204,7 +205,7 @@ class Budget(Resource):
         if not self.counts_identities:
             return
         store = self._store
-        limits = [(MEMORY, store.by_identity, self._free_in_budget(False))]
+        limits = [(MEMORY, self.identities, self._free_in_budget(False))]
         limits += [(it.name, it.by_identity, self._free_in(it)) for it in store.accounts.values()]
         for name, held, free in limits:
             if held and free is not None:
@@ -219,11 +220,11 @@ class Budget(Resource):
         reserved = not RESERVED_FOR.isdisjoint(grown)
         if self.counts_identities:
             # The caller does not pay for every row: it may use another identity's session.
-            for identity in (caller, *(it for it in self._store.payers if it != caller)):
+            for identity in {caller: None} | self._store.payers:
                 for name in grown:
-                    for share in self._shares(identity, name, reserved):
-                        if share.held > SHARE * share.free:
-                            raise self._rejection(name, share.limit_name, identity, share.free)
+                    for limited, share, free in self._shares(identity, name, reserved):
+                        if share > SHARE * free:
+                            raise self._rejection(name, limited, identity, free)
             return
         for name, owner in grown.items():
             account = self._store.accounts[name]
@@ -247,8 +248,8 @@ class Budget(Resource):
             retry_after=RETRY_AFTER,
         )
 
-    def _shares(self, identity: str, name: str, reserved: bool) -> Iterator[Share]:
-        """Yield an identity's share of each limit that applies to a feature.
+    def _shares(self, identity: str, name: str, reserved: bool) -> Iterator[tuple[str, int, int]]:
+        """Yield each limit on a feature, with an identity's bytes and the free bytes under it.
 
         Args:
             reserved: the command has also added a lock or a session.
@@ -257,11 +258,11 @@ class Budget(Resource):
         account = store.accounts[name]
         held = account.by_identity.get(identity, 0)
         if (free := self._free_in(account)) is not None:
-            yield Share(identity, name, held, free)
+            yield name, held, free
         # A lock takes its idempotency key into the reserve, but a flood of keys must not fill that.
         reserved = name in RESERVED_FOR or (reserved and held * SHARE <= self._reserve())
         if (free := self._free_in_budget(reserved)) is not None:
-            yield Share(identity, MEMORY, store.by_identity.get(identity, 0), free)
+            yield MEMORY, store.bytes_of(identity), free
 
     def _tightest(self, account: Account, reserved: bool) -> tuple[int, str] | None:
         """Return the free bytes under the tighter of the two limits, and that limit's name."""

@@ -12,9 +12,9 @@ pause it after any step (`slices`), so no iterator over a table or index may liv
 import traceback
 from collections.abc import Callable, Iterable
 from types import GeneratorType
-from typing import Any, cast
+from typing import Any
 
-from raftcoord.commands import BUDGETED, Batch, BatchDone, Envelope, Replayed, Reply
+from raftcoord.commands import BUDGETED, BatchDone, Envelope, Replayed, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, LimitReached, RaftcoordError
 from raftcoord.incremental import Incremental, as_incremental
@@ -69,22 +69,6 @@ class Executor:
         self._elections = elections
         self._handlers = handlers
 
-    def execute(
-        self, index: int, envelope: Envelope | None, revision: int
-    ) -> Incremental[tuple[_Outcome, tuple[int, ...]]]:
-        """Execute an entry, which may have no command. The result is that of `execute_batch`."""
-        if self._deadlines.not_before <= self._store.clock:
-            yield from self.run_due(index)
-        if envelope is None:
-            return None, ()
-        if not isinstance(envelope.command, Batch):
-            return (yield from self.execute_single(index, envelope)), ()
-        reply, ends = yield from self.execute_batch(index, envelope, revision)
-        if len(ends) > 1:
-            counters = self._store.counters
-            self._store.set(counters, AHEAD, counters.get(AHEAD, 0) + len(ends) - 1)
-        return reply, ends
-
     def run_due(self, index: int) -> Incremental[None]:
         """Run expired deadlines, within the per-entry limits."""
         store = self._store
@@ -94,11 +78,12 @@ class Executor:
                 return
             if store.change_count() >= CHANGES_PER_ENTRY:
                 return
-            (kind, which), events = entry[2], len(store.events)
+            kind, which = entry[2]
             savepoint = store.savepoint()
             try:
                 yield from as_incremental(self._deadlines.timers[kind].expire(which))
-                self._elections.follow(events)
+                if store.has_internal_events:
+                    self._elections.follow(savepoint)
                 if self._deadlines.is_armed(entry):
                     raise RuntimeError("the handler left its deadline armed")
             except Exception as error:  # noqa: BLE001 - a bug must not block the other expiries
@@ -112,6 +97,7 @@ class Executor:
             known = self._run_guarded(index, self._dedup.begin, envelope)
             if known is not None:
                 return known
+        reply: Reply | RaftcoordError
         (reply,), _ = yield from self._run_commands(index, (envelope,), None)
         if envelope.seq and isinstance(reply, InternalError):
             self._run_guarded(index, lambda it: self._dedup.remember(it, reply), envelope)
@@ -129,25 +115,27 @@ class Executor:
             `BatchDone` or an error for the whole batch, and the cumulative event count after each
                 command. The counts are empty if the batch is a duplicate or was not executed.
         """
-        assert isinstance(envelope.command, Batch)
         known = self._run_guarded(index, self._dedup.begin, envelope)
         if known is not None:
             return self._dedup.replay_batch(envelope, known), ()
         savepoint = self._store.savepoint()
-        commands = [envelope.single(part) for part in envelope.command.parts]
+        commands = envelope.split()
         low = self._dedup.low(envelope.gateway)
         replies, ends = yield from self._run_commands(index, commands, low)
-        done = BatchDone(first, cast(Any, tuple(replies)))
+        done = BatchDone(first, tuple(replies))
         try:
             self._dedup.remember(envelope, done)
         except Exception as error:  # noqa: BLE001 - no effect without a stored reply
             self._deadlines.rebuild_soon()
             return self._fail(savepoint, index, envelope, error), ()
+        if len(ends) > 1:
+            counters = self._store.counters
+            self._store.set(counters, AHEAD, counters.get(AHEAD, 0) + len(ends) - 1)
         return done, tuple(ends)
 
     def _run_commands(
         self, index: int, commands: Iterable[Envelope], low: int | None
-    ) -> Incremental[tuple[list[Reply | RaftcoordError], list[int]]]:
+    ) -> Incremental[tuple[list[Any], list[int]]]:
         """Execute commands. Return their replies, and the cumulative event count after each.
 
         One loop serves all commands of an entry, so that a short command needs no generator.
@@ -155,7 +143,7 @@ class Executor:
         Args:
             low: for a batch, its gateway's `RequestDedup.low`; None for a single command.
         """
-        store, dedup = self._store, self._dedup
+        store, dedup, access = self._store, self._dedup, self._access
         replies: list[Reply | RaftcoordError] = []
         ends: list[int] = []
         for envelope in commands:
@@ -170,23 +158,25 @@ class Executor:
                     yield from self.run_due(index)
                 reply = dedup.check_part(envelope, low)
             if reply is None:
-                changes, events, _, _ = savepoint = store.savepoint()
-                store.grown.clear()
-                store.payers.clear()
+                savepoint = store.savepoint()
+                store.grown, store.payers = {}, {}
                 try:
                     try:
-                        self._access.check(command, envelope.identity, envelope.credential)
+                        access.check(command, envelope.identity, envelope.credential)
                         handler = self._handlers[type(command)]
-                        if envelope.key is None:
-                            reply = handler(command, envelope)
-                        else:
-                            reply = self._keys.once(envelope, handler)
+                        reply = (
+                            handler(command, envelope)
+                            if envelope.key is None
+                            else self._keys.once(envelope, handler)
+                        )
                         if type(reply) is GeneratorType:
                             reply = yield from reply
-                        self._elections.follow(events)
-                        self._check_budget(envelope, reply, savepoint)
+                        if store.has_internal_events:
+                            self._elections.follow(savepoint)
+                        if store.grown:
+                            self._check_budget(envelope, reply, savepoint)
                     except RaftcoordError as error:
-                        reply = self._rejection(error, envelope, changes)
+                        reply = self._rejection(error, envelope, savepoint)
                     # A batch stores its replies together, so only those that change need a row.
                     if envelope.seq if low is None else type(reply) in CHANGING:
                         dedup.remember(envelope, reply)
@@ -198,8 +188,6 @@ class Executor:
 
     def _check_budget(self, envelope: Envelope, reply: Reply, savepoint: Savepoint) -> None:
         """Roll back a command that has added more than the budget allows, and raise its error."""
-        if not self._store.grown:
-            return
         command = envelope.command
         is_exempt = command.priority or command.essential or type(reply) is Replayed
         if is_exempt or self._store.level < BUDGETED:
@@ -210,8 +198,11 @@ class Executor:
             self._store.rollback(savepoint)
             raise
 
-    def _rejection(self, error: RaftcoordError, envelope: Envelope, changes: int) -> RaftcoordError:
-        """Return the reply to a rejected command, given the change count before the command."""
+    def _rejection(
+        self, error: RaftcoordError, envelope: Envelope, savepoint: Savepoint
+    ) -> RaftcoordError:
+        """Return the reply to a command that began at the savepoint and was rejected."""
+        changes, *_ = savepoint
         if self._store.change_count() > changes:
             raise LateRefusalError(error.slug) from error
         if type(error) is LimitReached:

@@ -115,13 +115,13 @@ class Applied(Struct, frozen=True):
         before = 0
         if not self.ends:  # the batch is a duplicate
             yield Applied(None, self.events, None, self.revision)
-        for number, part in enumerate(envelope.command.parts):
+        for number, single in enumerate(envelope.split()):
             own = reply.replies[number] if isinstance(reply, BatchDone) else reply
             revision = reply.first + number if isinstance(reply, BatchDone) else self.revision
             events: tuple[Event, ...] = ()
             if self.ends:
                 events, before = self.events[before : self.ends[number]], self.ends[number]
-            yield Applied(own, events, envelope.single(part), revision)
+            yield Applied(own, events, single, revision)
 
 
 class ClusterCommands(Resource):
@@ -283,10 +283,17 @@ class Machine:
                 priority = command.priority
         store = self._store
         start = store.savepoint()
+        reply: Reply | RaftcoordError | None = None
+        ends: tuple[int, ...] = ()
         try:
             store.time = max(store.clock, time)
             store.clock = max(store.clock, store.time - (PRIORITY_GRACE if priority else 0))
-            reply, ends = yield from self._executor.execute(index, envelope, revision)
+            if self._deadlines.not_before <= store.clock:
+                yield from self._executor.run_due(index)
+            if envelope is not None and isinstance(envelope.command, Batch):
+                reply, ends = yield from self._executor.execute_batch(index, envelope, revision)
+            elif envelope is not None:
+                reply = yield from self._executor.execute_single(index, envelope)
         except GeneratorExit:
             raise  # a snapshot has replaced the state during a pause
         except BaseException:

@@ -74,7 +74,7 @@ def check_indexes(machine: Machine) -> None:
         recounted = copy._store.accounts[name]
         assert (account.bytes, account.by_owner) == (recounted.bytes, recounted.by_owner), name
         assert account.by_identity == recounted.by_identity, name
-    assert machine._store.by_identity == copy._store.by_identity
+    assert machine._store.by_identity() == copy._store.by_identity()
     deadlines = machine._deadlines
     found = {id(entry) for entry in deadlines.heap + deadlines._former}
     assert all(id(entry) in found for entry in deadlines.armed.values())

@@ -170,7 +170,7 @@ def sent(entries: list[bytes]) -> list[Envelope]:
     for envelope in map(decode, entries):
         command = envelope.command
         if isinstance(command, Batch):
-            found += [envelope.single(part) for part in command.parts]
+            found += envelope.split()
         else:
             found.append(envelope)
     return found

@@ -10,7 +10,7 @@ import gc
 import json
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -102,9 +102,7 @@ class Preload:
         ]
         self._seq += len(parts) + 1
         batch = c.Envelope("preload", 1, self._seq, low, "", c.Batch(tuple(parts)))
-        envelopes: Iterable[c.Envelope] = (
-            [batch] if is_batch and parts else map(batch.single, parts)
-        )
+        envelopes = [batch] if is_batch and parts else batch.split()
         replies = []
         for envelope in envelopes:
             index = self.machine.applied + 1

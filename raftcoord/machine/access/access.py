@@ -179,10 +179,10 @@ class Access:
 
     def is_valid(self, credential: str) -> bool:
         """Return whether a credential exists and has not expired, even if it is not deleted yet."""
-        if self.credentials.get(credential) is None:
+        if self.credentials.rows.get(credential) is None:
             # Older builds accept a credential until the end of the entry that deletes it.
             return credential in self.credentials.rows and self._store.level < CREDENTIAL_LIFETIMES
-        lifetime = self.lifetimes.get(credential)
+        lifetime = self.lifetimes.rows.get(credential)
         return lifetime is None or lifetime.expires > self._store.clock
 
     def describe(self, credential: str) -> CredentialView:
@@ -255,8 +255,10 @@ class Access:
 
     def require(self, identity: str, need: Need) -> None:
         """Raise Forbidden unless the identity has the permission."""
-        if self.allows(identity, need):
-            return
+        if not self.allows(identity, need):
+            raise self._forbidden(identity, need)
+
+    def _forbidden(self, identity: str, need: Need) -> Forbidden:
         fields = {"identity": identity, "verb": need.verb, "kind": need.kind, "name": need.name}
         if (
             type(need) is TransactionNeed
@@ -264,8 +266,8 @@ class Access:
             and (prefixes := self._prefixes(identity, need))
         ):
             by_id = {"id": need.target} if isinstance(need.target, int) else {}
-            raise refuse(Forbidden, reason="prefix", **fields, **by_id, prefixes=prefixes)
-        raise refuse(Forbidden, reason="no-rule", **fields)
+            return refuse(Forbidden, reason="prefix", **fields, **by_id, prefixes=prefixes)
+        return refuse(Forbidden, reason="no-rule", **fields)
 
     def check(self, command: Command, identity: str, credential: str = "") -> None:
         """Check that the caller may send the command.
@@ -282,12 +284,11 @@ class Access:
             raise refuse(Unauthenticated, reason="missing")
         if credential and not self.is_valid(credential):
             raise unknown_credential()
-        try:
-            for need in command.needs():
-                self.require(identity, need)
-        except Forbidden:
-            if self._store.level < HOLDERS_RELEASE or not self._gives_up(command, identity):
-                raise
+        for need in command.needs():
+            if not self.allows(identity, need):
+                if self._store.level >= HOLDERS_RELEASE and self._gives_up(command, identity):
+                    break
+                raise self._forbidden(identity, need)
         for session, verb in command.used_sessions():
             self._check_session(session, identity, verb)
 

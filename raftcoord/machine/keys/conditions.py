@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Iterable
 
+from msgspec import Struct, field
+
 from raftcoord.commands import (
     AddToKey,
     Choice,
@@ -22,50 +24,52 @@ Rows = Callable[[Span, int], dict[bytes, Packed]]
 Action = PutKey | AddToKey | DeleteKeys | ReadKeys
 
 
-class Plan:
+class Plan(Struct):
     """The operations of one commit whose conditions hold.
 
     Attributes:
         actions: the operations to run, in order.
         failed: see `KeysCommitted`.
         version: the version that the changes get.
-        keys_left: further keys that the commit may compare or change.
-        bytes_left: the same for the size of their present entries.
+        spent_keys: keys that the commit has compared or changed.
+        spent_bytes: size of their present entries.
     """
 
-    __slots__ = ("actions", "bytes_left", "failed", "keys_left", "version")
+    version: int = 0
+    actions: list[Action] = field(default_factory=list)
+    failed: list[int] = field(default_factory=list)
+    spent_keys: int = 0
+    spent_bytes: int = 0
 
-    def __init__(self, operations: Iterable[KeyOperation], rows: Rows, version: int = 0) -> None:
-        self.version = version
-        self.actions: list[Action] = []
-        self.failed: list[int] = []
-        self.keys_left = KeyBounds.COMMIT_KEYS
-        self.bytes_left = KeyBounds.COMMIT_BYTES
-        self._choose(operations, rows)
+    @property
+    def keys_left(self) -> int:
+        """Further keys that the commit may compare or change."""
+        return KeyBounds.COMMIT_KEYS - self.spent_keys
 
     def can_spend(self, size: int) -> bool:
         """Return whether the commit may touch one more key, whose entry has this size."""
-        return self.keys_left > 0 and self.bytes_left >= size
+        return self.keys_left > 0 and self.spent_bytes + size <= KeyBounds.COMMIT_BYTES
 
     def spend(self, size: int) -> None:
         """Count a key that is compared or changed. Raises LimitReached unless `can_spend`."""
-        self.keys_left -= 1
-        self.bytes_left -= size
-        if self.keys_left < 0:
+        self.spent_keys += 1
+        self.spent_bytes += size
+        if self.spent_keys > KeyBounds.COMMIT_KEYS:
             raise refuse(
                 LimitReached, field="keys", limit=KeyBounds.COMMIT_KEYS, reason="commit-keys"
             )
-        if self.bytes_left < 0:
+        if self.spent_bytes > KeyBounds.COMMIT_BYTES:
             limit = KeyBounds.COMMIT_BYTES
             raise refuse(LimitReached, field="keys", limit=limit, reason="commit-bytes")
 
-    def _choose(self, operations: Iterable[KeyOperation], rows: Rows) -> None:
+    def choose(self, operations: Iterable[KeyOperation], rows: Rows) -> None:
+        """Decide the conditions, and add the operations of the chosen branches."""
         for operation in operations:
             if isinstance(operation, Choice):
                 numbered = enumerate(operation.conditions, 1)
                 failed = next((at for at, one in numbered if not self._holds(one, rows)), 0)
                 self.failed.append(failed)
-                self._choose(operation.otherwise if failed else operation.then, rows)
+                self.choose(operation.otherwise if failed else operation.then, rows)
             else:
                 self.actions.append(operation)
 

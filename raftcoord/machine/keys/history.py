@@ -185,7 +185,7 @@ class History:
         """Raise the version after a commit, and trim the oldest changes beyond the limits."""
         self._store.set(self._counters, VERSION, version)
         self._deadlines.disarm((_TRIM, _ALL))
-        return self._trim(_OLDER)
+        return self._trim(version)
 
     def level_raised(self, first_version: int | None) -> None:
         """Move a store that was never written to its first version, and apply the level's limit."""
@@ -203,31 +203,30 @@ class History:
 
     def _resume(self, which: int) -> Incremental[None]:
         self._deadlines.disarm((_TRIM, which))
-        return self._trim(which)
+        return self._trim(self.version if which == _OLDER else None)
 
-    def _trim(self, which: int) -> Incremental[None]:
+    def _trim(self, spared: int | None) -> Incremental[None]:
+        """Drop changes or turn them into stubs as the limits demand, except those of a version."""
         store = self._store
         if store.level < HISTORY_LIMIT:
             yield from self._trim_at_level_4(self.version)
             return
         limit = self._budget.limit(HISTORY) or BudgetBounds.MEMORY_LIMIT_MAX
-        while self._trim_some(limit, self.version if which == _OLDER else None):
+        while True:
+            must_drop = (
+                self._count > min(KeyBounds.KEY_HISTORY, limit // BYTES_PER_CHANGE)
+                or self._counters.get(_STUB_BYTES, 0) > limit // STUBS_DIVISOR
+            )
+            if not (must_drop and self._drop_some(spared)):
+                if self.size <= limit:
+                    return
+                if not self._discard_some(spared):
+                    self._deadlines.arm_by((_TRIM, _ALL), store.time + GRACE)
+                    return
             if store.change_count() >= MAX_CHANGES:
-                self._deadlines.arm_by((_TRIM, which), store.clock)
+                self._deadlines.arm_by((_TRIM, _ALL if spared is None else _OLDER), store.clock)
                 return
             yield
-        if self.size > limit:
-            self._deadlines.arm_by((_TRIM, _ALL), store.time + GRACE)
-
-    def _trim_some(self, limit: int, spared: int | None) -> bool:
-        """Drop a few changes or turn them into stubs, if a limit demands it. Return whether so."""
-        must_drop = (
-            self._count > min(KeyBounds.KEY_HISTORY, limit // BYTES_PER_CHANGE)
-            or self._counters.get(_STUB_BYTES, 0) > limit // STUBS_DIVISOR
-        )
-        if must_drop and self._drop_some(spared):
-            return True
-        return self.size > limit and self._discard_some(spared)
 
     def _trim_at_level_4(self, latest: int) -> Incremental[None]:
         while self._count > KeyBounds.KEY_HISTORY and self._drop_some(latest):

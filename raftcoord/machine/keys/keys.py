@@ -149,7 +149,8 @@ class KeyStore(Resource):
             yield from self._guards.prepare(command.guards)
             self._guards.require(command.guards)
         version, savepoint = self.history.version, self._store.savepoint()
-        plan = Plan(command.operations, self.rows, version + 1)
+        plan = Plan(version + 1)
+        plan.choose(command.operations, self.rows)
         counts: list[int] = []
         sums: list[int] = []
         more = False
@@ -178,27 +179,29 @@ class KeyStore(Resource):
         return KeysCommitted(version, tuple(counts), tuple(plan.failed), tuple(sums), more)
 
     def _put(self, put: PutKey, identity: str, plan: Plan) -> None:
-        key, store = put.key, self._store
-        old = self.table.get(key) or ABSENT
+        old = self.table.get(put.key) or ABSENT
         if old is ABSENT and (put.value is None or put.keep_lifetime):
-            raise refuse(UnknownKey, key=text_start(key))
+            raise refuse(UnknownKey, key=text_start(put.key))
         plan.spend(len(old.value))
-        session, expires = put.session, put.ttl and store.time + put.ttl
+        session, expires = put.session, put.ttl and self._store.time + put.ttl
         if put.keep_lifetime:
             session, expires = old.session, old.expires
         elif session:
             self._sessions.require(session)
             if session != old.session:
                 self._sessions.check_capacity(session)
-        value, is_json = (old.value, old.is_json) if put.value is None else (put.value, put.is_json)
+        if put.value is None:
+            value, is_json = old.value, old.is_json
+        else:
+            value, is_json = put.value, put.is_json
         version = plan.version
         created, writes = old.created or version, old.writes + 1
         new = Entry(value, is_json, version, created, writes, session, expires, identity)
-        self._write(key, new, old, version)
+        self._write(put.key, new, old, version)
         may_grow = len(value) > len(old.value) or session or expires
         if may_grow and old is not ABSENT and _size_class(new) > _size_class(old):
             # The store ignores minor growth, by which many small keys could multiply their size.
-            store.grown[self.table.cost.account] = identity
+            self._store.grown[self.table.cost.account] = identity
 
     def _add(self, add: AddToKey, identity: str, plan: Plan) -> int:
         old = self.table.get(add.key)
@@ -239,7 +242,7 @@ class KeyStore(Resource):
             store.delete(self.table, key, old)
             new, after = ABSENT, NO_ENTRY
         else:
-            store.put(self.table, key, new)
+            store.put(self.table, key, new, old)
             after = Raw(rows[key])
         self.history.add(KeyChange(version, key, after, before))
         if new.session != old.session:

@@ -34,7 +34,7 @@ from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.payers import Payers
-from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.store.tables import Record, Savepoint, Store, Table
 
 FORGOTTEN = "forgotten"
 """Counter that holds the number of the last evicted vacancy that had no payer."""
@@ -197,10 +197,9 @@ class Elections(Resource):
 
     # Lock changes and expiry.
 
-    def follow(self, before: int) -> None:
-        """Update the elections affected by the entry's lock events, from index `before` on."""
-        if not self._store.has_internal_events:
-            return
+    def follow(self, savepoint: Savepoint) -> None:
+        """Update the elections affected by the lock events since the savepoint."""
+        _, before, _, _ = savepoint
         why: dict[str, str] = {}
         for event in self._store.events[before:]:
             if event.key[:1] == ELECTION_PREFIX and event.kind in _LOCK_CHANGES:

@@ -47,28 +47,26 @@ def parse_options(command: AcquireLock) -> tuple[LockOptions, int]:
     Raises:
         Malformed: the options are contradictory or out of range.
     """
-    permits, limit, shared = command.permits, command.limit, command.mode == "shared"
-    if limit is not None:
-        permits = 1 if permits is None else permits
-        if shared:
+    if (limit := command.limit) is not None:
+        permits = 1 if command.permits is None else command.permits
+        if command.mode == "shared":
             raise refuse(Malformed, field="mode", reason="shared-semaphore")
         if not 0 < limit <= LockBounds.SEMAPHORE:
             raise _out_of_range("limit", LockBounds.SEMAPHORE)
         if not 0 < permits <= limit:
             raise _out_of_range("permits", limit)
-    elif permits is not None:
+    elif command.permits is not None:
         raise refuse(Malformed, field="limit", reason="permits-alone")
     else:
-        permits, limit = 1 if shared else WHOLE, WHOLE
-    delay, at_least, at_most = command.delay, command.hold_at_least, command.max_hold or 0
-    if not (delay or at_least or at_most) and permits == WHOLE:
+        permits, limit = 1 if command.mode == "shared" else WHOLE, WHOLE
+    if not (command.delay or command.hold_at_least or command.max_hold) and permits == WHOLE:
         return PLAIN, WHOLE
     return (
         LockOptions(
             permits,
-            min(max(delay, 0), LockBounds.LOCK_DELAY),
-            min(max(at_least, 0), LockBounds.LOCK_DELAY),
-            min(max(at_most, 0), LockBounds.LOCK_TTL),
+            min(max(command.delay, 0), LockBounds.LOCK_DELAY),
+            min(max(command.hold_at_least, 0), LockBounds.LOCK_DELAY),
+            min(max(command.max_hold or 0, 0), LockBounds.LOCK_TTL),
         ),
         limit,
     )

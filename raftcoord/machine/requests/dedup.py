@@ -14,6 +14,7 @@ Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
 """
 
 from collections.abc import Callable
+from itertools import repeat
 from typing import Any
 
 from raftcoord.commands import (
@@ -74,12 +75,12 @@ class RequestDedup(Resource):
         A new request updates the gateway's boot and `low` and drops the replies below, even if it
         is then rejected. Otherwise a gateway with too many stored replies could never recover.
         """
-        gateway = self.gateways.get(envelope.gateway)
+        gateway = self.gateways.rows.get(envelope.gateway)
         low = envelope.low
         if gateway is not None and envelope.boot <= gateway.boot:
             if envelope.boot < gateway.boot or envelope.seq < gateway.low:
                 return _stale(envelope)
-            stored = self.replies.get((envelope.gateway, envelope.seq))
+            stored = self.replies.rows.get((envelope.gateway, envelope.seq))
             if stored is not None:
                 return decode_reply(stored)
             low = max(low, gateway.low)
@@ -104,8 +105,9 @@ class RequestDedup(Resource):
         """
         if envelope.seq < low:
             return _stale(envelope)
-        stored = self.replies.rows.get((envelope.gateway, envelope.seq))
-        return None if stored is None else decode_reply(stored)
+        if stored := self.replies.rows.get((envelope.gateway, envelope.seq)):
+            return decode_reply(stored)
+        return None
 
     def replay_batch(
         self, envelope: Envelope, known: Reply | RaftcoordError
@@ -180,7 +182,7 @@ class RequestDedup(Resource):
 
     def _put_reply(self, gateway: str, seq: int, reply: Reply | RaftcoordError) -> None:
         key, encoded = (gateway, seq), encode_reply(reply, self._store.level)
-        before = self.replies.get(key)
+        before = self.replies.rows.get(key)
         grown = len(encoded) - (len(before) if before is not None else 0)
         self._store.put(self.replies, key, encoded)
         self._store.set(self._sizes, gateway, (self._sizes.get(gateway) or 0) + grown)
@@ -190,13 +192,12 @@ class RequestDedup(Resource):
         # early once nothing is left; otherwise each gateway restart would cost a millisecond.
         freed, stored = 0, self._sizes.get(gateway) or 0
         rows = self.replies.rows
-        for seq in range(low, min(end, low + bounds.STORED_ANSWERS)):
+        numbers = range(low, min(end, low + bounds.STORED_ANSWERS)) if stored else ()
+        for key in filter(rows.get, zip(repeat(gateway), numbers)):
+            freed += len(rows[key])
+            self._store.delete(self.replies, key)
             if freed == stored:
                 break
-            encoded = rows.get((gateway, seq))
-            if encoded is not None:
-                freed += len(encoded)
-                self._store.delete(self.replies, (gateway, seq))
         if freed:
             self._store.set(self._sizes, gateway, stored - freed)
 

@@ -128,8 +128,11 @@ class IdempotencyKeys(Resource):
     def find(self, identity: str, name: str) -> KeyRecord | None:
         """Return the record of a key, or None if it is unused or expired."""
         number = self._numbers.get(qualified(identity, name))
-        record = None if number is None else self.table[number]
-        return record if record is not None and record.ends > self._store.clock else None
+        return None if number is None else self._unexpired(number)
+
+    def _unexpired(self, number: int) -> KeyRecord | None:
+        record = self.table[number]
+        return record if record.ends > self._store.clock else None
 
     def once(self, envelope: Envelope, execute: Handler) -> Reply | Incremental[Reply]:
         """Execute the command, or replay the reply stored under its key.
@@ -138,37 +141,41 @@ class IdempotencyKeys(Resource):
         """
         key = envelope.key
         assert key is not None
-        record = self.find(envelope.identity, key.name)
+        name = qualified(envelope.identity, key.name)
+        record = self._unexpired(self._numbers[name]) if self._numbers.get(name) else None
         if record is None:
-            self._check_capacity(envelope.identity)
-            position = self.lanes.locate(envelope.identity, key.name)
+            position = None
+            if self._store.level < BUDGETED:
+                self._check_capacity(envelope.identity)
+            else:
+                position = self.lanes.locate(envelope.identity, key.name)
             savepoint = self._store.savepoint()
             reply = execute(envelope.command, envelope)
             if isinstance(reply, Reply):
-                return self._add(key, position, envelope, savepoint, reply)
-            return then(reply, partial(self._add, key, position, envelope, savepoint))
+                return self._add(name, key, position, envelope, savepoint, reply)
+            return then(reply, partial(self._add, name, key, position, envelope, savepoint))
         if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
-        number = self._numbers[qualified(envelope.identity, key.name)]
+        number = self._numbers[name]
         if record.answer:
             return self._replay(number, record, envelope)
         return self._join(number, record, envelope, execute)
 
     def _add(
         self,
+        name: str,
         key: Key,
         position: Position | None,
         envelope: Envelope,
         savepoint: Savepoint,
         reply: Reply,
     ) -> Reply:
-        """Store the first reply under its key. If it is too large, roll back to the savepoint."""
+        """Store the first reply under a qualified `name`, or roll back if it is too large."""
         store = self._store
-        answer, ends = b"", store.time + bounds.IDEMPOTENCY_RETENTION
         if type(reply) is Queued:
-            ends = store.time + reply.ends_in
+            answer, ends = b"", store.time + reply.ends_in
         else:
-            answer = encode_reply(reply)
+            answer, ends = encode_reply(reply), store.time + bounds.IDEMPOTENCY_RETENTION
         if len(answer) > bounds.IDEMPOTENCY_REPLY_BYTES:
             store.rollback(savepoint)
             raise refuse(
@@ -183,15 +190,17 @@ class IdempotencyKeys(Resource):
             return reply
         if position is not None:
             self._advance(identity, position)
-        name = qualified(identity, key.name)
-        former = self._numbers.get(name)
-        if former is not None:  # expired, but not collected yet
+        if former := self._numbers.get(name):  # expired, but not collected yet
             self.expire(former)
         attempts = (_request(envelope),) if type(reply) in _ACQUIRES else ()
         number = store.next("key")
         store.set(self._numbers, name, number)
         store.add(self._counts, identity, 1)
-        self._put(number, KeyRecord(identity, key.name, key.command, answer, ends, attempts), None)
+        record = KeyRecord(identity, key.name, key.command, answer, ends, attempts)
+        store.put(self.table, number, record)
+        if attempts and envelope.seq:
+            store.set(self._attempts, attempts[0], number)
+        store.add(self._bytes, "all", record.size())
         if answer:
             self._arm(number, ends)
         return reply
@@ -211,7 +220,7 @@ class IdempotencyKeys(Resource):
         """
         store = self._store
         is_repeat = type(reply) is TransactionAnswer and store.change_count() == savepoint[0]
-        if store.level < BUDGETED or not (is_repeat or type(envelope.command) in _RENEWALS):
+        if not (is_repeat or type(envelope.command) in _RENEWALS) or store.level < BUDGETED:
             return False
         identity = envelope.identity
         return self._budget.has_used_share(ACCOUNT, _owner(identity, key.name), identity)
@@ -231,7 +240,7 @@ class IdempotencyKeys(Resource):
         if replay is not None:
             reply = replay(reply, envelope, record.attempts)
         if record.attempts:
-            self._put(
+            self._replace(
                 number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
             )
         return Replayed(encode_reply(reply))
@@ -243,7 +252,7 @@ class IdempotencyKeys(Resource):
         command = msgspec.structs.replace(envelope.command, wait=left)
         reply = yield from as_incremental(execute(command, envelope))
         assert isinstance(reply, Queued), "the same holder joins its own wait"
-        self._put(
+        self._replace(
             number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
         )
         return Replayed(encode_reply(reply))
@@ -258,13 +267,13 @@ class IdempotencyKeys(Resource):
             if isinstance(reply, RaftcoordError):
                 rest = tuple([other for other in record.attempts if other != request])
                 if rest:
-                    self._put(number, _with_attempts(record, rest), record)
+                    self._replace(number, _with_attempts(record, rest), record)
                 else:
                     self._forget(number, record)
             elif not record.answer:
                 ends = self._store.time + bounds.IDEMPOTENCY_RETENTION
                 answered = msgspec.structs.replace(record, answer=encode_reply(reply), ends=ends)
-                self._put(number, answered, record)
+                self._replace(number, answered, record)
                 self._arm(number, ends)
 
     def expire(self, number: int) -> None:
@@ -296,8 +305,6 @@ class IdempotencyKeys(Resource):
             yield
 
     def _check_capacity(self, identity: str) -> None:
-        if self._store.level >= BUDGETED:
-            return
         if self._count(identity) >= bounds.IDEMPOTENCY_KEYS:
             raise _full("keys", bounds.IDEMPOTENCY_KEYS)
         if self._size() >= bounds.IDEMPOTENCY_BYTES:
@@ -309,16 +316,16 @@ class IdempotencyKeys(Resource):
     def _size(self) -> int:
         return self._bytes.get("all") or 0
 
-    def _put(self, number: int, record: KeyRecord, former: KeyRecord | None) -> None:
-        store, before = self._store, () if former is None else former.attempts
-        store.put(self.table, number, record)
+    def _replace(self, number: int, record: KeyRecord, former: KeyRecord) -> None:
+        store, before = self._store, former.attempts
+        store.put(self.table, number, record, former)
         for request in before:
             if request not in record.attempts:
                 store.unset(self._attempts, request)
         for request in record.attempts:
             if request.seq and request not in before:  # without a number it cannot be cancelled
                 store.set(self._attempts, request, number)
-        grown = record.size() - (0 if former is None else former.size())
+        grown = record.size() - former.size()
         if grown:
             store.add(self._bytes, "all", grown)
 

@@ -12,7 +12,7 @@ Source: Ongaro, Consensus: Bridging Theory and Practice (2014) ยง6.3; RFC 8881 ย
 import re
 from typing import Final, NamedTuple
 
-from raftcoord.commands import BUDGETED, bounds
+from raftcoord.commands import bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Stale
 from raftcoord.machine.store.accounts import Cost
@@ -74,7 +74,7 @@ class Lanes:
 
         Raises Stale if its lane has moved on.
         """
-        match = _KEY.fullmatch(name) if self._store.level >= BUDGETED else None
+        match = _KEY.fullmatch(name)
         if match is None:
             return None
         prefix, number = match[1], int(match[2])

@@ -45,12 +45,11 @@ class Cost(Struct, frozen=True):
 
     def is_same(self, key: Any, one: Any, other: Any) -> bool:
         """Return whether two records of equal length have the same charge, owner and identity."""
-        payload, extra, owner, identity = self.payload, self.extra, self.owner, self.identity
-        return (
-            (payload is None or payload(one) is payload(other))
-            and (extra is None or extra(one) == extra(other))
-            and (owner is None or owner(key, one) == owner(key, other))
-            and (identity is None or identity(key, one) == identity(key, other))
+        return not (
+            (self.payload and self.payload(one) is not self.payload(other))
+            or (self.extra and self.extra(one) != self.extra(other))
+            or (self.owner and self.owner(key, one) != self.owner(key, other))
+            or (self.identity and self.identity(key, one) != self.identity(key, other))
         )
 
 

@@ -44,7 +44,7 @@ class Deadlines:
         self.heap: list[Entry] = []
         self.not_before = 0
         self._former: list[Entry] = []
-        self._pushed = 0
+        self._size_after_move = 0
         self._incomplete = False
 
     def on(
@@ -68,7 +68,6 @@ class Deadlines:
         entry = (deadline, store.next("sequence"), key)
         store.set(self.armed, key, entry)
         heappush(self.heap, entry)
-        self._pushed += 1
         if deadline < self.not_before:  # noqa: PLR1730 - calling `min` is slower
             self.not_before = deadline
 
@@ -111,13 +110,14 @@ class Deadlines:
 
     def compact(self) -> None:
         """Do one step of heap compaction. Call this after each committed entry."""
-        pushed, self._pushed = self._pushed, 0
         if self._incomplete:
             self.rebuild()
         elif self._former:
+            pushed = max(len(self.heap) - self._size_after_move, 0)
             self._move(MOVED_PER_PUSH * (pushed + 1))
+            self._size_after_move = len(self.heap)
         elif len(self.heap) > 2 * len(self.armed) + SLACK:
-            self._former, self.heap = self.heap, []
+            self._former, self.heap, self._size_after_move = self.heap, [], 0
 
     def _move(self, count: int) -> None:
         # Removing the last leaf preserves the heap property.

@@ -46,21 +46,20 @@ class Feed:
         return len(self._events) - self._first
 
     def add(self, revision: int, events: tuple[Event, ...], ends: tuple[int, ...] = ()) -> None:
-        """Append the events of one entry.
+        """Append the events of one entry. Call `compact` afterwards.
 
         Args:
             revision: the entry's first revision.
             ends: for a batch, the cumulative event count after each command.
         """
-        last = max(len(ends) - 1, 0)
+        last, revisions, added = len(ends) - 1 if ends else 0, self._revisions, []
         for number, event in enumerate(events):
             # The condition is that of `path`, without a call for each event.
             if SHOWN.get(event.kind) and event.key >= FIRST_PUBLIC_KEY:
-                data = _encode(event)
-                self._revisions.append(revision + bisect_right(ends, number, 0, last))
-                self._events.append(data)
-                self._bytes += len(data)
-        self.compact(bounds.FEED_BYTES)
+                added.append(_encode(event))
+                revisions.append(revision + bisect_right(ends, number, 0, last))
+        self._events += added
+        self._bytes += sum(map(len, added))
 
     def compact(self, size: int) -> None:
         """Drop the oldest events beyond `bounds.FEED`, or beyond `size` bytes."""

@@ -70,10 +70,9 @@ class SortedKeys(Generic[K]):
             self._chunks.pop()
             yield
 
-    def update(self, keys: Iterable[K], present: Container[K]) -> None:
+    def update(self, keys: list[K], present: Container[K]) -> None:
         """Add the keys that are in `present`, and remove the others."""
-        for key in keys:
-            self._buffered[key] = key in present
+        self._buffered.update(zip(keys, map(present.__contains__, keys), strict=True))
         if len(self._buffered) > MAX_BUFFERED:
             self._flush()
 

@@ -7,12 +7,13 @@ rows, and with it the bytes of a snapshot.
 The digest is a running CRC-32 over the table name, key and record of every change; a deletion has
 no record. Machines that applied the same log have the same digest.
 
-Every row is charged to an account; see `accounts`.
+Every row is charged to an account; see `accounts`. The length of the undo log limits the work of an
+entry, so a command that logs more or fewer changes needs a new feature level.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from itertools import islice, takewhile
+from itertools import islice, repeat, takewhile
 from typing import Any, Literal, TypeVar
 from zlib import crc32
 
@@ -205,7 +206,6 @@ class Store:
         time: time of the current entry, never below the clock. New leases count from it.
         digest: the digest of all changes so far.
         bytes: total of all accounts.
-        by_identity: identity → its bytes in all accounts.
         grown: account → owner, for the rows added since the caller last cleared it. The owner is
             None if their tables declare none.
         payers: the identities that pay for the rows added since the caller last cleared it.
@@ -220,7 +220,7 @@ class Store:
         self.tables: dict[str, Table[Any, Any]] = {}
         self.accounts: dict[str, Account] = {}
         self.bytes = 0
-        self.by_identity: dict[str, int] = {}
+        self._identity_shares: list[dict[str, int]] = []
         self.grown: dict[str, str | None] = {}
         self.payers: dict[str, None] = {}
         self.scratch: dict[Hashable, Any] = {}
@@ -243,7 +243,19 @@ class Store:
         """Return the account with this name, creating it if necessary."""
         if name not in self.accounts:
             self.accounts[name] = Account(name)
+            self._identity_shares.append(self.accounts[name].by_identity)
         return self.accounts[name]
+
+    def bytes_of(self, identity: str) -> int:
+        """Return the bytes of an identity in all accounts."""
+        return sum(map(dict.get, self._identity_shares, repeat(identity), repeat(0)))
+
+    def by_identity(self) -> Counter[str]:
+        """Return identity → its bytes in all accounts."""
+        totals = Counter[str]()
+        for shares in self._identity_shares:
+            totals.update(shares)
+        return totals
 
     def large_index(self) -> dict[Any, Any]:
         """Return a new index that can grow too large to be freed at once."""
@@ -257,32 +269,34 @@ class Store:
         for index in self._large_indexes:
             yield from clear_incrementally(index)
 
-    def put(self, table: Table[K, R], key: K, record: R) -> None:
-        """Insert or replace a record.
+    def put(self, table: Table[K, R], key: K, record: R, former: R | None = None) -> None:
+        """Insert or replace a record. Pass the `former` one if it is packed and already decoded.
 
         Raises OverflowError or TypeError if MessagePack cannot hold it.
         """
         rows: dict[K, Any] = table.rows
         old = rows.get(key, MISSING)
-        row: Any = record
+        row: Any
         if table.packed:
-            row = bytes(Raw(_encode(record)))  # msgspec over-allocates by up to half
-            change = _encode((table.name, key, Raw(row)))
+            packed = Raw(_encode(record))
+            change = _encode((table.name, key, packed))
+            row = bytes(packed)  # a copy, because msgspec over-allocates by up to half
         else:
             change = _encode((table.name, key, record))
+            row = record
         self.digest = crc32(change, self.digest)
         self._undo_log.append((rows, key, old))
         rows[key] = row
-        is_new, cost = old is MISSING or old is None, table.cost
-        if is_new and table.order is not None:
+        if table.order is not None and (old is MISSING or old is None):
             self._reordered[table].append(key)
+        cost = table.cost
         if not cost.row:
             return
         size = cost.row + len(change)
-        if is_new:
+        if old is MISSING or old is None:
             owner, identity = self._charge(table, key, record, size, 1)
         else:
-            former = table.unpack(old)
+            former = former or table.unpack(old)
             freed = size - len(row) + len(old) if table.packed else table.size(key, old)
             if size == freed and cost.is_same(key, former, record):
                 return
@@ -333,19 +347,19 @@ class Store:
         size = sign * (size if cost.extra is None else size + cost.extra(record))
         account.bytes += size
         self.bytes += size
-        owner = None
-        if cost.owner is not None:
-            owner, shares = cost.owner(key, record), account.by_owner
-            if held := shares.get(owner, 0) + size:
-                shares[owner] = held
+        if cost.owner is None:
+            owner = None
+        else:
+            owner = cost.owner(key, record)
+            if held := account.by_owner.get(owner, 0) + size:
+                account.by_owner[owner] = held
             else:
-                del shares[owner]
+                del account.by_owner[owner]
         if identity := owner if cost.identity is None else cost.identity(key, record):
-            for shares in (account.by_identity, self.by_identity):
-                if held := shares.get(identity, 0) + size:
-                    shares[identity] = held
-                else:
-                    del shares[identity]
+            if held := account.by_identity.get(identity, 0) + size:
+                account.by_identity[identity] = held
+            else:
+                del account.by_identity[identity]
         return owner, identity
 
     def charge_loaded(self, table: Table[K, R]) -> Iterator[None]:
@@ -382,9 +396,11 @@ class Store:
         count = amount if old is MISSING or old is None else old + amount
         undo = (counts, key, old)
         self._undo_log.append(undo)
-        if not count:
+        if count:
+            counts[key] = count
+        else:
             self._tombstones.append(undo)
-        counts[key] = count or None
+            counts[key] = None
 
     def set_ordered(self, index: Rows[K, bool], key: K, present: bool) -> None:
         """Add a key to an ordered index, or remove it."""
@@ -480,10 +496,10 @@ class Store:
             if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]
         self._tombstones.clear()
-        for table, keys in self._reordered.items():
+        while self._reordered:
+            table, keys = self._reordered.popitem()
             if table.order is not None:
                 table.order.update(keys, table.rows)
-        self._reordered.clear()
         self.scratch.clear()
         events = tuple(self.events)
         self.events.clear()

@@ -275,14 +275,12 @@ class Gateway:
         self.first_level.state_changed()
         self.reads.reached(revision)
         self.watches.applied(revision, applied)
-        waiting = len(self.acquires) > 0
+        ignored = ("lock.released",) if self.acquires else ("lock.released", "lock.granted")
         for number, event in enumerate(applied.events):
-            kind = event.kind
-            if kind == "lock.released":
+            if (kind := event.kind) in ignored:
                 continue
             if kind in ("lock.granted", "lock.all-granted"):
-                if waiting:
-                    self.acquires.event(event.data.requests, event.data.reply, applied, number)
+                self.acquires.event(event.data.requests, event.data.reply, applied, number)
             elif kind == "lock.wait-ended":
                 self.acquires.event(event.data.requests, event.data.error, applied, number)
             elif kind == "transaction.begun":

@@ -184,7 +184,7 @@ class PendingCommands:
             Overloaded: too many commands are pending.
             Malformed: the command cannot be encoded.
         """
-        seq, low, priority, now = self._next, self._lowest(), command.priority, self.now()
+        seq, low, priority = self._next, self._lowest(), command.priority
         # The node's own commands use the reserved capacity. They cannot simply have priority,
         # which also changes how the state machine applies them.
         reserved = priority or command.internal
@@ -204,17 +204,16 @@ class PendingCommands:
             )
             encoded = encode(envelope, levels)
         self._next = seq + 1
-        weight = command.batch_places
         submission = self._open[seq] = Submission(
             self,
             seq,
             encoded,
             on_done,
             priority,
-            now + timeout,
+            self.now() + timeout,
             key,
             mark,
-            weight,
+            command.batch_places,
             reserved,
         )
         if mark:

@@ -54,9 +54,7 @@ def given_id(headers: Mapping[str, str]) -> str:
     name = headers.get(HEADER)
     if name is not None and _NAME.fullmatch(name):
         return redacted(name)
-    trace = headers.get(TRACE)
-    found = None if trace is None else _TRACE.fullmatch(trace)
-    return "" if found is None else found[1]
+    return found[1] if TRACE in headers and (found := _TRACE.fullmatch(headers[TRACE])) else ""
 
 
 def trace_context(parent: str, states: Iterable[str]) -> dict[str, str]:

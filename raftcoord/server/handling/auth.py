@@ -123,13 +123,13 @@ class Auth:
 
     def identify(self, access: Access, request: Request) -> None:
         """Set `request.caller` from the credential or certificate. Raises Unauthenticated."""
-        headers = request.headers
-        if HEADER not in headers:
+        values = request.headers.getall(HEADER, None)
+        if values is None:
             request.caller = self._without_credential(access, request)
             return
-        if len(headers.getall(HEADER)) > 1:
+        if len(values) > 1:
             raise Unauthenticated(f"{HEADER} is given twice", reason="malformed")
-        scheme, _, credential = headers[HEADER].partition(" ")
+        scheme, _, credential = values[0].partition(" ")
         if scheme.lower() != "bearer":
             if credential or not _protocol(request).bare_credential:
                 raise Unauthenticated(f"{HEADER} must use the Bearer scheme", reason="malformed")
@@ -142,7 +142,7 @@ class Auth:
         if self._operator is not None and hmac.compare_digest(digest, self._operator):
             return Caller(OPERATOR)
         public = credential.partition(".")[0]
-        record = access.credentials.get(public) if access.is_valid(public) else None
+        record = access.credentials.rows[public] if access.is_valid(public) else None
         if record is None or not hmac.compare_digest(digest, record.digest):
             raise unknown_credential()
         return Caller(record.identity, public)

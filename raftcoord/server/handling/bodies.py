@@ -10,7 +10,10 @@ meaning; see `meanings`.
 
 import re
 from codecs import BOM_UTF8
+from collections.abc import Callable
 from functools import cache
+from itertools import compress
+from operator import is_not
 from typing import Annotated, Any, Generic, NoReturn, TypeVar, cast, get_args, get_origin
 
 import msgspec
@@ -41,6 +44,7 @@ _WORDS = {
 _FREE_FORM = {Any: "value", dict[str, Any] | None: "object"}
 """Types of the fields that take arbitrary JSON, and their names in errors."""
 _BOUNDED_LIST: Any = Annotated[list[msgspec.Raw], msgspec.Meta(max_length=MAX_LIST)] | None
+_values: Callable[[Any], tuple[Any, ...]] = msgspec.structs.astuple
 
 
 class Fields(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -63,17 +67,18 @@ class Body(Generic[_T]):
         self.allowed: dict[str, str] = {}
         self._json = msgspec.json.Decoder(schema)
         self._msgpack = msgspec.msgpack.Decoder(schema)
-        self._checks: list[tuple[str, Any, fields.Check]] = []
+        self._checks: list[tuple[str, fields.Check | None]] = []
+        self._unchecked: list[Any] = []
         self._free_form: dict[str, tuple[str, int]] = {}
         outline: list[tuple[str, Any, Any]] = []
         for field in msgspec.structs.fields(cast(type[msgspec.Struct], schema)):
             kind, allowed = _split(field.type)
             allowed = allowed or fields.Allowed(default)
             self.allowed[field.name] = allowed.text
-            if allowed.check is not None:
-                # An empty default needs neither a check nor a conversion.
-                unchecked = field.default if field.default in (None, 0, ()) else msgspec.NODEFAULT
-                self._checks.append((field.name, unchecked, allowed.check))
+            self._checks.append((field.name, allowed.check))
+            # An empty default needs neither a check nor a conversion.
+            is_final = allowed.check is None or field.default in (None, 0, ())
+            self._unchecked.append(field.default if is_final else msgspec.NODEFAULT)
             if kind in _FREE_FORM:
                 self._free_form[field.name] = _FREE_FORM[kind], allowed.size
                 outline.append((field.name, msgspec.Raw, msgspec.Raw()))
@@ -103,8 +108,8 @@ class Body(Generic[_T]):
             raise Malformed(
                 "the body is nested too deep", field="body", allowed="less nesting"
             ) from None
-        for name, unchecked, check in self._checks:
-            if (value := getattr(body, name)) is not unchecked and value is not None:
+        for name, check in compress(self._checks, map(is_not, _values(body), self._unchecked)):
+            if check and (value := getattr(body, name)) is not None:
                 setattr(body, name, check(name, value))
         return body
 

@@ -72,9 +72,12 @@ def count(high: int) -> Allowed:
     return between(1, high, "a whole number")
 
 
+_is_ascii_name = re.compile(rf"(?!\.)[ -~]{{1,{bounds.NAME_BYTES}}}").fullmatch
+
+
 def name(field: str, value: str) -> str:
     """Validate the name of a lock, ring, member, owner or participant."""
-    if value.isascii() and value.isprintable() and 0 < len(value) <= 256 and value[0] != ".":
+    if _is_ascii_name(value):
         return value
     problem = bounds.name_problem(value)
     if problem is not None:

@@ -211,11 +211,13 @@ _ARRAY_32, _MAP_32 = b"\xdd", b"\xdf"
 def is_large(response: Response) -> bool:
     """Return whether the value of a response has a long list or object."""
     body = response.value
-    if type(body) is dict and not response.problem and "next" not in body:  # pages are bounded
-        for value in body.values():
-            if type(value) in _COLLECTIONS and len(value) > PER_YIELD:
-                return True
-    return False
+    return (
+        type(body) is dict
+        and not _COLLECTIONS.isdisjoint(map(type, body.values()))
+        and not response.problem
+        and "next" not in body  # pages are bounded
+        and any(map(_is_long, body.values()))
+    )
 
 
 async def encode_ahead(response: Response, pacer: Pacer, msgpack: bool) -> None:

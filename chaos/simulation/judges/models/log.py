@@ -148,7 +148,7 @@ class Models:
                 text = f"{len(applied.ends)} of {len(parts)} commands are executed"
                 raise Violation(SAFETY, f"{text}, with {answers} replies")
             if not applied.ends:
-                now = clock = max(clock, now - _lag(whole.single(parts[0]), term, now))
+                now = clock = max(clock, now - _lag(whole.split()[0], term, now))
         for command in applied.each():
             clock = max(clock, now - _lag(command.envelope, term, now))
             yield command, clock

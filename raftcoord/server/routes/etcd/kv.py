@@ -70,7 +70,8 @@ async def _read(
         await request.next_turn()
     keys = context.machine.key_store
     reauthorize(context, request, command)
-    plan = Plan(command.operations, keys.rows)
+    plan = Plan()
+    plan.choose(command.operations, keys.rows)
     reply = KeysCommitted(keys.version, (0,) * len(plan.actions), tuple(plan.failed))
     try:
         return await _respond(context, request, part, reply)
