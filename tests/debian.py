@@ -1,4 +1,4 @@
-"""External programs that tests need, installed from Debian if necessary."""
+"""External programs that tests need, installed from Debian if the caller asked for it."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from typing import TypeVar
 
 import pytest
 
+from tests.project.runner import INSTALL
+
 T = TypeVar("T")
 
 
 def program(find: Callable[[], T | None], what: str, package: str) -> T:
     """Return `find()`, after installing the package if needed. Skip the test if that fails."""
-    if os.geteuid() or not shutil.which("apt-get"):
+    if not os.environ.get(INSTALL) or os.geteuid() or not shutil.which("apt-get"):
         found = find()
     else:
         # Other test processes must wait, because `find` would also find a half-installed package.

@@ -48,6 +48,8 @@ def released_build(release: Release) -> Path:
     commit = release.commit
     folder = ROOT / ".pytest_cache" / "released" / commit
     if not folder.exists():
+        if not (ROOT / ".git").exists():
+            pytest.skip("needs a clone")
         command = ["git", "archive", commit, "raftcoord"]
         archived = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archived.returncode:

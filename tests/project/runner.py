@@ -19,6 +19,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 FAILED_CHECKS = "RAFTCOORD_FAILED_CHECKS"
+INSTALL = "RAFTCOORD_INSTALL_PROGRAMS"
+"""Variable that lets tests install Debian's packages. Plain `pytest` leaves it unset."""
+ALL = "quick or not quick"
 
 
 @dataclass(frozen=True)
@@ -63,7 +66,7 @@ def main(argv: list[str]) -> int:
         failed += run_checks()
     # With exec, pytest's summary is the last output and its exit status is ours. tests/conftest.py
     # prints the failed checks above that summary and fails the run.
-    environment = {**os.environ, FAILED_CHECKS: ", ".join(failed)}
+    environment = {INSTALL: "1", **os.environ, FAILED_CHECKS: ", ".join(failed)}
     # Without cached bytecode, each process that a test starts would compile its modules again.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     os.chdir(ROOT)
@@ -77,7 +80,7 @@ def pytest_arguments(argv: list[str]) -> list[str]:
     given = [argument for argument in argv if argument not in ("--fast", "--all", "--slow")]
     cores = min(2, os.cpu_count() or 1)
     if {"--all", "--slow"} & set(argv):
-        selection, processes = [], cores
+        selection, processes = ["-m", ALL], cores
     else:
         selection = ["-m", "not slow" if any(map(_is_test_path, given)) else "quick"]
         processes = 3 * cores  # the tests of the clients wait for timers two thirds of their time

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests import debian
-from tests.project.runner import FAILED_CHECKS, ROOT, pytest_arguments
+from tests.debian import program
+from tests.project.runner import ALL, FAILED_CHECKS, INSTALL, ROOT, pytest_arguments
 from tests.project.skips import FORBID_SKIPS
 from tests.project.tiers import FULL_ONLY, QUICK_EXCEPTIONS
 
@@ -42,13 +43,13 @@ def test_a_static_check_decides_a_run_whose_tests_pass(status: int) -> None:
         ("--fast -k cluster", "quick"),
         ("tests/contrib -x", "not slow"),
         ("./tests/contrib/test_postgres.py::test_a", "not slow"),
-        ("--all", None),
-        ("--fast --slow tests/contrib", None),
+        ("--all", ALL),
+        ("--fast --slow tests/contrib", ALL),
     ],
 )
-def test_arguments_select_a_tier(line: str, selection: str | None) -> None:
+def test_arguments_select_a_tier(line: str, selection: str) -> None:
     arguments = pytest_arguments(line.split())
-    assert (arguments[1] if "-m" in arguments else None) == selection
+    assert arguments[:2] == ["-m", selection]
     assert not {"--fast", "--all", "--slow"} & set(arguments)
 
 
@@ -63,6 +64,19 @@ def test_a_quick_test_cannot_use_or_install_other_programs() -> None:
     with pytest.raises(pytest.fail.Exception, match="must not need a shell"):
         debian.program(lambda: "/bin/sh", "a shell", "dash")
     assert os.environ["PIP_NO_INDEX"] == "1"
+
+
+@pytest.mark.parametrize(("asked", "expected"), [("", []), ("1", ["absent"])])
+def test_system_packages_are_installed_only_on_request(asked, expected, monkeypatch, tmp_path):
+    installed = []
+    monkeypatch.setenv(INSTALL, asked)
+    monkeypatch.setattr(debian, "_install", installed.append)
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr("shutil.which", lambda name: name)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with pytest.raises(pytest.skip.Exception, match="package is absent"):
+        program(lambda: None, "program", "absent")
+    assert installed == expected
 
 
 SKIPPING = """

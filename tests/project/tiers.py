@@ -52,6 +52,12 @@ QUICK_EXCEPTIONS = (
 )
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Let plain `pytest` run the quick tests."""
+    if not config.option.markexpr and config.args_source is config.ArgsSource.TESTPATHS:
+        config.option.markexpr = "quick"
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Omit files without a quick test; importing them would cost each process four seconds."""
     if config.option.markexpr != "quick" or not collection_path.is_relative_to(ROOT):

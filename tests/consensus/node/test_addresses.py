@@ -16,6 +16,7 @@ from tests.consensus.harness.lockstep import World
 from tests.consensus.harness.peers_world import HOST, PeerAddress, on_each_loop
 from tests.consensus.harness.peers_world import World as PeerWorld
 from tests.consensus.harness.scenarios import led_by_a
+from tests.platforms import require_linux
 
 MOVED = msg.Moved(term=1, peer="new:1", http="new:2")
 
@@ -262,6 +263,7 @@ class Resolver:
 def test_a_name_is_resolved_for_every_call(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         world = PeerWorld()
+        require_linux("the address 127.0.0.2")
         resolver = Resolver(monkeypatch, "127.0.0.2")  # has no listener
         n1, n2 = await world.peer("n1"), await world.peer("n2")
         try:

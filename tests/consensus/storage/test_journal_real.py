@@ -16,6 +16,7 @@ from raftcoord.consensus.environment import FAILED, RealEnvironment
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import DataDamaged
+from tests.platforms import require_linux
 
 BASE = [(b"\x01", 0, 0)]
 OURS = {"cluster": "c", "node": "n", "segment_bytes": 64 << 10}
@@ -48,6 +49,8 @@ def test_written_and_read_again(tmp_path: Path) -> None:
 
 
 def test_a_forked_child_reports_its_errno() -> None:
+    require_linux("/dev/full")
+
     def full() -> None:
         Path("/dev/full").write_bytes(b"x")
 
@@ -99,7 +102,7 @@ def test_allocate_and_sync_have_fallbacks(
     missing: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for call in missing:
-        monkeypatch.delattr(os, call)
+        monkeypatch.delattr(os, call, raising=False)
     synced: list[int] = []
     if missing:
         monkeypatch.setattr(os, "fsync", synced.append)

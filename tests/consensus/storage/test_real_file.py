@@ -9,7 +9,7 @@ import pytest
 
 from raftcoord.consensus.environment import RealFile
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="this system has no such flag")
+pytestmark = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="this Python lacks RWF_DSYNC")
 
 
 class System:

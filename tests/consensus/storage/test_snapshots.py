@@ -16,6 +16,7 @@ from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing, UnknownFormat
 from tests.consensus.harness.journal_world import DirectEnvironment, NothingKept, World, killed
+from tests.platforms import require_linux
 
 FOLDER = "data/snapshots"
 CHUNKS = [b"first", bytes(70_000), b"last"]
@@ -71,7 +72,8 @@ def test_an_unread_snapshot_can_be_closed(tmp_path: Path) -> None:
 
 
 def opened() -> list[str]:
-    """Return the files that this process has open. Linux only."""
+    """Return the files that this process has open."""
+    require_linux("/proc")
     links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
     return [os.readlink(link) for link in links if os.path.islink(link)]
 

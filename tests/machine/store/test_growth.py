@@ -22,6 +22,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine import Machine
 from raftcoord.machine.store.rows import PER_YIELD
+from tests.platforms import require_linux
 
 HOUR = 3_600_000
 BYTES = 500
@@ -162,5 +163,6 @@ def test_a_hundred_thousand_locks_of_a_thousand_sessions(monkeypatch: pytest.Mon
 def resident() -> int:
     """Return the resident memory of this process in bytes."""
     gc.collect()
+    require_linux("/proc")
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1]) * 4_096

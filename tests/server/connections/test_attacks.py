@@ -18,6 +18,7 @@ import pytest
 
 from raftcoord.local.data.layout import free_port
 from tests.cluster.own_nodes import NodeProcess, request
+from tests.platforms import require_linux
 from tests.server.process.test_process import PROCESS_TIMEOUT
 
 GROWTH = 48 << 20
@@ -38,6 +39,7 @@ class Victim:
 
     def size(self) -> int:
         """Return the resident memory in bytes."""
+        require_linux("/proc")
         status = Path(f"/proc/{self.serving.process.pid}/status").read_text()
         found = re.search(r"VmRSS:\s+(\d+) kB", status)
         assert found is not None

@@ -10,6 +10,7 @@ from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.flow import quotas
 from raftcoord.server.flow.quotas import Quotas, network
 from tests.memory import kept_entries
+from tests.platforms import require_linux
 from tests.server.connections.test_stream import streaming
 from tests.server.handling.test_access import ApiClient, identity, locked_down
 from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
@@ -230,6 +231,7 @@ async def test_barriers_for_unknown_credentials_are_rate_limited() -> None:
 
 @in_loop
 async def test_anonymous_simple_requests_are_limited_by_address() -> None:
+    require_linux("the address 127.0.0.2")
     async with locked_down(simple="scripts") as (server, admin):
         await identity(admin, "scripts", "write locks")
         limited(server, 1, 2)

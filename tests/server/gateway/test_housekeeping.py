@@ -11,8 +11,11 @@ from raftcoord.server.gateway import key_watches, publishers, read_batcher
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.routes import watch
 from tests.server.harness import in_loop, served, until
-from tests.server.routes import test_keys, test_ring_watches, test_watch
 from tests.server.routes.test_etcd import Etcd
+from tests.server.routes.test_keys import changed_keys, put
+from tests.server.routes.test_keys import watching as watching_keys
+from tests.server.routes.test_ring_watches import watching as watching_ring
+from tests.server.routes.test_watch import watching
 
 
 @pytest.fixture(autouse=True)
@@ -47,18 +50,18 @@ async def test_an_etcd_watch_opens_and_continues():
 @in_loop
 async def test_a_watch_of_keys_continues():
     async with served() as server:
-        watcher = await test_keys.watching(server)
+        watcher = await watching_keys(server)
         await watcher.next()
         await reject_all_reads(server)
         await some_barriers(server)
-        await test_keys.put(server, "a")
-        assert await test_keys.changed_keys(watcher) == ["a"]
+        await put(server, "a")
+        assert await changed_keys(watcher) == ["a"]
 
 
 @in_loop
 async def test_a_watch_of_events_continues():
     async with served() as server:
-        watcher = await test_watch.watching(server)
+        watcher = await watching(server)
         await reject_all_reads(server)
         await some_barriers(server)
         await server.acquire("a", "w")
@@ -68,7 +71,7 @@ async def test_a_watch_of_events_continues():
 @in_loop
 async def test_a_watch_of_a_ring_still_notices_that_its_node_is_cut_off(monkeypatch):
     async with served() as server:
-        watcher = await test_ring_watches.watching(server, "a")
+        watcher = await watching_ring(server, "a")
         await reject_all_reads(server)
         monkeypatch.setattr(read_batcher, "READ_TIMEOUT", 0.01)
         server.set_leading(leads=False)

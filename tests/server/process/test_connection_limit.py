@@ -18,6 +18,7 @@ from raftcoord.errors import Overloaded
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.connections.admission import SPARE
 from tests.cluster.own_nodes import NodeProcess
+from tests.platforms import require_linux
 
 CAUSE = "dev has reached its limit of 3 connections"
 
@@ -26,6 +27,7 @@ CAUSE = "dev has reached its limit of 3 connections"
 def test_a_node_at_its_limit_answers_probes_and_names_the_cause(
     scheme: str, tmp_path: Path
 ) -> None:
+    require_linux("/proc")
     port, flags, ca = free_port(1), [], None
     connect = partial(HTTPConnection, "127.0.0.1", port, timeout=PATIENCE)
     if scheme == "https":
