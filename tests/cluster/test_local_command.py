@@ -43,6 +43,7 @@ def test_hints_work_for_the_program_and_folder_of_the_caller(
     started = local("up", "--detach", "--port", str(cluster.port)).output
     assert f"RAFTCOORD_NODES=http://127.0.0.1:{cluster.port}," in started
     assert "`raftcoord local down`" in started
+    assert "`raftcoord local status` shows it" in local("up", "--detach", code=1).output
     assert "`raftcoord local resume 2`" in local("pause", "2").output
 
     data = ("--data", str(cluster.folder))

@@ -41,8 +41,9 @@ def in_use(places: ClusterLayout) -> str:
     holder = read_holder(places)
     who = f"process {holder['pid']}" if holder else "another process"
     return (
-        f"{places.shown()} is in use by {who}, which runs a cluster there;"
-        f" `{places.command('down')}` stops it, `--data` and `--port` start another"
+        f"{places.shown()} is in use by {who}, which already runs a cluster there;"
+        f" `{places.command('status')}` shows it, `{places.command('down')}` stops it,"
+        " `--data` and `--port` start another"
     )
 
 
