@@ -64,6 +64,7 @@ nav:
       - start/quickstart.md
       - start/concepts.md
   - Guides:
+      - guides/http.md
       - guides/locks.md
       - guides/elections.md
       - guides/slots.md

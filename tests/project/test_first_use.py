@@ -1,83 +1,84 @@
-"""A new user's path without a clone: install, `raftcoord local up`, a first lock, the examples.
+"""A new user's path: install from a git URL, start the cluster, take a lock, run the examples.
 
-Each source of the package gets an empty folder, a new virtual environment and no pip cache. With
-`-s`, pytest shows the seconds from the start of the installation to the first lock.
+The tests share one environment and one cluster. Those that install further packages come last,
+because these would hide a dependency that raftcoord does not declare.
 """
 
 from __future__ import annotations
 
 import os
-import re
-import shlex
 import shutil
 import signal
 import subprocess
-import sys
-import time
-import tomllib
-import zipfile
+import venv
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from importlib.metadata import distributions
 from pathlib import Path
 
 import pytest
 
 from cluster.harness.waiting import wait_for
 from raftcoord.local.data.layout import free_port
+from raftcoord.testing import MemoryCluster
+from tests.cluster.harness import CALM, run_in_process
 from tests.contrib import servers
+from tests.project.leftovers import left_open
+from tests.project.reader import DOCS, blocks, examples, on_ports, write_launcher
 from tests.project.runner import ROOT
-from tests.project.test_readme import blocks, examples
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-INSTALL_LINES = {
-    "wheel": r"pip install \./raftcoord-[\w.-]+\.whl",
-    "git": r'pip install "git\+\$URL"',
-}
-EXAMPLES = ROOT / "docs" / "examples"
-PROGRAMS = sorted(file.name for file in EXAMPLES.glob("[!_]*.py"))
+pytestmark = pytest.mark.slow
+INSTALL, UPGRADE = blocks("docs/start/install.md")
+START_AND_SCHEDULER, SAGA_LINES = blocks("docs/guides/examples.md")
+*START, RUN_SCHEDULER = START_AND_SCHEDULER.splitlines()
+INSTALL_FOR_SAGA, RUN_SAGA = SAGA_LINES.splitlines()
+RUNS = sorted({RUN_SCHEDULER, *(f"python {file.name}" for file in DOCS.glob("examples/[!_]*.py"))})
 """Files that start with an underscore are modules that the programs import."""
 
 
 class User:
-    """A shell in an empty folder, with a new virtual environment activated."""
+    """A shell in a folder with the examples, with a new virtual environment activated."""
 
-    def __init__(self, home: Path) -> None:
-        self.folder, venv = home / "project", home / "venv"
-        self.folder.mkdir()
-        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+    def __init__(self, home: Path, repository: Path) -> None:
+        self.folder, self.venv = home / "project", home / "venv"
+        shutil.copytree(DOCS / "examples", self.folder)
+        venv.create(self.venv, symlinks=True)
+        # Installing pip, and compiling unused modules, would take longer than the installation.
+        write_launcher(self.venv / "bin/pip", "-m", "pip", "--python", str(self.venv))
         self.port = free_port(3)
         inherited = ("PYTHON", "RAFTCOORD_", "DATABASE_URL", "CALLBACK_SECRET")
-        self.environment = {
+        self._environment = {
             **{key: value for key, value in os.environ.items() if not key.startswith(inherited)},
-            "PATH": f"{venv / 'bin'}{os.pathsep}{os.environ['PATH']}",
-            "PIP_NO_CACHE_DIR": "1",
+            "PATH": f"{self.venv / 'bin'}{os.pathsep}{os.environ['PATH']}",
+            "PIP_COMPILE": "0",
             "PIP_DISABLE_PIP_VERSION_CHECK": "1",
             "RAFTCOORD_NODES": ",".join(f"127.0.0.1:{self.port + n}" for n in range(3)),
+            "URL": repository.as_uri(),
         }
 
-    def start(self, line: str) -> subprocess.Popen[str]:
-        """Start a command line, with both output streams in one pipe."""
-        return subprocess.Popen(
+    def run(self, line: str, code: int = 0, **variables: str) -> subprocess.CompletedProcess[str]:
+        """Run a command line, and check its exit status."""
+        with subprocess.Popen(
             ["bash", "-euc", line],
             cwd=self.folder,
-            env=self.environment,
+            env=self._environment | variables,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+            stderr=subprocess.PIPE,
             text=True,
-        )
+            start_new_session=True,
+        ) as process:
+            try:
+                output, errors = process.communicate(timeout=400)  # also waits for its children
+            finally:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(process.pid, signal.SIGKILL)
+        assert process.returncode == code, f"$ {line}\n{output}{errors}"
+        return subprocess.CompletedProcess(line, code, output, errors)
 
-    def run(self, line: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
-        """Run a command line and check its exit status, unless `code` is None."""
-        process = self.start(line)
-        try:
-            output, _ = process.communicate()
-        finally:
-            process.kill()
-        assert code is None or process.returncode == code, f"$ {line}\n{output}"
-        return subprocess.CompletedProcess(line, process.returncode, output)
-
-    def wait_until_healthy(self) -> None:
-        wait_for(lambda: self.run("raftcoord local status", None).returncode == 0, "ready nodes")
+    def wait_until_nothing_is_open(self) -> None:
+        wait_for(lambda: not left_open(f"127.0.0.1:{self.port}"), "nothing is left open")
 
 
 @pytest.fixture(scope="module")
@@ -103,130 +104,99 @@ def git(folder: Path, *words: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def wheel(repository: Path) -> Path:
-    build = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "."]
-    subprocess.run(build, cwd=repository, check=True)
-    (built,) = repository.glob("*.whl")
-    return built
+def user(tmp_path_factory: pytest.TempPathFactory, repository: Path) -> Iterator[User]:
+    """Yield a user who has installed the package and started the cluster."""
+    made = User(tmp_path_factory.mktemp("user"), repository)
+    made.run(INSTALL)
+    (made.folder / ".cluster").mkdir()
+    (made.folder / ".cluster/settings.toml").write_text(CALM)
+    # A user's module must not shadow the standard library in the supervisor or the nodes.
+    shadow = made.folder / "secrets.py"
+    shadow.write_text("raise SystemExit('imported from the working directory')")
+    try:
+        made.run("\n".join(START).replace("local up", f"local up --port {made.port}"))
+        shadow.unlink()
+        yield made
+    finally:
+        run_in_process("down", "--data", str(made.folder / ".cluster"))
 
 
-@pytest.fixture(scope="module", params=INSTALL_LINES)
-def user(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, repository: Path
-) -> Iterator[User]:
-    """Yield a user who has installed the package and taken a first lock. The cluster runs."""
-    made = User(tmp_path_factory.mktemp(request.param))
-    if request.param == "wheel":
-        shutil.copy(request.getfixturevalue("wheel"), made.folder)
-    else:
-        made.environment["URL"] = repository.as_uri()
-    begun = time.monotonic()
-    made.run(install_line(request.param))
-    installed = time.monotonic() - begun
-    # The order saga needs --callbacks.
-    with made.start(f"exec raftcoord local up --callbacks --port {made.port}") as up:
-        try:
-            read_until(up, "nodes are ready")
-            take_first_lock(made)
-            total = time.monotonic() - begun
-            print(
-                f"\n{request.param}: first lock after {total:.1f} s, of which pip {installed:.1f} s"
-            )
-            yield made
-        finally:
-            up.send_signal(signal.SIGTERM)
-            output, _ = up.communicate()
-    assert up.returncode == 0, output
+@pytest.fixture(scope="module")
+def saga_user(user: User) -> User:
+    servers.programs()
+    user.run(INSTALL_FOR_SAGA)
+    return user
 
 
-def install_line(source: str) -> str:
-    """Return the README's line for this source."""
-    found = re.search(INSTALL_LINES[source], (ROOT / "README.md").read_text())
-    assert found, f"the README has no line that matches {INSTALL_LINES[source]}"
-    return found[0]
-
-
-def read_until(process: subprocess.Popen[str], text: str) -> None:
-    """Wait until a process prints this text. Fails if it exits first."""
-    assert process.stdout is not None
-    output = ""
-    while text not in output:
-        line = process.stdout.readline()
-        assert line, output
-        output += line
-
-
-def take_first_lock(user: User) -> None:
-    """Run the README's first Python example on the user's ports."""
-    code = examples("README.md")[0]
-    code = re.sub(r":808(\d)", lambda found: f":{user.port + int(found[1])}", code)
-    (user.folder / "first.py").write_text(code)
-    assert "lock acquired" in user.run("python first.py").stdout
-
-
-def declared_packages(program: str) -> list[str]:
-    """Return the dependencies in a program's PEP 723 block, if it has one."""
-    block = re.search(r"^# /// script\n(.*?)^# ///$", program, re.M | re.S)
-    return tomllib.loads(re.sub(r"(?m)^# ?", "", block[1]))["dependencies"] if block else []
-
-
-def test_the_wheel_has_the_console_and_the_type_marker_and_only_the_product(wheel: Path) -> None:
-    with zipfile.ZipFile(wheel) as archive:
-        names = {name for name in archive.namelist() if ".dist-info/" not in name}
+def test_the_wheel_has_the_console_and_the_type_marker_and_only_the_product(user: User) -> None:
+    (site,) = user.venv.glob("lib/python*/site-packages")
+    (package,) = distributions(name="raftcoord", path=[str(site)])
+    names = {name for name in map(str, package.files or ()) if ".dist-info/" not in name}
     console = (ROOT / "raftcoord" / "server" / "console").rglob("*.*")
     assert names >= {str(file.relative_to(ROOT)) for file in console if file.suffix != ".pyc"}
     assert "raftcoord/py.typed" in names
-    assert {name.partition("/")[0] for name in names} == {"raftcoord"}
+    assert {name.partition("/")[0] for name in names - {"../../../bin/raftcoord"}} == {"raftcoord"}
 
 
-def test_the_manual_installs_a_newer_commit(repository: Path, tmp_path: Path) -> None:
-    install, upgrade = blocks("docs/start/install.md")
-    user, clone = User(tmp_path), tmp_path / "clone"
-    git(tmp_path, "clone", "-q", str(repository), str(clone))
-    user.environment |= {"URL": clone.as_uri(), "PIP_NO_DEPS": "1"}
-    user.run(install)
-    (clone / "raftcoord" / "newer.py").touch()
-    git(clone, "add", "--all")
-    git(clone, "commit", "-q", "-m", "Add a module")
-    user.run(upgrade)
-    user.run("python -c 'import raftcoord.newer'")
+def test_the_readme_takes_a_first_lock(user: User) -> None:
+    (user.folder / "first.py").write_text(on_ports(examples("README.md")[0], user.port))
+    assert "lock acquired" in user.run("python first.py").stdout
 
 
 def test_a_killed_node_comes_back(user: User) -> None:
     user.run("raftcoord local kill 1")
     user.run("raftcoord lock run report -- true")
-    user.wait_until_healthy()
+    data = str(user.folder / ".cluster")
+    wait_for(lambda: run_in_process("status", "--data", data).returncode == 0, "ready nodes")
 
 
 def test_the_demo_passes(user: User) -> None:
-    user.run("raftcoord local demo")
+    assert "survived the loss of the leader" in user.run("raftcoord local demo").stdout
 
 
 def test_a_secure_cluster_names_the_package_that_it_needs(user: User) -> None:
     failed = user.run(f"raftcoord local up --secure --data secure --port {free_port(3)}", 1)
-    assert "pip install cryptography" in failed.stdout
+    assert "pip install cryptography" in failed.stderr
 
 
-def test_a_detached_cluster_ignores_modules_in_the_working_directory(user: User) -> None:
-    other = user.folder / "other"
-    other.mkdir()
-    (other / "secrets.py").write_text("raise SystemExit('imported from the working directory')")
-    try:
-        user.run(f"cd other; raftcoord local up --detach --nodes 1 --port {free_port(1)}")
-        user.run("cd other; raftcoord local status")
-    finally:
-        user.run("cd other; raftcoord local down")
+@pytest.mark.parametrize("line", [line for line in RUNS if line != RUN_SAGA])
+def test_example_passes_twice_and_leaves_nothing_open(user: User, line: str) -> None:
+    for _ in range(2):
+        user.run(line)
+    user.wait_until_nothing_is_open()
 
 
-# These come last, because their packages would hide a dependency that the wheel lacks.
-@pytest.mark.parametrize("name", PROGRAMS)
-def test_the_example_passes_its_checks(user: User, name: str) -> None:
-    program = (EXAMPLES / name).read_text()
-    if "_postgresql" in program:
-        servers.programs()
-    for file in EXAMPLES.glob("*.py"):
-        shutil.copy(file, user.folder)
-    if packages := declared_packages(program):
-        user.run(shlex.join(["pip", "install", "--no-compile", *packages]))
-    user.wait_until_healthy()
-    user.run(f"python {name}")
+def test_saga_starts_its_own_database(saga_user: User) -> None:
+    assert saga_user.run(RUN_SAGA).stderr == ""
+    saga_user.wait_until_nothing_is_open()
+
+
+def test_saga_needs_callbacks_and_runs_twice_in_a_given_database(saga_user: User) -> None:
+    line = f"mkdir -p elsewhere; cp order_saga.py elsewhere; cd elsewhere; {RUN_SAGA}"
+    with closing(servers.Server()) as server, MemoryCluster() as cluster:
+        variables = {
+            "DATABASE_URL": f"postgres://{servers.USER}@/postgres?host={server.folder}",
+            "RAFTCOORD_NODES": cluster.address,
+        }
+        assert "--callbacks" in saga_user.run(line, 1, **variables).stderr
+        variables["CALLBACK_SECRET"] = cluster.enable_callbacks().decode()
+        for _ in range(2):
+            assert saga_user.run(line, 0, **variables).stderr == ""
+        assert server.do("select count(*) from example_orders") == [(4,)]
+        assert server.do("select key from raftcoord.queue") == []
+
+
+def test_examples_say_how_to_start_a_cluster(saga_user: User) -> None:
+    unused = f"127.0.0.1:{free_port(1)}"
+    with ThreadPoolExecutor(len(RUNS)) as pool:  # each waits for its `retry_timeout`
+        for failed in pool.map(lambda line: saga_user.run(line, 1, RAFTCOORD_NODES=unused), RUNS):
+            (message,) = failed.stderr.splitlines()
+            assert "raftcoord local up" in message
+
+
+def test_the_manual_installs_a_newer_commit(user: User, repository: Path) -> None:
+    (repository / "raftcoord" / "newer.py").touch()
+    git(repository, "add", "--all")
+    git(repository, "commit", "-q", "-m", "Add a module")
+    user.run(UPGRADE, PIP_NO_DEPS="1")
+    user.run("python -c 'import raftcoord.newer'")

@@ -6,7 +6,7 @@ import pytest
 
 from raftcoord.testing import MemoryCluster
 from tests.project.leftovers import unfinished
-from tests.project.test_readme import examples, run_example
+from tests.project.reader import examples, run_example
 
 
 @pytest.fixture

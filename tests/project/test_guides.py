@@ -1,107 +1,118 @@
-"""Run every code block of the front page, the start and the guides, as a reader would.
+"""Follow the README, the start and the guides in the site's order, in one folder, and twice."""
 
-Each page gets a new local cluster and an empty folder. Its blocks run in order:
-
-- A `python` block is a whole program. One that begins with a comment such as `# worker.py` is
-  saved under that name instead, for a later block to run or import.
-- An `sh` block runs in bash.
-- A `text` block has lines that the previous block must print. Its numbers stand for any number.
-"""
-
-import os
 import re
-import shlex
-import subprocess
-import sys
-from contextlib import closing
+import shutil
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import LocalCluster
+from cluster.harness.waiting import wait_for
+from raftcoord.local.data.layout import free_port
+from tests import debian
+from tests.cluster.harness import CALM, run_in_process
+from tests.project.reader import DOCS, Reader, code_blocks
 from tests.project.runner import ROOT
 
-DOCS = ROOT / "docs"
-PAGES = sorted(
-    page.relative_to(DOCS).as_posix()
-    for pattern in ("index.md", "start/*.md", "guides/*.md")
-    for page in DOCS.glob(pattern)
-)
+README = "../README.md"
+PAGES = re.findall(r" ((?:index|start/\w+|guides/\w+)\.md)", (DOCS / "site/mkdocs.yml").read_text())
 RUN_ELSEWHERE = {
-    "start/quickstart.md": "tests/project/test_pages.py",
     "start/install.md": "tests/project/test_first_use.py",
-    "guides/examples.md": "tests/project/test_examples.py",
+    "guides/examples.md": "tests/project/test_first_use.py",
     "guides/frameworks.md": "tests/contrib/test_frameworks.py",
     "guides/schedules.md": "tests/contrib/test_frameworks.py",
     "guides/postgresql.md": "tests/contrib/test_postgres.py",
     "guides/etcd.md": "tests/contrib/etcd/test_guide.py",
 }
-"""Pages that need other software or manage their cluster → the test that runs their blocks."""
+"""Pages that need other software → their test. Only the steps that manage the cluster run here."""
+STEP = re.compile(r"^```(\w*)\n(.*?)^```|`(raftcoord local (?:up|down)[^`]*)`", re.M | re.S)
+"""A block, or a command within a sentence that starts or stops the cluster."""
+SHORTCUTS = {
+    "python3 -m tests": "",
+    "pip install .": "",
+    "python scheduler.py": "",
+    ". .venv/bin/activate": "echo 'import signal; signal.pause()' >worker.py; touch check.py",
+    "time.sleep(10)": "pass",
+    "local chaos --check": "local chaos --seconds 1 --faults kill-leader --check",
+    "--rounds 5": "--rounds 1 --kinds kill-leader --clients 1",
+    "--seeds 1..10": "--seeds 1 --jobs 1",
+}
+"""Replacements for commands that other tests run in full, and for the reader's own files."""
+STATELESS = re.compile(r"^(?:python3 -m chaos|raftcoord local chaos --check) .*", re.M)
+"""Commands with a temporary cluster that read no earlier step's data. Each runs only once."""
 MAX_WORDS = 12_000
 
 
-def code_blocks(page: str) -> list[tuple[str, str]]:
-    """Return the language and the text of each block, except for diagrams."""
-    found = re.findall(r"^```(\w*)\n(.*?)^```", (DOCS / page).read_text(), re.M | re.S)
-    return [(language, code) for language, code in found if language != "mermaid"]
+class Tour:
+    """A reader's folder and its cluster, from one page to the next."""
 
-
-class Reader:
-    """A shell in a folder, in which `python` and `raftcoord` are those of the checkout."""
-
-    def __init__(self, folder: Path, port: int) -> None:
-        self._folder, self._port, self._output = folder, port, ""
-        (programs := folder / "bin").mkdir()
-        for name, arguments in (("python", ""), ("raftcoord", "-m raftcoord")):
-            script = f'#!/bin/sh\nexec {shlex.quote(sys.executable)} {arguments} "$@"\n'
-            (programs / name).write_text(script)
-            (programs / name).chmod(0o755)
-        self._variables = {
-            **os.environ,
-            "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}",
-            "PYTHONPATH": str(ROOT),
-            "RAFTCOORD_NODES": ",".join(f"127.0.0.1:{port + number}" for number in range(3)),
+    def __init__(self, folder: Path) -> None:
+        port = free_port(3)
+        self._data = folder / ".cluster"
+        self._data.mkdir()
+        (self._data / "settings.toml").write_text(CALM)
+        self._reader = Reader(folder, port)
+        self._replacements = SHORTCUTS | {
+            "local up": f"local up --port {port}",
+            "cluster up": f"cluster up --port {port} --detach --data .cluster",
         }
 
-    def follow(self, language: str, code: str) -> None:
-        code = re.sub(r":808(\d)", lambda found: f":{self._port + int(found[1])}", code)
-        if language == "text":
-            for line in code.splitlines():
-                assert re.search(re.sub(r"\d+", r"\\d+", re.escape(line)), self._output), line
-        elif named := re.match(r"# (\w+\.py)\n", code):
-            (self._folder / named[1]).write_text(code)
-        else:
-            (self._folder / "block").write_text(code)
-            done = subprocess.run(
-                {"python": ["python", "block"], "sh": ["bash", "-eu", "block"]}[language],
-                cwd=self._folder,
-                env=self._variables,
-                capture_output=True,
-                text=True,
-                timeout=120,
-            )
-            assert done.returncode == 0, f"{code}\n{done.stdout}\n{done.stderr}"
-            self._output = done.stdout
+    def follow(self, page: str) -> None:
+        for language, block, command in STEP.findall((DOCS / page).read_text()):
+            code = block or command
+            if language != "mermaid" and (page not in RUN_ELSEWHERE or "raftcoord local" in code):
+                output = self._reader.follow(language or "sh", self._adapt(code))
+                is_program = language == "python" and not code.startswith("#")
+                assert output or not (is_program and "print(" in code), f"no output from:\n{code}"
+        wait_for(lambda: self.manage("status") == 0, "ready nodes")
+
+    def _adapt(self, code: str) -> str:
+        done = dict.fromkeys(STATELESS.findall(code), "")
+        for old, new in self._replacements.items():
+            code = code.replace(old, new)
+        self._replacements = done | self._replacements
+        return code
+
+    def manage(self, command: str) -> int:
+        return run_in_process(command, "--data", str(self._data)).returncode
+
+
+@pytest.fixture
+def tour(tmp_path: Path) -> Iterator[Tour]:
+    debian.program(lambda: shutil.which("jq"), "jq", "jq")
+    made = Tour(tmp_path)
+    yield made
+    made.manage("down")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "page", [page for page in PAGES if page not in RUN_ELSEWHERE and code_blocks(page)]
-)
-def test_blocks_run(page: str, tmp_path: Path) -> None:
-    with closing(LocalCluster(tmp_path, fake=False)) as cluster:
-        cluster.up(*["--callbacks"] * ("--callbacks" in (DOCS / page).read_text()))
-        (tmp_path / ".cluster").symlink_to(cluster.folder)
-        reader = Reader(tmp_path, cluster.port)
-        for block in code_blocks(page):
-            reader.follow(*block)
+@pytest.mark.timeout(1200)
+def test_pages_run_in_order_and_twice(tour: Tour, subtests: pytest.Subtests) -> None:
+    for reading in (1, 2):
+        for page in (README, *PAGES):
+            with subtests.test(page=page, reading=reading):
+                tour.follow(page)
+        tour.manage("down")
 
 
 @pytest.mark.parametrize(("page", "test"), RUN_ELSEWHERE.items())
 def test_other_pages_have_a_test(page: str, test: str) -> None:
-    assert page in PAGES
+    assert code_blocks(page)
     assert page in (ROOT / test).read_text()
+
+
+def test_navigation_has_every_guide() -> None:
+    assert {*DOCS.glob("start/*.md"), *DOCS.glob("guides/*.md")} < {DOCS / page for page in PAGES}
 
 
 def test_start_and_guides_are_short() -> None:
     assert sum(len((DOCS / page).read_text().split()) for page in PAGES) <= MAX_WORDS
+
+
+def test_reader_notices_a_different_response_and_a_failed_command(tmp_path: Path) -> None:
+    reader = Reader(tmp_path, 8080)
+    reader.follow("sh", """echo '{"token":7,"status":409}'""")
+    reader.follow("json", '{"token":1,"status":409}')
+    for block in (("json", '{"token":7,"status":400}'), ("sh", "false | cat\ntrue")):
+        with pytest.raises(AssertionError):
+            reader.follow(*block)

@@ -4,58 +4,16 @@ from __future__ import annotations
 
 import re
 import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import LocalCluster
 from tests.contrib.environment import Environment
 from tests.project.runner import ROOT
 
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PATH = re.compile(r"(?<![\w/.-])(?:raftcoord|cluster|chaos|bench|tests|docs|\.ci)/[\w./-]*")
 NOT_PATHS = {"raftcoord/identity"}  # the name of a ring
-
-
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    local = LocalCluster(tmp_path, fake=False)
-    yield local
-    local.close()
-
-
-def test_quick_start_runs(cluster: LocalCluster) -> None:
-    page, output = (ROOT / "docs" / "start/quickstart.md").read_text(), ""
-    data = f"--data {cluster.folder}"
-    for language, written in re.findall(r"^```(\w+)\n(.*?)^```", page, re.M | re.S):
-        code = re.sub(r":808(\d)", lambda port: f":{cluster.port + int(port[1])}", written)
-        code = code.replace("time.sleep(10)", "pass")
-        code = code.replace("local up", f"local up --port {cluster.port}")
-        code = re.sub(r"(raftcoord local .*)", rf"{sys.executable} -m \1 {data}", code)
-        command = ["bash", "-uc"] if language == "sh" else [sys.executable, "-c"]
-        done = subprocess.run(
-            [*command, code],
-            cwd=ROOT,
-            env=cluster.environment,
-            capture_output=True,
-            text=True,
-            timeout=300,
-        )
-        # `status` exits with 1 while a node is down.
-        assert done.returncode == 0 or language == "sh", done.stderr
-        output += done.stdout
-    for words in (
-        "3 of 3 nodes are ready",
-        "lock acquired; token 1",
-        '"holders":[{"owner":"me"',
-        "only this process sends the newsletter",
-        "this process leads",
-        "the order is shipped",
-        "stopped the cluster",
-    ):
-        assert words in output, output
 
 
 def test_every_listed_attack_names_a_test() -> None:

@@ -15,6 +15,7 @@ from raftcoord.local.data.layout import free_port
 from raftcoord.local.http import NoResponse, request
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.project.reader import blocks, examples, run_example
 from tests.project.runner import ROOT
 
 
@@ -43,34 +44,18 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
             process.terminate()
 
 
-def run_example(code: str, port: int, *flags: str) -> list[str]:
-    """Run an example against the node at `port`, and return its output lines."""
-    code = re.sub(r"localhost:808\d", f"localhost:{port}", code)
-    done = subprocess.run(
-        [sys.executable, *flags, "-c", code],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout.splitlines()
-
-
-def blocks(page: str) -> list[str]:
-    """Return all code blocks of a page."""
-    return re.findall(r"^```\w+\n(.*?)^```", (ROOT / page).read_text(), re.M | re.S)
-
-
-def examples(page: str) -> list[str]:
-    """Return the Python code blocks of a page."""
-    return re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.M | re.S)
-
-
 def test_readme_example_takes_a_lock(node: int) -> None:
     (code,) = examples("README.md")
     (line,) = run_example(code, node)
     assert re.fullmatch(r"lock acquired; token \d+", line)
+
+
+def test_readme_quotes_the_measured_rates_of_etcd_clients() -> None:
+    page = (ROOT / "docs/internals/performance.md").read_text()
+    puts, gets = re.findall(r"gRPC : gRPC \| ([\d,]+)\S* \| ([\d,]+)", page)
+    readme = " ".join((ROOT / "README.md").read_text().split())
+    assert f"{puts[0]} puts and {gets[0]} gets per second" in readme
+    assert f"etcd serves {puts[1]} and {gets[1]}." in readme
 
 
 def test_simple_example_needs_only_the_standard_library(node: int) -> None:
