@@ -1,4 +1,4 @@
-"""The pins of `cluster/pins.txt` as constraints for each pip that a test starts."""
+"""The pins of `cluster/pins.txt` as constraints for each pip or uv that a test starts."""
 
 from __future__ import annotations
 

@@ -31,6 +31,7 @@ TOOLS = {
     "import-linter",
     "packaging",
     "PyYAML",
+    "uv",
 }
 UNUSED_BY_TABLES = {"markdown_it_py", "mdurl", "pygments"}
 BROWSER = {"playwright"}
