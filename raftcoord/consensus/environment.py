@@ -135,16 +135,6 @@ _NOT_SUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPE
 _ZEROS: Final = memoryview(bytes(1 << 20))
 
 
-def _sync_data(descriptor: int) -> None:
-    """Flush the data to the disk itself, past any cache that a power failure would empty."""
-    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync(2) stops at the drive's cache
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    elif hasattr(os, "fdatasync"):
-        os.fdatasync(descriptor)
-    else:
-        os.fsync(descriptor)
-
-
 class RealFile:
     """`File` backed by the operating system.
 
@@ -225,7 +215,13 @@ class RealFile:
             offset += os.pwrite(self._fd, _ZEROS[: size - offset], offset)
 
     def sync(self) -> None:
-        _sync_data(self._fd)
+        """Flush the data to the disk itself, past any cache that a power failure would empty."""
+        if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync(2) stops at the drive's cache
+            fcntl.fcntl(self._fd, fcntl.F_FULLFSYNC)
+        elif hasattr(os, "fdatasync"):
+            os.fdatasync(self._fd)
+        else:
+            os.fsync(self._fd)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size

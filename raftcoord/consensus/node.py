@@ -49,7 +49,6 @@ from raftcoord.consensus.status import (
     node_status,
     role_of,
 )
-from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.timing import Timing
@@ -97,7 +96,7 @@ class Node:
         settings: NodeSettings,
         machine: StateMachine,
         environment: Environment,
-        on_applied: Callable[[int, Any], None] | None = None,
+        on_applied: Callable[[int, Any], None] = lambda revision, applied: None,
         on_installed: Callable[[], None] | None = None,
         on_leader: Callable[[], None] | None = None,
         tls: Contexts | None = None,
@@ -105,7 +104,7 @@ class Node:
     ) -> None:
         self.settings = settings
         self.machine = machine
-        self.on_applied = on_applied
+        self.applied_entry = on_applied
         self.on_installed = on_installed
         self.on_leader = on_leader
         self.has_waiters = has_waiters
@@ -161,7 +160,7 @@ class Node:
         settings = self.settings
         if not self._prepared:
             await self.prepare()
-        journal = startup.open_journal(settings, self._environment)
+        journal = self._journal = startup.open_journal(settings, self._environment)
         snapshots = Snapshots(
             self._environment, f"{settings.data}/snapshots", cluster=settings.cluster
         )
@@ -259,7 +258,7 @@ class Node:
 
     def is_behind(self) -> bool:
         """Return whether entries pile up in the log; a keepalive would have to wait for them."""
-        return self.core.last_index() - self.core.applied > 4
+        return self.core.log.last_index - self.core.applied > 4
 
     def propose(
         self,
@@ -373,11 +372,6 @@ class Node:
 
     # Callbacks from Raft (the `Host` protocol).
 
-    def applied_entry(self, revision: int, applied: Any) -> None:
-        """Report an applied entry and the resulting revision to `on_applied`."""
-        if self.on_applied is not None:
-            self.on_applied(revision, applied)
-
     def installed(self) -> None:
         """Report that the leader's snapshot has replaced the state."""
         _log.info("%s: installed a snapshot up to entry %d", self.settings.id, self.core.applied)
@@ -406,28 +400,29 @@ class Node:
     # The driver.
 
     def _on_input(self) -> None:
-        """Continue after the transport has delivered messages or a connection has changed."""
-        if self._raft is not None and not self._stopped:
-            self._advance(self._raft)
+        """Send pending messages, start a sync, and schedule a turn if work remains.
 
-    def _advance(self, raft: Raft) -> None:
-        """Send pending messages, start a sync, and schedule a turn if work remains."""
-        try:
-            self._net.flush()
-            self._start_sync(raft.core.log)
-            idle = raft.is_idle()
-            if raft.core.role != LEADER:  # a message can bring the election forward
-                self._arm(raft)
-        except Exception:  # noqa: BLE001  # as in `_turn`
-            self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
-        # A follower applies entries only after the sync has released its acknowledgement.
-        if not idle and (raft.core.role == LEADER or not self._syncing):
-            self.wake()
-
-    def _turn(self) -> None:
-        self._scheduled = False
+        The transport calls this after it has delivered messages or a connection has changed.
+        """
         raft = self._raft
         if self._stopped or raft is None:
+            return
+        try:
+            self._net.flush()
+            self._start_sync()
+            if raft.core.role != LEADER:
+                self._arm(raft)  # a message can bring the election forward
+                if self._syncing:
+                    return  # apply entries only after the sync has released the acknowledgement
+            if not raft.is_idle():
+                self.wake()
+        except Exception:  # noqa: BLE001  # as in `_turn`
+            self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
+
+    def _turn(self) -> None:
+        raft = self._raft
+        if self._stopped or raft is None:
+            self._scheduled = False
             return
         try:
             self._scheduled = True  # proposals made now need no further turn
@@ -435,15 +430,14 @@ class Node:
             self._scheduled = False
             raft.core.doTick()
             self._net.flush()
-            self._start_sync(raft.core.log)
+            self._start_sync()
             self._arm(raft)
         except Exception:  # noqa: BLE001  # Raft's state may be half updated
             self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
 
-    def _start_sync(self, journal: Journal) -> None:
-        if self._syncing or not journal.dirty:
-            return
-        self._run_job(journal.next_job())
+    def _start_sync(self) -> None:
+        if not self._syncing and self._journal.dirty:
+            self._run_job(self._journal.next_job())
 
     def _run_job(self, job: Callable[[], None] | None) -> None:
         if job is not None:
@@ -453,27 +447,28 @@ class Node:
 
     def _synced(self, _: Any, error: BaseException | None) -> None:
         now = self._environment.monotonic()
+        elapsed = now - self._sync_began
         # The periods exclude the time for which the process was paused.
-        seconds = min(now - self._sync_began, (self._periods + 1) * PERIOD)
+        seconds = min(elapsed, (self._periods + 1) * PERIOD)
         self._syncing, self._periods = False, 0
-        self._syncs.add(now - self._sync_began)
-        if now - self._sync_began > RECORD_THRESHOLD:
+        self._syncs.add(elapsed)
+        if elapsed > RECORD_THRESHOLD:
             self.raft.slowness.took("sync", self._sync_began, now)
-        if self._drained is not None:
-            self._drained.set_result(None)
-        if self._stopped:
+        raft = self._raft
+        if self._stopped or raft is None:
+            if self._drained is not None:
+                self._drained.set_result(None)
             return
-        raft = self.raft
-        each = seconds / raft.core.log.syncs_of_job()
+        each = seconds / self._journal.syncs_of_job()
         raft.core.sync_seconds, self._last_sync_seconds = max(each, self._last_sync_seconds), each
         try:
-            raft.core.log.job_done(error)
+            self._journal.job_done(error)
             raft.replication.synced()
             if raft.core.disk_hangs:
                 _log.info("%s: the disk responds again after %.0f s", self.settings.id, seconds)
                 raft.core.disk_hangs = raft.core.disk_is_lost = False
             self._net.flush()
-            self._start_sync(raft.core.log)
+            self._start_sync()
             idle = raft.is_idle()
         except Exception as failure:  # noqa: BLE001  # a failed sync is never retried
             self._environment.stop(

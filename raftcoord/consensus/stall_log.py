@@ -54,7 +54,7 @@ class StalledCommitLog:
     def check(self, raft: Raft) -> None:
         """Log the warning if the first uncommitted entry has waited too long."""
         first = raft.core.commit + 1
-        if raft.core.role != LEADER or first == self._reported or first > raft.core.last_index():
+        if raft.core.role != LEADER or first == self._reported or first > raft.core.log.last_index:
             return
         entry = raft.core.entry_at(first)
         written = 0 if entry is None else time_of(entry[0])
@@ -66,7 +66,7 @@ class StalledCommitLog:
             about = {
                 "seconds": round(waited, 3),
                 "entry": first,
-                "entries": raft.core.last_index() - raft.core.commit,
+                "entries": raft.core.log.last_index - raft.core.commit,
                 "missing_at": ",".join(_lagging_voters(raft, first)),
                 "requests": ",".join(_requests(raft, first)),
             }
@@ -83,7 +83,7 @@ def _lagging_voters(raft: Raft, index: int) -> list[str]:
 def _requests(raft: Raft, first: int) -> list[str]:
     """Return the request names of the first few entries from `first` on."""
     found = []
-    for index in range(first, min(first + MAX_NAMED_REQUESTS, raft.core.last_index() + 1)):
+    for index in range(first, min(first + MAX_NAMED_REQUESTS, raft.core.log.last_index + 1)):
         entry = raft.core.entry_at(index)
         if entry is not None and entry[0][:1] == REGULAR:
             mark, _ = raft.proposals.marked.get(index, (None, 0.0))

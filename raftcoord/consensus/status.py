@@ -118,7 +118,7 @@ def node_status(
     core = raft.core
     members = core.history.current.members
     leader = core.leader.id if core.leader is not None else None
-    last = core.last_index()
+    last = core.log.last_index
     peers = {name: _peer_status(raft, name, members[name]) for name in members}
     own = peers.pop(core.me, None)
     disk = raft.snapshotter.retention.disk_use()
@@ -150,7 +150,7 @@ def node_status(
 
 def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     core = raft.core
-    last = core.last_index()
+    last = core.log.last_index
     status = PeerStatus(True, member.voter, member.peer, member.http)
     if name == core.me:
         lag = 0 if core.role == LEADER else None

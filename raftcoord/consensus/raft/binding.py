@@ -16,7 +16,6 @@ import pysyncobj
 from pysyncobj import SyncObj, SyncObjConf
 
 from raftcoord.consensus.environment import Environment
-from raftcoord.consensus.messages import Message
 from raftcoord.consensus.raft.interfaces import Hooks
 from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.storage.journal import Journal
@@ -86,6 +85,7 @@ class Binding(SyncObj):
             pollerType="select",  # the only poller that opens no descriptor; never polled
         )
         super().__init__(peer_node(me), [], conf, transport=transport)
+        transport.setOnMessageReceivedCallback(hooks.receive)
         self.log = journal  # replaces the library's empty log in memory
         self.term, self.voted_for = journal.getCurrentTerm(), journal.getVotedForNodeId()
         self.commit = journal.getRaftCommitIndex()
@@ -118,10 +118,6 @@ class Binding(SyncObj):
     def _onTick(self, timeToWait: float = 0.0) -> None:
         """Replace the library's tick, which commits unsynced entries and miscounts majorities."""
         self.hooks.tick()
-
-    def _SyncObj__onMessageReceived(self, node: PeerNode, message: Message) -> None:
-        """Dispatch a typed, validated message with a term."""
-        self.hooks.receive(node, message)
 
     def _SyncObj__onNodeConnected(self, node: PeerNode) -> None:
         super()._SyncObj__onNodeConnected(node)

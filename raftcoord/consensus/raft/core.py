@@ -53,7 +53,7 @@ def time_of(command: bytes) -> int:
 
     A leader's no-op carries none. It yields 0, which stands for the time of the previous entry.
     """
-    return int.from_bytes(command[1:HEADER], "big") if len(command) >= HEADER else 0
+    return int.from_bytes(command[1:HEADER]) if len(command) >= HEADER else 0
 
 
 class Core(Binding):
@@ -64,6 +64,8 @@ class Core(Binding):
 
     now: Callable[[], float]
     """The environment's monotonic clock, bound directly because each turn reads it often."""
+    send: Callable[[PeerNode, msg.Message], object]
+    """Send a message at the end of this turn."""
 
     def __init__(
         self,
@@ -96,12 +98,14 @@ class Core(Binding):
         self.machine = machine
         self.history = ConfigurationHistory()
         self.voters: frozenset[str] = frozenset()
+        self._is_voter = False
         self.followers: dict[str, Progress] = {}
         """All other members of the configuration, by id. The library's own tables stay empty."""
         self.counters = dict.fromkeys(("elections", "caller_errors", "snapshots", "installs"), 0)
         self.held: deque[tuple[int, PeerNode, msg.Message]] = deque()
         self.host, self.net, self.snapshots = host, transport, snapshots
         self.now = environment.monotonic
+        self.send = transport.send
         # A wiped node counts boots from the start, so the incarnation keeps request ids unique.
         self.run_id = journal.incarnation << 16 | journal.boot & 0xFFFF
         self.required_sync = 0
@@ -156,28 +160,22 @@ class Core(Binding):
         _, index, term = self.entries[-1]
         return LogEnd(term, index)
 
-    def last_index(self) -> int:
-        """Return the index of the last entry."""
-        return self.entries[-1][1]
-
     def check_positions(self) -> None:
         """Assert the order of the log's indices and of the journal's positions."""
-        entries, journal = self.entries, self.log
-        assert entries[0][1] <= self.applied <= self.commit <= entries[-1][1]
-        assert journal.synced_index <= entries[-1][1], "a deleted entry counts as durable"
+        journal = self.log
+        assert self.entries[0][1] <= self.applied <= self.commit <= journal.last_index
+        assert journal.synced_index <= journal.last_index, "a deleted entry counts as durable"
         assert self.required_sync <= journal.position, "held messages would wait forever"
 
     def entry_at(self, index: int) -> Entry | None:
         """Return the entry at `index`, or None if it is outside the log."""
-        entries = self.entries
-        at = index - entries[0][1]
-        return entries[at] if 0 <= at < len(entries) else None
+        at = index - self.entries[0][1]
+        return None if at < 0 or index > self.log.last_index else self.entries[at]
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if it is outside the log."""
-        entries = self.entries
-        at = index - entries[0][1]
-        return entries[at][2] if 0 <= at < len(entries) else None
+        at = index - self.entries[0][1]
+        return None if at < 0 or index > self.log.last_index else self.entries[at][2]
 
     def add_entry(self, command: bytes, index: int, term: int) -> None:
         """Append an entry. A configuration takes effect immediately, before it is committed."""
@@ -201,8 +199,8 @@ class Core(Binding):
 
     def set_commit(self, index: int) -> None:
         """Set the commit index, which never decreases or passes the log's end."""
-        if not self.commit <= index <= self.last_index():
-            end = self.last_index()
+        if not self.commit <= index <= self.log.last_index:
+            end = self.log.last_index
             self.invariant_failed(f"commit index from {self.commit} to {index}, log ends at {end}")
         self.commit = index
         self.log.setRaftCommitIndex(index)
@@ -219,7 +217,7 @@ class Core(Binding):
         """Reset the followers' progress, enter the leader role and append the term's no-op."""
         assert (self.role, self.voted_for) == (CANDIDATE, self.me), "only a candidate wins (§5.2)"
         assert self.last().term < self.term, "another leader has written in this term (§5.2)"
-        last, now = self.last_index(), self.now()
+        last, now = self.log.last_index, self.now()
         self.followers = {name: old.for_new_term(last, now) for name, old in self.followers.items()}
         self._enter_leader_role()
         self.required_sync = self.log.position
@@ -233,8 +231,7 @@ class Core(Binding):
 
     def is_voter(self) -> bool:
         """Return whether this incarnation is a voter in the current configuration."""
-        member = self.history.current.members.get(self.me)
-        return member is not None and member.voter and member.incarnation == self.log.incarnation
+        return self._is_voter
 
     def may_campaign(self) -> bool:
         """Return whether this node may campaign.
@@ -269,6 +266,7 @@ class Core(Binding):
         members = self.history.current.members
         self._peers = None
         self.voters = self.history.current.voters
+        self._is_voter = self.me in self.voters and self.is_in(self.history.current)
         for name in sorted(self.followers.keys() - members.keys()):
             node = self.followers.pop(name).node
             self.net.drop_peer(name)
@@ -280,7 +278,7 @@ class Core(Binding):
             follower = self.followers.get(name)
             if follower is None:
                 self.followers[name] = Progress(
-                    peer_node(name), member.incarnation, self.last_index() + 1, self.now()
+                    peer_node(name), member.incarnation, self.log.last_index + 1, self.now()
                 )
                 continue
             follower.set_incarnation(member.incarnation)
@@ -332,10 +330,6 @@ class Core(Binding):
     def _links_changed(self) -> None:
         self._peers = None
 
-    def send(self, node: PeerNode, message: msg.Message) -> None:
-        """Send a message at the end of this turn."""
-        self.net.send(node, message)
-
     def send_durable(self, node: PeerNode, message: msg.Message) -> None:
         """Send a message once all current journal records are synced."""
         if self.required_sync <= self.log.synced:
@@ -345,7 +339,6 @@ class Core(Binding):
 
     def send_held(self) -> None:
         """Send the held messages that the latest sync has made safe."""
-        durable = self.log.synced
-        while self.held and self.held[0][0] <= durable:
+        while self.held and self.held[0][0] <= self.log.synced:
             _, node, message = self.held.popleft()
             self.send(node, message)

@@ -12,7 +12,11 @@ Source: Moraru, Andersen, Kaminsky: There Is More Consensus in Egalitarian Parli
 "thrifty" operation.
 """
 
+from operator import attrgetter
+
 from raftcoord.consensus.raft.core import Core
+
+_is_deferred = attrgetter("deferred")
 
 
 class DeferredAppends:
@@ -29,7 +33,7 @@ class DeferredAppends:
 
     def is_active(self) -> bool:
         """Return whether any follower is deferred."""
-        return True in [follower.deferred for follower in self._core.followers.values()]
+        return any(map(_is_deferred, self._core.followers.values()))
 
     def committed(self) -> None:
         """Start a period if none is running: defer the followers that the commit did not need."""

@@ -64,7 +64,7 @@ class FirstCommand:
             )
             return
         # Reads and proposals wait for the entry at `noop_index`.
-        core.noop_index = core.last_index() + 1
+        core.noop_index = core.log.last_index + 1
         core.add_entry(stamp(REGULAR, core.machine.clock, payload), core.noop_index, core.term)
 
     def _supports(self, node: PeerNode, level: int) -> bool:

@@ -62,7 +62,7 @@ class StateMachine(Protocol):
 class Host(Protocol):
     """The driver, as Raft sees it."""
 
-    def applied_entry(self, revision: int, applied: Any) -> None:
+    def applied_entry(self, revision: int, applied: Any, /) -> None:
         """Handle an applied entry, which brought the machine to `revision`."""
 
     def installed(self) -> None:

@@ -131,6 +131,9 @@ class ProposalQueue:
     Args:
         limit: maximum proposals per queue.
         limit_bytes: maximum payload bytes per queue.
+
+    Attributes:
+        count: proposals in both queues.
     """
 
     def __init__(self, limit: int = 20_000, limit_bytes: int = 64 << 20) -> None:
@@ -138,9 +141,7 @@ class ProposalQueue:
         self._limit_bytes = limit_bytes
         self._queues: tuple[deque[Proposal], deque[Proposal]] = (deque(), deque())
         self._bytes = [0, 0]
-
-    def __len__(self) -> int:
-        return len(self._queues[0]) + len(self._queues[1])
+        self.count = 0
 
     @property
     def size(self) -> int:
@@ -156,22 +157,24 @@ class ProposalQueue:
             return False
         self._bytes[lane] = size
         queue.append(proposal)
+        self.count += 1
         return True
 
-    def take(self, count: int, fits: Callable[[int], bool] | None = None) -> Iterator[Proposal]:
-        """Remove and yield up to `count` proposals: priority first, then by arrival.
+    def take(self, limit: int, fits: Callable[[int], bool] | None = None) -> Iterator[Proposal]:
+        """Remove and yield up to `limit` proposals: priority first, then by arrival.
 
         Args:
             fits: receives the next payload's size in bytes. If it returns False, the remaining
                 proposals stay queued.
         """
         for lane, queue in enumerate(self._queues):
-            while queue and count > 0:
+            while queue and limit > 0:
                 size = len(queue[0].payload)
                 if fits is not None and not fits(size):
                     return
                 self._bytes[lane] -= size
-                count -= 1
+                self.count -= 1
+                limit -= 1
                 yield queue.popleft()
 
 

@@ -144,7 +144,7 @@ class Proposals:
     def backlog(self) -> dict[str, int]:
         """Return the number of pending items by stage."""
         return {
-            "queued": len(self.queue),
+            "queued": self.queue.count,
             "appended": len(self.waiting),
             "forwarded": len(self._forwarded),
             "held": len(self._core.held),
@@ -200,6 +200,13 @@ class Proposals:
             return
         for done in self._forwarded.expired(core.now()):
             core.notify(done, unknown("the leader did not answer in time"))
+        if self.queue.count:
+            self._forward_queued()
+        if core.leader is not None and (request := self._reads.forwarded.next_request()):
+            core.send(core.leader, msg.ReadRequest(term=core.term, id=request))
+
+    def _forward_queued(self) -> None:
+        core = self._core
         for proposal in self.queue.take(APPEND_SLICE, self._may_forward):
             if proposal.done is not None and self._replication.is_left_behind():
                 self._refuse(proposal, NO_DISK)  # this node could not apply it
@@ -216,9 +223,6 @@ class Proposals:
                 mark="" if proposal.mark is None else proposal.mark.text,
             )
             core.send(core.leader, forward)
-        request_id = self._reads.forwarded.next_request() if core.leader is not None else None
-        if request_id is not None and core.leader is not None:
-            core.send(core.leader, msg.ReadRequest(term=core.term, id=request_id))
 
     def _may_forward(self, size: int) -> bool:
         """Return whether the next proposal can be forwarded or rejected now.
@@ -232,12 +236,11 @@ class Proposals:
         core = self._core
         now = self._clock.read(core.now())
         due = core.machine.next_deadline()
-        if len(self.queue) and not self._append_proposals(now):
+        if self.queue.count and not self._append_proposals(now):
             return
-        features = core.settings.features
         if (
             self.raise_to
-            and features is not None
+            and (features := core.settings.features) is not None
             and self._replication.has_space()
             and self._fits(0)
         ):
@@ -249,7 +252,7 @@ class Proposals:
     def _append_proposals(self, now: int) -> bool:
         """Append client proposals. Return False if all must wait for the next journal file."""
         core = self._core
-        index = core.last_index()
+        index = core.log.last_index
         has_space, is_crowded = self._replication.has_space(), self._replication.is_crowded()
         # If the whole queue fits easily, skip the check for each proposal.
         is_tight = has_space and core.log.free_bytes < self.queue.size + 2 * MAX_PAYLOAD
@@ -261,9 +264,11 @@ class Proposals:
                 self._refuse(proposal, STORAGE_FULL)
                 continue
             max_bytes = core.settings.backlog_bytes * (2 if proposal.priority else 1)
-            is_long = index - core.commit >= core.settings.backlog
-            is_large = self._uncommitted.size >= max_bytes
-            if is_long or is_large or (is_crowded and has_space and not proposal.priority):
+            if (
+                index - core.commit >= core.settings.backlog
+                or self._uncommitted.size >= max_bytes
+                or (is_crowded and has_space and not proposal.priority)
+            ):
                 self._refuse(proposal, OVERLOADED)
                 continue
             if not self._level_allows(proposal.payload):
@@ -289,7 +294,7 @@ class Proposals:
     def _append_own(self, now: int, command: bytes) -> int:
         """Append a command of the leader, after the clients' timely ones. Return its index."""
         core = self._core
-        index = core.last_index() + 1
+        index = core.log.last_index + 1
         self._tail_time = max(self._tail_time, now)
         core.add_entry(stamp(REGULAR, self._tail_time, command), index, core.term)
         return index
@@ -316,13 +321,15 @@ class Proposals:
         """Return the seconds until the next timer is due, or None."""
         core = self._core
         due = core.machine.next_deadline()
-        waits = core.settings.advance is None or self._advance_index > core.applied
-        if due is None or waits or not self.writable:
+        if due is None or not self.writable:
+            return None
+        if core.settings.advance is None or self._advance_index > core.applied:
             return None
         left = due - self._clock.read(core.now())
-        if left <= 0 and not (self._replication.has_space() and self._fits(0)):
-            return None  # new disk space triggers a turn anyway
-        return max(left, 1) / 1000
+        if left > 0:
+            return left / 1000
+        # New disk space triggers a turn anyway.
+        return 0.001 if self._replication.has_space() and self._fits(0) else None
 
     def _refuse(self, proposal: Proposal, reason: str) -> None:
         core = self._core
@@ -385,17 +392,20 @@ class Proposals:
     def apply_committed(self) -> None:
         """Apply committed entries in log order, at most one slice per turn."""
         core = self._core
-        revision, until = core.machine.revision, core.now() + APPLY_SECONDS
+        machine = core.machine
+        revision, until = machine.revision, core.now() + APPLY_SECONDS
         stop = revision + APPLY_SLICE
         while core.applied < core.commit and revision < stop and core.now() < until:
             index = core.applied + 1
-            command, term = self._committed_entry(index)
-            payload = command[HEADER:] if command[:1] == REGULAR else b""
+            command, found, term = core.entries[index - core.entries[0][1]]
+            assert found == index, f"entry {index} is committed and not in the log"
+            payload = command[HEADER:]
+            if command[:1] != REGULAR:
+                self._check_kind(command[:1], index)
+                payload = b""
+            time = time_of(command)
             try:
-                time = time_of(command)
-                applied = core.machine.apply_slice(
-                    index, term, time, payload, slice_timer(core.now)
-                )
+                applied = machine.apply_slice(index, term, time, payload, slice_timer(core.now))
             except CannotApply as error:
                 text = f"entry {index} cannot be applied: {error}"
                 core.stop_process(CannotApply(text, index=index))
@@ -404,14 +414,12 @@ class Proposals:
             if applied is None:
                 break
             core.applied = index
-            before, revision = revision, core.machine.revision
+            before, revision = revision, machine.revision
             # The machine's clock may lag behind the entry's time.
             self._applied_time = max(self._applied_time, time)
             if before // CHECKPOINT < revision // CHECKPOINT:
-                comparable = core.machine.level >= COMPARED
-                self._replication.digests.mark(
-                    core.me, index, core.machine.digest() if comparable else None
-                )
+                digest = machine.digest() if machine.level >= COMPARED else None
+                self._replication.digests.mark(core.me, index, digest)
             if index == core.noop_index:
                 self._noop_applied(term)
             if self.marked:
@@ -427,16 +435,11 @@ class Proposals:
             core.host.wake()
         self._reads.serve_read_waits()
 
-    def _committed_entry(self, index: int) -> tuple[bytes, int]:
-        """Return the command and term of an entry. Stop the process if it is missing or unknown."""
-        core = self._core
-        entry = core.entry_at(index)
-        if entry is None:
-            core.stop_process(f"entry {index} is committed and not in the log")
-        if entry[0][:1] not in KINDS:
+    def _check_kind(self, kind: bytes, index: int) -> None:
+        """Stop the process if the entry at `index` has an unknown type."""
+        if kind not in KINDS:
             text = f"entry {index} has an unknown type: upgrade this node"
-            core.stop_process(CannotApply(text, index=index))
-        return entry[0], entry[2]
+            self._core.stop_process(CannotApply(text, index=index))
 
     def _report_marked(self, index: int, revision: int) -> None:
         core = self._core

@@ -141,16 +141,14 @@ class Raft:
         self.elections.elect()
         if core.role == LEADER:
             self._lead()
-        if core.applied == core.commit:
-            self.reads.serve_read_waits()
-        else:
+        if core.applied != core.commit:
             before, began = core.applied, core.now()
             self.proposals.apply_committed()
-            ended = core.now()
-            self.applying.add(ended - began)
-            self.snapshotter.apply_time += ended - began
-            if ended - began > RECORD_THRESHOLD:
-                self.slowness.took("apply", began, ended, entries=core.applied - before)
+            seconds = core.now() - began
+            self.applying.add(seconds)
+            self.snapshotter.apply_time += seconds
+            if seconds > RECORD_THRESHOLD:
+                self.slowness.took("apply", began, core.now(), entries=core.applied - before)
             self.snapshotter.take_snapshot_if_due()
         self.proposals.process_queue()
         if core.role == LEADER:
@@ -163,15 +161,15 @@ class Raft:
         core = self.core
         if core.role == LEADER:
             self.replication.advance_commit()
-            if (
-                self._transfer is not None
-                or self.replication.reads.fresh
-                or self.replication.has_unsent(core.last_index())
-            ):
-                return False
-        if core.role == CANDIDATE or core.applied != core.commit:
+        if core.applied != core.commit or self.proposals.queue.count:
             return False
-        return not len(self.proposals.queue)
+        if core.role != LEADER:
+            return core.role != CANDIDATE
+        return not (
+            self._transfer is not None
+            or self.replication.reads.fresh
+            or self.replication.has_unsent(core.log.last_index)
+        )
 
     def wake_at(self) -> float:
         """Return the monotonic time at which `tick` is due even without input."""
@@ -179,8 +177,9 @@ class Raft:
         if core.role != LEADER:
             return core.deadline
         due, deadline = core.next_heartbeat_at, self.proposals.wake_for_deadline()
-        if self.replication.deferred_appends.is_active():
-            due = min(due, self.replication.deferred_appends.until)
+        deferred = self.replication.deferred_appends
+        if deferred.until < due and deferred.is_active():
+            due = deferred.until
         return due if deadline is None else min(due, core.now() + deadline)
 
     def receive(self, node: PeerNode, message: msg.Message) -> None:
@@ -333,7 +332,7 @@ class Raft:
         if not allowed:
             core.notify(done, refused(NOT_NOW))
             return
-        index = core.last_index() + 1
+        index = core.log.last_index + 1
         command = self.proposals.configuration_command(encode_configuration(new))
         self.proposals.waiting.add(index, core.term, done)
         core.add_entry(command, index, core.term)
@@ -348,7 +347,7 @@ class Raft:
             if not member.promote or node not in core.linked or not core.same_incarnation(node):
                 continue
             match = core.followers[name].match_index
-            if match and core.last_index() - match <= core.settings.promote_within:
+            if match and core.log.last_index - match <= core.settings.promote_within:
                 _log.info("%s has caught up and becomes a voter", name)
                 self.change_configuration(core.history.current.promoted(name), lambda _: None)
                 return
@@ -460,7 +459,7 @@ class Raft:
         target = core.followers.get(transfer.target)
         if core.now() >= transfer.until or target is None or target.node not in core.linked:
             self._end_transfer(transfer, False)
-        elif target.match_index == core.last_index():
+        elif target.match_index == core.log.last_index:
             core.send(target.node, msg.TimeoutNow(term=core.term))
 
     def _end_transfer(self, transfer: _Transfer, moved: bool) -> None:
@@ -472,7 +471,7 @@ class Raft:
         core = self.core
         for node in core.peers():
             follower = core.followers[node.id]
-            has_caught_up = follower.match_index == core.last_index()
+            has_caught_up = follower.match_index == core.log.last_index
             if has_caught_up and not follower.full and core.vote_counts(node):
                 _log.warning("%s: disk is full, handing over to %s", core.me, node.id)
                 self.transfer(node.id, lambda _: None)

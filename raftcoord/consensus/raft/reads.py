@@ -170,8 +170,8 @@ class Reads:
 
     def serve_read_waits(self) -> None:
         """Complete the reads that were waiting for an index that is now applied."""
-        core = self._core
         if self._read_waits:
+            core = self._core
             ready = [wait for wait in self._read_waits if wait[0] <= core.applied]
             self._read_waits = [wait for wait in self._read_waits if wait[0] > core.applied]
             for index, done in ready:

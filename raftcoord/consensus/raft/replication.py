@@ -8,6 +8,7 @@ never retracts an earlier acknowledgement.
 import logging
 from collections.abc import Iterable
 from itertools import takewhile
+from operator import attrgetter
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER, REGULAR, Core
@@ -22,6 +23,10 @@ from raftcoord.consensus.rules.elections import is_quorum
 from raftcoord.consensus.transport.peers import PeerNode, peer_node
 
 _log = logging.getLogger("raftcoord.consensus")
+
+_is_full = attrgetter("full")
+_is_crowded = attrgetter("crowded")
+_match_index = attrgetter("match_index")
 
 
 class Replication:
@@ -63,9 +68,9 @@ class Replication:
         core = self._core
         # The leader's copy alone commits nothing, unless the leader is the only voter.
         if core.role == LEADER:
-            matches = [follower.match_index for follower in core.followers.values()]
-            acknowledged = max(matches, default=0) > core.commit
-            self._recount = self._recount or acknowledged or len(core.voters) == 1
+            matches = map(_match_index, core.followers.values())
+            if max(matches, default=0) > core.commit or len(core.voters) == 1:
+                self._recount = True
         else:
             self._elections.synced()
         core.send_held()
@@ -74,11 +79,11 @@ class Replication:
 
     def advance_commit(self) -> None:
         """Commit the entries that a majority of voters has synced (§5.3, §5.4.2)."""
-        core = self._core
         if not self._recount:
             return
+        core = self._core
         self._recount = False
-        if core.commit == core.last_index():
+        if core.commit == core.log.last_index:
             return
         durable = {name: follower.match_index for name, follower in core.followers.items()}
         if core.is_voter():
@@ -98,7 +103,7 @@ class Replication:
         core.set_commit(commit)
         self.deferred_appends.committed()
         for follower in core.followers.values():
-            if 0 < follower.awaited_index <= commit:
+            if follower.awaited_index and follower.awaited_index <= commit:
                 self.push_commit(follower.node, follower.awaited_index)
                 follower.awaited_index = 0
 
@@ -114,9 +119,9 @@ class Replication:
     def has_space(self) -> bool:
         """Return whether this node and a majority of voters have disk space."""
         core = self._core
-        full = {name for name, follower in core.followers.items() if follower.full}
-        if not full:
+        if not any(map(_is_full, core.followers.values())):
             return not core.log.full
+        full = {name for name, follower in core.followers.items() if follower.full}
         return not core.log.full and is_quorum(core.voters - full, core.voters)
 
     def is_crowded(self) -> bool:
@@ -124,9 +129,9 @@ class Replication:
         core = self._core
         if core.crowding:
             return True
-        crowded = [name for name, follower in core.followers.items() if follower.crowded]
-        if not crowded:
+        if not any(map(_is_crowded, core.followers.values())):
             return False
+        crowded = [name for name, follower in core.followers.items() if follower.crowded]
         responding = {core.me, *self.responding_peers()}
         return not is_quorum(responding.difference(crowded), core.voters)
 
@@ -135,7 +140,7 @@ class Replication:
         core = self._core
         if core.disk_hangs:
             return self._heard_commit > core.log.synced_index
-        return core.log.full and self._heard_commit > core.last_index()
+        return core.log.full and self._heard_commit > core.log.last_index
 
     def push_commit(self, node: PeerNode, index: int) -> None:
         """Send the commit index to a follower, unless it knows that `index` is committed."""
@@ -173,21 +178,21 @@ class Replication:
         broadcast = beat or reads
         if broadcast:
             self._round += 1
-        if reads:
-            self.reads.begin(self._round, core.commit)
-            self._serve_reads()
-        last = core.last_index()
+            if reads:
+                self.reads.begin(self._round, core.commit)
+                self._serve_reads()
+        last = core.log.last_index
         deferred = self.deferred_appends
         if core.now() >= deferred.until and deferred.is_active():
             deferred.end_period()
         if not broadcast and not self.has_unsent(last):
             return
-        sent = 0
-        for node in core.peers():
+        peers, sent = core.peers(), 0
+        for node in peers:
             follower = core.followers[node.id]
             if broadcast or not follower.deferred:
                 sent += self._replicate_to(follower, last, beat=beat, broadcast=broadcast)
-        if beat or sent == len(core.peers()):
+        if beat or sent == len(peers):
             core.next_heartbeat_at = core.now() + core.settings.heartbeat
 
     def has_unsent(self, last: int) -> bool:
@@ -270,7 +275,7 @@ class Replication:
         core = self._core
         self.digests.forget(node.id)
         if (follower := core.followers.get(node.id)) is not None:
-            follower.restart(core.last_index(), connected=core.same_incarnation(node))
+            follower.restart(core.log.last_index, connected=core.same_incarnation(node))
 
     def on_append_answer(self, node: PeerNode, m: msg.AppendAnswer) -> None:
         """Update a follower's progress. Drop responses from other terms (§5.1)."""
@@ -284,7 +289,8 @@ class Replication:
         follower.full, follower.crowded = m.full, m.crowded
         follower.sync_seconds, follower.hangs = m.sync_seconds, m.hangs
         follower.echoed_round = max(m.round, follower.echoed_round)
-        self._serve_reads()
+        if self.reads.waiting:
+            self._serve_reads()
         if m.digest is not None:
             self._compare_digests(node.id, *m.digest)
         if m.idle and m.ok and not follower.awaited_index:
@@ -310,7 +316,7 @@ class Replication:
             index=m.index,
             match=follower.match_index,
             next_index=follower.next_index,
-            last=core.last_index(),
+            last=core.log.last_index,
         )
         if match + 1 == follower.next_index:
             # A paused follower drops appends, and a snapshot may have replaced them since.
@@ -322,7 +328,7 @@ class Replication:
             if match < core.commit:
                 follower.catches_up_from, follower.progressed_at = match, core.now()
         follower.match_index = match
-        follower.check(core.last_index())
+        follower.check(core.log.last_index)
 
     def position(self, node: PeerNode) -> int | None:
         """Return the last index that a follower is known to have had, or None.
@@ -330,7 +336,7 @@ class Replication:
         For display only: a silent follower may have lost that entry since.
         """
         follower = self._core.followers[node.id]
-        return follower.match_index or min(follower.known_index, self._core.last_index()) or None
+        return follower.match_index or min(follower.known_index, self._core.log.last_index) or None
 
     def _check_lost_entries(self, follower: Progress, missing: int) -> None:
         """Log an error if a follower has reconnected without entries that it had acknowledged.
@@ -351,8 +357,6 @@ class Replication:
 
     def _serve_reads(self) -> None:
         core = self._core
-        if not self.reads.waiting:
-            return
 
         def quorum(ids: list[str]) -> bool:
             return is_quorum(ids, core.voters)
@@ -444,7 +448,7 @@ class Replication:
         if fitting == 0 and m.entries:
             if core.log.full:
                 # Acknowledge nothing more, but report the end of the log.
-                self._respond(node, m, ok=False, index=core.last_index() + 1)
+                self._respond(node, m, ok=False, index=core.log.last_index + 1)
             else:
                 # A file or a snapshot is being written. A later heartbeat brings the entries again.
                 self._echo(node, m.round)
@@ -456,16 +460,16 @@ class Replication:
                 core.invariant_failed(
                     f"entry {m.prev_index} is committed in term {mine} and {theirs}"
                 )
-        first = m.prev_index + 1
         plan = replication.plan_append(
             first=core.entries[0][1],
-            last=core.last_index(),
+            last=core.log.last_index,
             term_at=core.term_at,
             commit=core.commit,
             prev_index=m.prev_index,
             prev_term=m.prev_term,
             entries=[
-                (command, first + n, term) for n, (term, command) in enumerate(m.entries[:fitting])
+                (command, index, term)
+                for index, (term, command) in enumerate(m.entries[:fitting], m.prev_index + 1)
             ],
         )
         if plan.cut is not None:
@@ -474,11 +478,11 @@ class Replication:
         for command, index, term in plan.add:
             core.add_entry(command, index, term)
         if plan.ok:
-            assert plan.index <= core.last_index(), "an acknowledged entry is in the log"
+            assert plan.index <= core.log.last_index, "an acknowledged entry is in the log"
             if self._matched[0] != m.term or plan.index > self._matched[1]:
                 self._matched = (m.term, plan.index, node.id)
             self._learn_commit(min(m.commit, plan.index))
-            if plan.index >= m.commit:
+            if (self.ready_term != m.term or core.log.tail_cut) and plan.index >= m.commit:
                 self._caught_up(m)
         self._respond(node, m, ok=plan.ok, index=plan.index)
 

@@ -64,21 +64,22 @@ class Retention:
         core.log.reserve_disk(self._next_snapshot_size)
         self.update()
 
-    def _last_snapshot_size(self) -> int:
+    def last_snapshot_size(self) -> int:
+        """Return the bytes of the last snapshot; 0 if there is none."""
         marker = self._core.log.snapshot
         return 0 if marker is None else marker.size
 
     def _next_snapshot_size(self) -> int:
         """Return the lower of two generous estimates. A value is stored in the history too."""
         core = self._core
-        grown = self._last_snapshot_size() + 2 * core.bytes_since_snapshot
+        grown = self.last_snapshot_size() + 2 * core.bytes_since_snapshot
         if core.applied < self._replayed_at:
             return grown  # the state is incomplete after a restart
         return min(grown, core.machine.packed_size() * 11 // 10)
 
     def disk_use(self) -> DiskUse:
         """Return the use of the disk, as last measured."""
-        journal, last = self._core.log, self._last_snapshot_size()
+        journal, last = self._core.log, self.last_snapshot_size()
         return DiskUse(
             free=journal.free_disk,
             usable=journal.free_disk + journal.file_bytes + last,
@@ -109,12 +110,16 @@ class Retention:
 
     def _bytes_since_snapshot(self) -> int:
         core = self._core
-        return core.bytes_since_snapshot + ENTRY_COST * (core.last_index() - core.last_snapshot[0])
+        return core.bytes_since_snapshot + ENTRY_COST * (
+            core.log.last_index - core.last_snapshot[0]
+        )
 
     def crowding(self) -> Crowding:
         """Return how far the log has outgrown its limit, for a node that writes a snapshot."""
         size = self._bytes_since_snapshot()
-        return "paused" if size > self.limit else "crowded" if size > self.limit * 3 // 4 else None
+        if size <= self.limit * 3 // 4:
+            return None
+        return "paused" if size > self.limit else "crowded"
 
     def kept_from(self, index: int) -> int:
         """Return the first index to keep when compacting for a snapshot at `index`."""
@@ -125,7 +130,7 @@ class Retention:
             floor = min(index, core.log.first_in_file)
         kept = first = max(first, floor)
         for needed, follower in self._lagging(first):
-            if needed >= floor and self._bytes(needed + 1, core.last_index()) <= self.limit:
+            if needed >= floor and self._bytes(needed + 1, core.log.last_index) <= self.limit:
                 kept = min(kept, needed)
             else:
                 self._give_up(follower)

@@ -120,21 +120,30 @@ class Snapshotter:
             self._free_old_state(self._old_state)
         if self._requests:
             self._serve_requests()
-        core.crowding = self.retention.crowding() if self._writing else None
+        if self._writing:
+            core.crowding = self.retention.crowding()
 
     def take_snapshot_if_due(self) -> None:
         """Take a snapshot if the log has grown long. Call this after entries were applied."""
-        core, marker = self._core, self._core.log.snapshot
-        size = 0 if marker is None else marker.size
-        allowed = min(size, self.retention.limit // 4)
-        long = core.bytes_since_snapshot >= max(core.settings.snapshot_bytes, allowed)
-        behind = core.machine.revision - core.last_snapshot[1]
-        slow = self.apply_time >= max(
-            REPLAY_SECONDS, size / LOADED_PER_SECOND, APPLY_PER_SNAPSHOT * self._write_time
-        )
-        caught_up = core.applied == core.commit  # do not interrupt the replay after a restart
-        if long or (slow and caught_up) or behind >= MAX_REPLAY_COMMANDS:
+        core = self._core
+        if (
+            (core.bytes_since_snapshot >= core.settings.snapshot_bytes and self._is_log_large())
+            or (self.apply_time >= REPLAY_SECONDS and self._is_replay_slow())
+            or core.machine.revision - core.last_snapshot[1] >= MAX_REPLAY_COMMANDS
+        ):
             self.take_snapshot()
+
+    def _is_log_large(self) -> bool:
+        """Return whether the log has outgrown the last snapshot, or its share of the limit."""
+        allowed = min(self.retention.last_snapshot_size(), self.retention.limit // 4)
+        return self._core.bytes_since_snapshot >= allowed
+
+    def _is_replay_slow(self) -> bool:
+        """Return whether replaying the log would cost more than a snapshot does."""
+        core = self._core
+        loading = self.retention.last_snapshot_size() / LOADED_PER_SECOND
+        caught_up = core.applied == core.commit  # do not interrupt the replay after a restart
+        return caught_up and self.apply_time >= max(loading, APPLY_PER_SNAPSHOT * self._write_time)
 
     def _compact(self, marker: SnapshotMarker) -> None:
         """Remove the entries and snapshots that a durably marked snapshot has replaced."""
@@ -186,10 +195,12 @@ class Snapshotter:
 
     def take_snapshot(self) -> None:
         """Write a snapshot in a forked child, so that the loop keeps running."""
+        if self._writing:
+            return
         core = self._core
         marker = core.log.snapshot
         fresh = marker is None or marker.index < core.applied
-        if self._writing or not fresh or core.now() < self._retry_at or core.applied == 0:
+        if not fresh or core.now() < self._retry_at or core.applied == 0:
             return
         term = core.term_at(core.applied)
         if term is None:
@@ -376,4 +387,4 @@ class Snapshotter:
         self.sender.acknowledge(node.id, m.index, m.offset, done=m.done)
         if m.done:
             follower.next_index = max(follower.next_index, m.index + 1)
-            follower.check(core.last_index())
+            follower.check(core.log.last_index)

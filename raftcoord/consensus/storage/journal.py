@@ -175,8 +175,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry. `idx` must follow the last entry's index."""
-        entries = self._entries
-        assert idx == entries[-1][1] + 1
+        assert idx == self._entries[-1][1] + 1
         length = len(command) + 16
         size = length + _FRAME
         if self._batch is None or self._offset + size > self._limit:
@@ -186,7 +185,9 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         self._chunks += (_head(_ENTRY, length, crc, _check(length), idx, term), command, _END)
         self._offset = offset + size
         self.position += 1
-        entries.append((command, idx, term))
+        self.dirty = True
+        self._entries.append((command, idx, term))
+        self.last_index = idx
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Delete the entries from this list position on. They must be uncommitted."""
@@ -197,6 +198,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         assert index > self._contents.commit
         self._append(Kind.TRUNCATE, records.number(index))
         self._contents.truncate(index)
+        self.last_index = self._contents.last
         self._lower_synced_index(index - 1)
 
     @overload
@@ -214,7 +216,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         contents = self._contents
         if raftCommitIndex == contents.commit:
             return
-        assert contents.commit < raftCommitIndex <= self._entries[-1][1]
+        assert contents.commit < raftCommitIndex <= self.last_index
         self._append(Kind.COMMIT, records.number(raftCommitIndex), wants_sync=False)
         contents.commit = raftCommitIndex
 
@@ -273,6 +275,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
     def _write_reset(self, index: int, term: int, keep: bool) -> None:
         self._append(Kind.RESET, records.reset(index, term, keep), guarded=True)
         self._contents.reset(index, term, keep)
+        self.last_index = self._contents.last
         if not keep:
             self._lower_synced_index(0)
 

@@ -90,7 +90,7 @@ class Preallocator:
     @property
     def free_bytes(self) -> int:
         """Bytes of the spare file; 0 while there is none."""
-        return self._spare.size if self._spare.ready else 0
+        return self._spare.allocated
 
     def prepare_now(self) -> None:
         """Allocate the spare file, blocking. A full disk only sets `full`."""

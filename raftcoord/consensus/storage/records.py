@@ -11,8 +11,10 @@ A record's first byte, its last byte and the last byte of its head are never zer
 preallocated with zeros, so a complete record is visible in the sectors at both of its ends.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -80,6 +82,7 @@ def seed(cluster: str, node: str, number: int) -> int:
     return crc32(f"{cluster}\0{node}\0".encode(), crc32(_NUMBER.pack(number)))
 
 
+@lru_cache(maxsize=1024)
 def check(length: int) -> int:
     """Return the check field for `length`. Its highest bit is always set."""
     return (length ^ 0x5A69C33C) | 0x80000000
@@ -128,9 +131,8 @@ def entry(command: bytes, index: int, term: int) -> bytes:
     return ENTRY_FIELDS.pack(index, term) + command
 
 
-def number(value: int) -> bytes:
-    """Encode the payload of a truncate (first index), commit (index) or boot (count) record."""
-    return _NUMBER.pack(value)
+number: Final[Callable[[int], bytes]] = _NUMBER.pack
+"""Encode the payload of a truncate (first index), commit (index) or boot (count) record."""
 
 
 def read_number(payload: bytes) -> int:

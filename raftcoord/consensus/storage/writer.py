@@ -7,6 +7,11 @@ write.
 """
 
 from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import takewhile
+from operator import attrgetter
+
+import msgspec
 
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage import records, segments
@@ -19,35 +24,24 @@ _RESERVED = 16 << 10
 """Journal bytes reserved for votes, configurations and a new leader's no-op. Without them, a
 cluster with full disks could not elect a leader to serve reads.
 """
+_has_file = attrgetter("segment.ready")
 
 
-class _Batch:
+class _Batch(msgspec.Struct, eq=False):
     """Consecutive records of one file that are written together.
 
     `position`, `last` and `snapshot` are the journal's values when the batch was closed. `last` is
     lowered if entries are truncated before the batch is durable.
     """
 
-    __slots__ = (
-        "chunks",
-        "closing",
-        "guarded",
-        "last",
-        "offset",
-        "position",
-        "segment",
-        "snapshot",
-    )
-
-    def __init__(self, segment: Segment, offset: int) -> None:
-        self.segment = segment
-        self.offset = offset
-        self.chunks: list[bytes] = []
-        self.closing = b""
-        self.guarded = False
-        self.position = 0
-        self.last = 0
-        self.snapshot: SnapshotMarker | None = None
+    segment: Segment
+    offset: int
+    chunks: list[bytes]
+    closing: bytes = b""
+    guarded: bool = False
+    position: int = 0
+    last: int = 0
+    snapshot: SnapshotMarker | None = None
 
 
 class JournalWriter:
@@ -56,8 +50,10 @@ class JournalWriter:
     Attributes:
         position: number of appended records that need a sync. Commit records and sync markers do
             not count: they go with the next batch, so an idle cluster writes nothing.
+        dirty: whether any record needs a sync and is not part of a job yet.
         synced: position up to which all records are durable.
         synced_index: log index up to which all entries are durable.
+        last_index: index of the log's last entry, durable or not.
     """
 
     def __init__(
@@ -70,8 +66,9 @@ class JournalWriter:
     ) -> None:
         """Continue in `segment`, after the recovered records."""
         self.position = 0
+        self.dirty = False
         self.synced = 0
-        self.synced_index = found.contents.last
+        self.synced_index = self.last_index = found.contents.last
         self._environment = environment
         self._folder = folder
         self._owner = found.header.owner
@@ -84,7 +81,7 @@ class JournalWriter:
         self._rolled: list[Segment] = []
         self._batches: list[_Batch] = []
         self._job: list[_Batch] = []
-        self._covered = 0
+        self._reserved = min(_RESERVED, preallocator.segment_bytes // 4)
         self._use(segment, found.end)
 
     def _use(self, segment: Segment, offset: int) -> None:
@@ -96,11 +93,6 @@ class JournalWriter:
         self._chunks: list[bytes] = []
 
     @property
-    def dirty(self) -> bool:
-        """Whether any record needs a sync and is not part of a job yet."""
-        return self.position > self._covered
-
-    @property
     def full(self) -> bool:
         """Whether the disk is too full for the next file. The current file may have space.
 
@@ -108,7 +100,7 @@ class JournalWriter:
         """
         if not self._preallocator.full:
             return False
-        return self.first_in_file <= self._contents.last or not self._segment.ready
+        return self.first_in_file <= self.last_index or not self._segment.ready
 
     @property
     def first_in_file(self) -> int:
@@ -144,14 +136,13 @@ class JournalWriter:
         """
         opening = records.SYNCED_SIZE if self._batch is None else 0
         left = self._limit - self._offset - opening if self._segment.ready else 0
-        spare, file = self._preallocator.free_bytes, self._preallocator.segment_bytes
-        reserved = min(_RESERVED, file // 4)
+        spare, reserved = self._preallocator.free_bytes, self._reserved
         count = 0
         for size in sizes:
             needed = size + records.ENTRY_OVERHEAD
             if needed <= left and (spare or needed + reserved <= left):
                 left -= needed
-            elif spare and (needed + reserved <= spare or needed + reserved > file):
+            elif spare and (needed + reserved <= spare or needed + reserved > self.segment_bytes):
                 left, spare = max(spare - needed, 0), 0
             else:
                 break
@@ -186,28 +177,29 @@ class JournalWriter:
         size = records.OVERHEAD + len(payload)
         if self._batch is None or self._offset + size > self._limit:
             self._open_batch(size)
-        assert self._batch is not None
         self._chunks.append(records.encode(kind, payload, self._offset, self._seed))
         self._offset += size
-        self.position += wants_sync
-        self._batch.guarded |= guarded
+        if wants_sync:
+            self.position += 1
+            self.dirty = True
+        if guarded:
+            assert self._batch is not None
+            self._batch.guarded = True
 
     def _open_batch(self, size: int) -> None:
         """Open a batch with space for `size` bytes, in the next file if necessary."""
-        opening = records.SYNCED_SIZE if self._batch is None else 0
-        if self._offset + opening + size > self._limit:
-            self._roll(size)
-            return
-        self._start_batch(records.synced(self._offset, self._seed))
-
-    def _start_batch(self, first: bytes) -> None:
-        self._batch = _Batch(self._segment, self._offset)
-        self._chunks = self._batch.chunks
-        self._chunks.append(first)
-        self._offset += len(first)
+        offset = self._offset
+        if offset + records.SYNCED_SIZE + size <= self._limit:
+            first = records.synced(offset, self._seed)
+        else:
+            first, offset = self._roll(size), 0
+        self._chunks = [first]
+        self._batch = _Batch(self._segment, offset, self._chunks)
         self._batches.append(self._batch)
+        self._offset = offset + len(first)
 
-    def _roll(self, size: int) -> None:
+    def _roll(self, size: int) -> bytes:
+        """Continue in the next file, with space for `size` bytes. Return its header."""
         self._close_batch()
         previous = self._segment.number, self._offset
         number = self._preallocator.next_number
@@ -217,13 +209,13 @@ class JournalWriter:
         self._rolled.append(self._segment)
         self._use(self._preallocator.next(needed), 0)
         self._contents.begin(number)
-        self._start_batch(header)
+        return header
 
     def _close_batch(self) -> None:
-        if self._batch is not None:
-            self._batch.position = self.position
-            self._batch.last = self._contents.last
-            self._batch.snapshot = self._contents.snapshot
+        if (batch := self._batch) is not None:
+            batch.position = self.position
+            batch.last = self.last_index
+            batch.snapshot = self._contents.snapshot
             self._batch = None
 
     def _lower_synced_index(self, index: int) -> None:
@@ -243,20 +235,18 @@ class JournalWriter:
             del self._forgotten[-_FREED_AT_ONCE:]
         if self._job:
             return None
-        ready = 0
-        while ready < len(self._batches) and self._batches[ready].segment.ready:
-            ready += 1
-        if not ready:
+        job = list(takewhile(_has_file, self._batches))
+        if not job:
             return None
-        job, self._batches = self._batches[:ready], self._batches[ready:]
+        del self._batches[: len(job)]
         last = job[-1]
         if last.guarded:
             self._guard(last)
         if last is self._batch:
             self._close_batch()
         self._job = job
-        self._covered = last.position
-        return lambda: _write(job)
+        self.dirty = self.position > last.position
+        return partial(_write, job)
 
     def syncs_of_job(self) -> int:
         """Return how many syncs the running job or probe takes."""

@@ -26,6 +26,8 @@ _HANDSHAKE, _LINKED, _CLOSED = range(3)
 class Owner(Protocol):
     """The transport, as its connections see it. Called from the loop only."""
 
+    counters: dict[str, int]
+
     def opened(self, connection: "PeerConnection") -> bool:
         """Register a connected socket. Return False to close it because there are too many."""
 
@@ -84,7 +86,6 @@ class PeerConnection(asyncio.BufferedProtocol):
         self.node = peer_node(called)
         self.writer = FrameWriter()
         self.unsent = 0
-        self.bytes_in = 0
         self.problem = ""
         self.is_linked = False
         """Whether frames may be sent and are delivered."""
@@ -119,12 +120,14 @@ class PeerConnection(asyncio.BufferedProtocol):
         transport = self._transport
         self.unsent = 0 if transport is None else transport.get_write_buffer_size()
 
-    def write(self) -> int:
-        """Write the buffered messages and return the number of bytes."""
-        data = self.writer.take()
-        if self._stage == _LINKED and self._transport is not None:
+    def write(self) -> None:
+        """Write the buffered messages, unless the connection has closed."""
+        if self.is_linked and self._transport is not None:
+            counters = self._owner.counters
+            counters["frames_out"] += len(self.writer.bodies)
+            data = self.writer.take()
+            counters["bytes_out"] += len(data)
             self._transport.write(data)
-        return len(data)
 
     def close(self) -> None:
         """Abort the connection, dropping unsent and unread data."""
@@ -156,8 +159,8 @@ class PeerConnection(asyncio.BufferedProtocol):
         return self._buffer[self._filled : want]
 
     def buffer_updated(self, nbytes: int) -> None:
-        self.bytes_in += nbytes
-        if self._stage == _LINKED:
+        self._owner.counters["bytes_in"] += nbytes
+        if self.is_linked:
             self._read_frames(nbytes)
         elif self._stage == _HANDSHAKE:
             self._read_handshake(nbytes)
@@ -236,7 +239,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         try:
             for messages in self._reader.received(count):
                 self._owner.deliver(self, messages)
-                if self._stage != _LINKED:
+                if not self.is_linked:
                     return
         except BadFrame as error:
             self._owner.broken(self, error.reason)

@@ -17,6 +17,7 @@ announced.
 import struct
 import zlib
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Annotated, Any, get_args
 
 import msgspec
@@ -45,13 +46,17 @@ class BadFrame(Exception):
 
 
 class FrameWriter:
-    """Buffer of outgoing messages. `size` is the number of buffered bytes."""
+    """Buffer of outgoing messages.
+
+    Attributes:
+        size: the number of buffered bytes.
+        bodies: the encoded messages of each frame.
+    """
 
     def __init__(self) -> None:
         self.size = 0
-        self.frames = 0
-        self._bodies: list[list[bytes]] = []
-        self._remaining = 0
+        self.bodies: list[list[msgspec.Raw]] = []
+        self._full_at = 0  # the `size` at which the last frame is full
 
     def add(self, message: object) -> bool:
         """Encode and buffer a message. Drop it and return False if it exceeds MESSAGE_LIMIT.
@@ -62,36 +67,31 @@ class FrameWriter:
         length = len(packed)
         if length > MESSAGE_LIMIT:
             return False
-        if length > self._remaining or len(self._bodies[-1]) >= MESSAGES_LIMIT:
-            self._bodies.append([])
-            self._remaining = MESSAGE_LIMIT
-        self._bodies[-1].append(packed)
-        self._remaining -= length
-        self.size += length
+        size = self.size + length
+        if size > self._full_at or len(self.bodies[-1]) >= MESSAGES_LIMIT:
+            self.bodies.append([msgspec.Raw(packed)])
+            self._full_at = self.size + MESSAGE_LIMIT
+        else:
+            self.bodies[-1].append(msgspec.Raw(packed))
+        self.size = size
         return True
 
     def take(self) -> bytes:
         """Empty the buffer and return its messages as frames, for one write."""
         parts: list[bytes] = []
-        for body in self._bodies:
-            data = _array_head(len(body)) + b"".join(body)
-            parts += (HEADER.pack(len(data), check(len(data)), zlib.crc32(data)), data)
-        self.frames += len(self._bodies)
-        self._bodies = []
-        self._remaining = self.size = 0
+        for body in self.bodies:
+            data = _ENCODER.encode(body)
+            length = len(data)
+            parts += (HEADER.pack(length, check(length), zlib.crc32(data)), data)
+        self.bodies = []
+        self._full_at = self.size = 0
         return b"".join(parts)
 
 
+@lru_cache(maxsize=1024)
 def check(length: int) -> int:
     """Return the check field for a body length."""
     return zlib.crc32(_LENGTH.pack(length))
-
-
-def _array_head(count: int) -> bytes:
-    """Return a msgpack array header (specification, "array format family")."""
-    if count < 16:
-        return bytes((0x90 | count,))
-    return b"\xdc" + count.to_bytes(2, "big")
 
 
 class FrameReader:
@@ -118,7 +118,8 @@ class FrameReader:
             return self._large[self._end :]
         if self._start == self._end:
             self._start = self._end = 0
-        elif self._start and BUFFER - self._end < _COMPACT:
+            return self._buffer
+        if self._start and BUFFER - self._end < _COMPACT:
             rest = bytes(self._buffer[self._start : self._end])
             self._buffer[: len(rest)] = rest
             self._start, self._end = 0, len(rest)
@@ -137,17 +138,17 @@ class FrameReader:
             self._start = self._end = 0
             yield self._decode(body, self._crc)
             return
-        while self._end - self._start >= HEADER.size:
+        while (begin := self._start + HEADER.size) <= self._end:
             length, echo, crc = HEADER.unpack_from(self._buffer, self._start)
             if echo != check(length) or not 0 < length <= BODY_LIMIT:
                 raise BadFrame("length")
-            begin = self._start + HEADER.size
-            if begin + length > self._end:
+            end = begin + length
+            if end > self._end:
                 if HEADER.size + length > BUFFER:
                     self._begin_large(begin, length, crc)
                 return
-            self._start = begin + length
-            yield self._decode(self._buffer[begin : self._start], crc)
+            self._start = end
+            yield self._decode(self._buffer[begin:end], crc)
 
     def _begin_large(self, begin: int, length: int, crc: int) -> None:
         """Allocate a dedicated buffer for a large frame, to avoid copying it again."""
@@ -160,12 +161,11 @@ class FrameReader:
         if zlib.crc32(body) != crc:
             raise BadFrame("checksum")
         try:
-            messages: list[Any] = self._decoder.decode(body)
+            return self._decoder.decode(body)
         except msgspec.ValidationError as error:
             return self._skip_unknown(body, error)
         except (ValueError, RecursionError) as error:
             raise BadFrame("body") from error
-        return messages
 
     def _skip_unknown(self, body: memoryview, error: Exception) -> list[Any]:
         """Decode a body, skipping unknown message types. Raise BadFrame for any other fault."""
@@ -189,7 +189,7 @@ class _Kind(msgspec.Struct):
     type: str
 
 
-def _decoder(shape: Any) -> msgspec.msgpack.Decoder[Any]:
+def _decoder(shape: Any) -> msgspec.msgpack.Decoder[list[Any]]:
     count = msgspec.Meta(min_length=1, max_length=MESSAGES_LIMIT)
     return msgspec.msgpack.Decoder(Annotated[list[shape], count])
 

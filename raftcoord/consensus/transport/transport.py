@@ -260,10 +260,7 @@ class PeerTransport(Transport):
             return
         unsent, self._unsent = self._unsent, {}
         for link in unsent:
-            if link.is_linked:
-                frames = link.writer.frames
-                self.counters["bytes_out"] += link.write()
-                self.counters["frames_out"] += link.writer.frames - frames
+            link.write()
 
     # Callbacks from connections (`connection.Owner`).
 
@@ -329,8 +326,6 @@ class PeerTransport(Transport):
     def deliver(self, connection: PeerConnection, messages: list[Any]) -> None:
         """Pass the messages of one frame to Raft."""
         self.counters["frames_in"] += 1
-        self.counters["bytes_in"] += connection.bytes_in
-        connection.bytes_in = 0
         for message in messages:
             if not connection.is_linked:
                 return
@@ -365,7 +360,6 @@ class PeerTransport(Transport):
 
     def lost(self, connection: PeerConnection) -> None:
         """Unregister a closed connection and redial if necessary."""
-        self.counters["bytes_in"] += connection.bytes_in
         self._handshaking.pop(connection, None)
         self._unsent.pop(connection, None)
         if not self._running:

@@ -173,6 +173,7 @@ class World:
         """Run steps of the form (method name, *arguments)."""
         for name, *arguments in steps:
             getattr(self, name)(*arguments)
+            assert self.journal.last_index == self.journal[-1][1]
 
     def _did(self) -> None:
         """Record a step of the model, just before it runs on the journal."""

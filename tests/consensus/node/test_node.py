@@ -95,7 +95,7 @@ def run(disk: SimDisk, chosen: NodeSettings, *payloads: bytes) -> Log:
 
     async def scenario() -> Log:
         machine = Log()
-        node = Node(chosen, machine, LoopEnvironment(disk), None)
+        node = Node(chosen, machine, LoopEnvironment(disk))
         await node.start()
         try:
             await leads(node)
@@ -250,7 +250,7 @@ def test_members_find_each_other_by_addresses_in_brackets(start: str) -> None:
     def member(name: str, start: str, members: dict[str, MemberAddress]) -> Node:
         chosen = replace(settings(start, node=name), host="::1", port=ports[name], members=members)
         # With equal timeouts, the nodes could split the vote forever.
-        return Node(chosen, Log(), LoopEnvironment(SimDisk(), 0.1 if name == "n1" else 0.9), None)
+        return Node(chosen, Log(), LoopEnvironment(SimDisk(), 0.1 if name == "n1" else 0.9))
 
     async def scenario() -> None:
         first = member("n1", "init", both if start == "init" else {"n1": both["n1"]})

@@ -16,21 +16,21 @@ def working(names: str = "ABC") -> World:
 
 def test_a_member_that_stopped_keeps_its_position() -> None:
     world = working()
-    last = world["A"].core.last_index()
+    last = world["A"].core.log.last_index
     world.kill("C")
     world.propose("A", "4", "5")
     world.pump(rounds=2)
     assert world["A"].replication.position(PeerNode("C")) == last
-    assert world["A"].core.last_index() - last == 2
+    assert world["A"].core.log.last_index - last == 2
     world.start("C")
     assert world["A"].replication.position(PeerNode("C")) == last, "until it answers"
     world.pump(rounds=2)
-    assert world["A"].replication.position(PeerNode("C")) == world["A"].core.last_index()
+    assert world["A"].replication.position(PeerNode("C")) == world["A"].core.log.last_index
 
 
 def test_the_next_leader_knows_where_the_last_one_was() -> None:
     world = working()
-    last = world["A"].core.last_index()
+    last = world["A"].core.log.last_index
     world.kill("A")
     world.elect("B")
     assert world["B"].replication.position(PeerNode("A")) == last
@@ -42,7 +42,7 @@ def test_an_earlier_term_does_not_lower_a_position() -> None:
     world.elect("B")
     world.propose("B", "4", "5", "6")
     world.pump(rounds=2)
-    last = world["B"].core.last_index()
+    last = world["B"].core.log.last_index
     world.kill("A")
     world["B"].elections.follow(world["B"].core.term, None)
     world.elect("B")
@@ -56,7 +56,7 @@ def test_a_member_that_was_never_heard_is_at_no_position() -> None:
     world.start("A")
     world.elect("B")
     assert world["B"].replication.position(PeerNode("C")) is None
-    assert world["B"].replication.position(PeerNode("A")) == world["B"].core.last_index()
+    assert world["B"].replication.position(PeerNode("A")) == world["B"].core.log.last_index
 
 
 def test_a_new_incarnation_has_no_position() -> None:

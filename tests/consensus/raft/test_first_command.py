@@ -67,7 +67,7 @@ def test_the_next_leader_draws_a_base_if_the_first_replicated_only_its_no_op() -
         world.exchange(rounds=1)
     while world["B"].core.last().term == 0:
         assert world.deliver("A", "B", 1)
-    assert world["B"].core.last_index() < world["A"].core.last_index()
+    assert world["B"].core.log.last_index < world["A"].core.log.last_index
     world.kill("A")
     world.elect("B", "BC")
     assert open_session(world, "B") > NEW_BASES.start

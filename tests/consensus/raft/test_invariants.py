@@ -19,7 +19,7 @@ def test_a_commit_needs_the_copies_of_a_majority(monkeypatch: pytest.MonkeyPatch
     world.tick("A")
     leader = world["A"]
     rule = "raftcoord.consensus.rules.replication.committed_index"
-    monkeypatch.setattr(rule, lambda **_: leader.core.last_index())
+    monkeypatch.setattr(rule, lambda **_: leader.core.log.last_index)
     leader.replication._recount = True
     with pytest.raises(AssertionError, match="majority"):
         leader.replication.advance_commit()
@@ -29,7 +29,7 @@ def test_a_commit_needs_the_copies_of_a_majority(monkeypatch: pytest.MonkeyPatch
 def test_an_entry_has_a_term_between_its_predecessors_and_the_nodes(change: int) -> None:
     core = led_by_a()["B"].core
     with pytest.raises(AssertionError, match="terms"):
-        core.add_entry(NO_OP, core.last_index() + 1, core.term + change)
+        core.add_entry(NO_OP, core.log.last_index + 1, core.term + change)
 
 
 def test_a_follower_cannot_start_leading() -> None:
@@ -43,7 +43,7 @@ def test_a_leader_cannot_truncate_its_log() -> None:
     world.tick("A")
     core = world["A"].core
     with pytest.raises(AssertionError, match="only appends"):
-        core.truncate_log(core.last_index())
+        core.truncate_log(core.log.last_index)
 
 
 def test_each_turn_checks_the_positions_of_the_journal() -> None:
