@@ -64,10 +64,11 @@ def write_report(file: Path, found: History, result: Verdict, run: Mapping[str, 
         if environment.is_running() and environment.locate("report") == "missing":
             install(environment, "report")
         from chaos.report import page
+
+        page.write(file, found, result, dict(run))  # imports Plotly
     except (SetupError, ModuleNotFoundError) as error:
         print(f"chaos: wrote no report, which needs plotly: {error}", file=sys.stderr)
         return
-    page.write(file, found, result, dict(run))
     print(f"report: {file}", flush=True)
 
 

@@ -76,8 +76,9 @@ def test_verdict_is_given_without_plotly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("chaos.judge_command.install", lambda *_: None)
-    monkeypatch.delattr(report, "page", raising=False)
-    monkeypatch.setitem(sys.modules, "chaos.report.page", None)
+    monkeypatch.delattr(report, "charts", raising=False)
+    monkeypatch.delitem(sys.modules, "chaos.report.charts", raising=False)
+    monkeypatch.setitem(sys.modules, "plotly", None)
     options = ("--report", str(tmp_path / "report.html"))
     assert judge(tmp_path, ACQUIRE, options=options) == VALID
     assert "plotly" in capsys.readouterr().err
