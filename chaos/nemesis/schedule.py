@@ -18,6 +18,8 @@ from chaos.history import Unreadable, read_checked
 from chaos.nemesis.fault import Fault, Span
 from chaos.nemesis.registry import unusable
 
+FIRST = "kill-leader"
+"""The fault that starts a schedule, so that even the shortest run tests a failover."""
 ALL_EVERY = 11
 """Interval of `kill-all` in rounds, in runs that only kill."""
 BEFORE = (0.4, 1.2)
@@ -45,7 +47,7 @@ class Step(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
 
 
 def draw(seed: int, kinds: Mapping[str, type[Fault]]) -> Iterator[Step]:
-    """Yield an infinite schedule: every kind once in random order, then random kinds.
+    """Yield an infinite schedule: `FIRST`, the other kinds in random order, then random kinds.
 
     If all kinds are kills, every eleventh step kills all nodes.
     """
@@ -53,11 +55,12 @@ def draw(seed: int, kinds: Mapping[str, type[Fault]]) -> Iterator[Step]:
     kills = all(name.startswith("kill-") for name in kinds) and "kill-all" in kinds
     if kills and len(kinds) > 1:
         yield from _kills(random, kinds)
-    first = list(kinds)
-    random.shuffle(first)
-    for name in first:
-        yield _step(random, name, kinds[name].durations[0])
-    before, overlapped = kinds[first[-1]], False
+    names = list(kinds)
+    random.shuffle(names)
+    once = [_step(random, name, kinds[name].durations[0]) for name in names]
+    once.sort(key=lambda step: step.fault != FIRST)
+    yield from once
+    before, overlapped = kinds[once[-1].fault], False
     while True:
         name = random.choice(list(kinds))
         kind = kinds[name]
@@ -79,6 +82,8 @@ def _kills(random: Random, kinds: Mapping[str, type[Fault]]) -> Iterator[Step]:
     while True:
         number += 1
         name = "kill-all" if number % ALL_EVERY == 0 else random.choice(others)
+        if number == 1 and FIRST in kinds:
+            name = FIRST
         yield _step(random, name, kinds[name].durations[0])
 
 

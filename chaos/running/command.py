@@ -64,8 +64,8 @@ def register(commands: Any) -> None:
     run.add_argument(
         "--rounds",
         type=_from(1),
-        help="number of faults (default: each kind once); with only the kill faults, every"
-        " eleventh is kill-all",
+        help="number of faults (default: each kind once, kill-leader first); with only the kill"
+        " faults, every eleventh is kill-all",
     )
     run.add_argument("--seed", type=int, help="seed for faults and workloads (default: random)")
     run.add_argument("--schedule", type=Path, help="replay the faults in this file")

@@ -31,6 +31,12 @@ def test_every_kind_runs_once_before_any_repeats() -> None:
         assert sorted(first) == sorted(kinds)
 
 
+@pytest.mark.parametrize("names", ["all", "kill-all,kill-follower,kill-leader"])
+def test_shortest_run_kills_the_leader(names: str) -> None:
+    kinds = parse_kinds(names, FAULTS)
+    assert {drawn(seed, 1, kinds)[0].fault for seed in range(20)} == {"kill-leader"}
+
+
 def test_at_most_two_faults_overlap_and_only_one_disables_a_node() -> None:
     steps = drawn(5, 2_000)
     pairs = [(one, other) for one, other in pairwise(steps) if other.overlaps]
