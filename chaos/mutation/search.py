@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
+from math import inf
 
 from msgspec import Struct
 
 from chaos.mutation.catalogue import MUTATIONS, Mutation
 from chaos.mutation.patching import compile_patch, patched
 from chaos.mutation.record import Catch
-from chaos.simulation.outcome import Failure, Outcome
+from chaos.simulation.observer import Observer, World
+from chaos.simulation.outcome import Failure
 from chaos.simulation.runner.pool import Lost, run_each
 
 CPU_LIMIT = 60.0
@@ -20,31 +22,55 @@ CRASH = "crash"
 
 
 class Attempt(Struct, frozen=True):
-    """One seed in a mutation's profile. A `control` run uses the unmodified code."""
+    """One seed in a mutation's profile.
+
+    Args:
+        control: run the unmodified code.
+        until: virtual seconds after which a control run has passed.
+    """
 
     name: str
     seed: int
     control: bool = False
+    until: float = inf
 
 
-def play(attempt: Attempt) -> Outcome:
-    """Run one attempt in this process and undo the patch afterwards."""
+class _Passed(Exception):
+    """Raised when a control run reaches its deadline without a violation."""
+
+
+class _Deadline(Observer):
+    """Observer that ends a run at its first tick after `seconds`."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+
+    def tick(self, time: float, world: World) -> None:
+        if time - world.began > self._seconds:
+            raise _Passed
+
+
+def play(attempt: Attempt) -> Failure | None:
+    """Run one attempt in this process, undo the patch, and return the violation, if any."""
     from chaos.simulation.simulate import simulate
 
     mutation = MUTATIONS[attempt.name]
-    if attempt.control:
-        return simulate(attempt.seed, mutation.profile)
-    with patched(mutation.patch):
-        return simulate(attempt.seed, mutation.profile)
+    if not attempt.control:
+        with patched(mutation.patch):
+            return simulate(attempt.seed, mutation.profile).broken
+    try:
+        return simulate(attempt.seed, mutation.profile, observers=[_Deadline(attempt.until)]).broken
+    except _Passed:
+        return None
 
 
-def verdict(ended: Outcome | Lost) -> Failure | None:
+def verdict(ended: Failure | Lost | None) -> Failure | None:
     """Return the violation of a run, if any.
 
     An exception counts as a failed assertion in raftcoord; a timeout does not count as a catch.
     """
-    if isinstance(ended, Outcome):
-        return ended.broken
+    if not isinstance(ended, Lost):
+        return ended
     if ended.late:
         return None
     lines = ended.why.strip().splitlines()
@@ -105,19 +131,34 @@ def search(findings: Sequence[Finding], jobs: int, on_final: Callable[[Finding],
 
 def control(findings: Iterable[Finding], jobs: int) -> list[tuple[Attempt, Failure]]:
     """Run the catching seeds on unmodified code and return the violations; none is expected."""
-    attempts: dict[tuple[str, int], Attempt] = {}  # one for each profile and seed
-    for finding in findings:
-        if finding.catch:
-            mutation, seed = finding.mutation, finding.catch.seed
-            attempts[repr(mutation.profile), seed] = Attempt(mutation.name, seed, control=True)
     return [
         (attempt, broken)
-        for attempt, ended in _ended(attempts.values(), jobs)
+        for attempt, ended in _ended(control_attempts(findings), jobs)
         if (broken := verdict(ended))
     ]
 
 
-def _ended(attempts: Iterable[Attempt], jobs: int) -> Iterator[tuple[Attempt, Outcome | Lost]]:
+def control_attempts(findings: Iterable[Finding]) -> Iterator[Attempt]:
+    """Yield one control run for each profile and seed with a catch.
+
+    Runs are deterministic, so a violation that the patch did not cause recurs at the same virtual
+    time, and the control run can end there. It runs to its end if that time is unknown (0), or lies
+    after the random faults: the later phases and the final checks have no fixed times.
+    """
+    shared: dict[tuple[str, int], list[Attempt]] = defaultdict(list)
+    for finding in findings:
+        if finding.catch and (broken := finding.verdicts[finding.catch.seed]):
+            mutation, seed = finding.mutation, finding.catch.seed
+            until = broken.at if 0 < broken.at < mutation.profile.seconds else inf
+            attempt = Attempt(mutation.name, seed, control=True, until=until)
+            shared[repr(mutation.profile), seed].append(attempt)
+    for attempts in shared.values():
+        yield max(attempts, key=lambda attempt: attempt.until)
+
+
+def _ended(
+    attempts: Iterable[Attempt], jobs: int
+) -> Iterator[tuple[Attempt, Failure | Lost | None]]:
     with closing(run_each(play, attempts, jobs=jobs, cpu_limit=CPU_LIMIT)) as ended:
         yield from ended
 

@@ -1,12 +1,18 @@
 """The `mutate` command, with real simulations."""
 
 import argparse
+from math import inf
 from pathlib import Path
 
 import pytest
 
 from chaos.mutation import command, record
+from chaos.mutation.catalogue import MUTATIONS
+from chaos.mutation.patching import patched
 from chaos.mutation.record import Catch
+from chaos.mutation.search import Attempt, Finding, control_attempts, play
+from chaos.simulation.outcome import Failure
+from chaos.simulation.runner.pool import run_each
 
 
 def mutate(*arguments: str) -> int:
@@ -36,6 +42,32 @@ def test_catch_by_another_check_is_reported_and_recorded(
 def test_uncaught_mutation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("chaos.mutation.search.verdict", lambda ended: None)
     assert mutate("--only", "two-holders", "--jobs", "1", "--seeds", "2") == 1
+
+
+@pytest.mark.parametrize(
+    ("moments", "until"), [((1.0, 3.0, 2.0), 3.0), ((0.0, 1.0), inf), ((1.0, 99.0), inf)]
+)
+def test_shared_control_run_covers_every_catch(moments: tuple[float, ...], until: float) -> None:
+    findings = [Finding(MUTATIONS["two-holders"], None, 1) for _ in moments]
+    for finding, at in zip(findings, moments, strict=True):
+        finding.add(1, Failure("one holder", "", at))
+    assert [attempt.until for attempt in control_attempts(findings)] == [until]
+
+
+def play_on_faulty_code(attempt: Attempt) -> Failure | None:
+    with patched(MUTATIONS[attempt.name].patch):
+        return play(attempt)
+
+
+def test_control_run_finds_violations_up_to_its_deadline() -> None:
+    def control(until: float) -> Failure | None:
+        attempt = Attempt("session-lives-too-long", 1, control=True, until=until)
+        ((_, broken),) = run_each(play_on_faulty_code, [attempt], jobs=1, cpu_limit=60)
+        return broken
+
+    broken = control(inf)
+    assert control(broken.at) == broken
+    assert control(0.0) is None
 
 
 @pytest.mark.parametrize(
