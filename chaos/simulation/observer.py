@@ -115,7 +115,7 @@ def _raise(error: Exception) -> None:
 
 
 class Observers(Observer):
-    """Fan-out to several observers, which are called in order.
+    """Fan-out to several observers, which are called in order, with positional arguments only.
 
     Args:
         failed: receives the observers' exceptions. Observers are called from inside server code,
@@ -138,10 +138,10 @@ class Observers(Observer):
 def _call_all(
     handlers: tuple[Callable[..., None], ...], failed: Callable[[Exception], None]
 ) -> Callable[..., None]:
-    def notify(*arguments: Any, **named: Any) -> None:
+    def notify(*arguments: Any) -> None:
         for handler in handlers:
             try:
-                handler(*arguments, **named)
+                handler(*arguments)
             except Exception as error:  # noqa: BLE001 - passed to `failed`
                 failed(error)
 

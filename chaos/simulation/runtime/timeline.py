@@ -303,7 +303,7 @@ class Timeline(BareLoop):
                 self.now = max(self.now, until)
             return False
         when = timers[0][0]
-        self.now = max(self.now, when)
+        self.now = when if when > self.now else self.now  # faster than `max`
         ready = self._ready
         while timers and timers[0][0] <= when:
             timer = _pop(timers)[3]
