@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from urllib.request import urlopen
@@ -18,34 +18,12 @@ from chaos.nemesis.faulty.control import Control
 from chaos.nemesis.faulty.node import FaultyDisk, FaultyEnvironment, skew_wall_clock
 from chaos.nemesis.registry import ALL, FAULTS, parse_kinds
 from chaos.running.client_process import Plan
-from chaos.running.clients import Clients
-from chaos.running.local_cluster import LocalCluster
-from chaos.running.settings import Settings
 from cluster.harness.child import Child
 from cluster.harness.waiting import PATIENCE
-from raftcoord.local.data.folder import held
-from raftcoord.local.data.layout import ClusterLayout
+from tests.chaos.nemesis.harness import prepared
 from tests.cluster.load import Load, ask, judged
 
 SUPPORTED = parse_kinds(ALL, FAULTS)
-
-
-@contextlib.contextmanager
-def prepared(folder: Path, names: Iterable[str]) -> Iterator[FaultContext]:
-    """Yield the context of three nodes that are prepared for these faults, but not started."""
-    kinds = {name: FAULTS[name] for name in names}
-    with held(ClusterLayout(folder)) as data:
-        nodes = LocalCluster(Settings([], kinds, 1, folder, folder / "history"), data)
-        clients = Clients(folder)
-        context = FaultContext(folder, nodes, clients, PATIENCE, nodes.links, [clients.follow])
-        with context.cleanup:
-            try:
-                for kind in kinds.values():
-                    kind.prepare(context)
-                yield context
-            finally:
-                clients.stop(timeout=0)
-                nodes.stop_all(timeout=0)
 
 
 @pytest.fixture(scope="module")

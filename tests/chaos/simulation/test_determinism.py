@@ -3,6 +3,7 @@
 import gc
 import os
 import random
+import shutil
 import subprocess
 import sys
 import time
@@ -14,7 +15,7 @@ import pytest
 
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
-from tests.machine.compatibility.test_determinism import ROOT, candidates
+from cluster.environment import ROOT
 
 RUNS = (("three", "direct", None), ("three", "stream", 3.0), ("five", "http", 3.0))
 """Profile, protocol and `until`: the slow recovery phase is needed only once."""
@@ -85,8 +86,9 @@ def test_another_process_repeats_the_runs(here: Any) -> None:
 
 @pytest.mark.parametrize("minor", [n for n in range(11, 16) if n != sys.version_info.minor])
 def test_other_pythons_repeat_the_runs(here: Any, minor: int) -> None:
-    probe = f"import sys, aiohttp, msgspec, pysyncobj; assert sys.version_info.minor == {minor}"
-    for python in candidates(minor):
+    probe = f"import sys; assert sys.version_info[1] == {minor}; import aiohttp, msgspec, pysyncobj"
+    named = os.environ.get("RAFTCOORD_PYTHONS", "").split(":")
+    for python in filter(None, (*named, shutil.which(f"python3.{minor}"))):
         if subprocess.run([python, "-c", probe], capture_output=True).returncode == 0:
             assert traces_of(python) == here[0]
             return

@@ -3,7 +3,7 @@
 from asyncio import Protocol
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from itertools import product
+from itertools import cycle, product
 from unittest.mock import patch
 
 import pytest
@@ -44,8 +44,15 @@ SLOWNESS = [
     *product([0.001], (0.05, 0.2, 0.35, 0.5)),
     *product((0.3, 1.0, 5.0), [0.5]),
 ]
-PLACES = ("leader", "follower", "all")
-FATES = ("lives", "killed", "frozen")
+# A case names the slow members and the leader's fate. Each slowness gets one case of each row, in
+# turn: it meets every place and every fate, and has an election in both kinds of slow majority.
+CASES = (
+    [("leader", "lives")],
+    [("all", "killed"), ("all", "frozen")],
+    [("follower", "frozen"), ("follower", "killed")],
+    [("leader", "killed"), ("leader", "frozen"), ("follower", "lives"), ("all", "lives")],
+)
+SWEEP = [(*slowness, *case) for row in CASES for slowness, case in zip(SLOWNESS, cycle(row))]
 
 
 @contextmanager
@@ -110,14 +117,12 @@ def play(sync, round_trip, place, fate, seed=1, size=3):
         return holder.longest_outage / bound
 
 
-@pytest.mark.parametrize("fate", FATES)
-@pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize(("sync", "round_trip"), SLOWNESS)
+@pytest.mark.parametrize(("sync", "round_trip", "place", "fate"), SWEEP)
 def test_slow_majority_commits_and_keeps_leases(sync, round_trip, place, fate):
     assert play(sync, round_trip, place, fate) <= 1
 
 
-@pytest.mark.parametrize("place", PLACES[1:])
+@pytest.mark.parametrize("place", ["follower", "all"])
 @pytest.mark.parametrize(("sync", "round_trip"), [(0.45, 0.002), (0.001, 0.5), (2.5, 0.5)])
 def test_three_of_five_elect_a_leader(sync, round_trip, place):
     assert play(sync, round_trip, place, "frozen", size=5) <= 1

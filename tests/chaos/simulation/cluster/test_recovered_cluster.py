@@ -14,7 +14,7 @@ from chaos.simulation.schedule import Nemesis, draw
 from raftcoord.cli.recovery import found_cluster
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
 from raftcoord.machine.successor import LEAP
-from tests.chaos.simulation.cluster.test_restore import ALL, EPHEMERAL, judges, run_under_faults
+from tests.chaos.simulation.cluster.successors import ALL, EPHEMERAL, judges, run_under_faults
 
 
 def interrupted(seed: int) -> World:

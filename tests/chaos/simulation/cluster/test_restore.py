@@ -7,56 +7,12 @@ import pytest
 from chaos.checkers import check_history
 from chaos.checkers.counters import FRESH
 from chaos.checkers.resources.rings.model import RESTORED
-from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
-from chaos.simulation.judges import all_judges
-from chaos.simulation.judges.safety.applied_log import AppliedLog
-from chaos.simulation.judges.safety.logs import Logs
-from chaos.simulation.judges.service.callbacks import Callbacks
-from chaos.simulation.judges.service.sagas import SagaRequests
-from chaos.simulation.observer import Observer
-from chaos.simulation.profiles import PROFILES, Profile, replace
-from chaos.simulation.runtime.determinism import deterministic
-from chaos.simulation.schedule import Nemesis, draw
+from chaos.simulation.profiles import Profile
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.machine.successor import LEAP, Successor
-
-ALL = replace(PROFILES["three"], seconds=5.0)
-EPHEMERAL = replace(ALL, workloads=("locks", "sessions"))
-"""Workloads that leave no state in a restored cluster."""
-
-
-def run_under_faults(world: World, seed: int) -> None:
-    with deterministic(world.loop.time, seed), world.sizes.in_force():
-        world.begin()
-        nemesis = Nemesis(world, draw(seed, world.profile))
-        world.run(world.profile.seconds)
-        nemesis.end()
-        settle(world)
-
-
-class AppliedEntries(Observer):
-    """Index and term of each applied entry: replaces `AppliedLog`, which counts from entry 1."""
-
-    def __init__(self) -> None:
-        self._entries: set[tuple[int, int]] = set()
-
-    def applied(self, time: float, member: str, index: int, term: int, *_: object) -> None:
-        self._entries.add((index, term))
-
-    def contains(self, index: int, term: int) -> bool:
-        return (index, term) in self._entries
-
-
-def judges() -> list[Observer]:
-    """Return the judges that do not need a cluster's log from its very first entry."""
-    found = [
-        one for one in all_judges() if not isinstance(one, AppliedLog | Callbacks | SagaRequests)
-    ]
-    entries = AppliedEntries()
-    next(one for one in found if isinstance(one, Logs)).is_applied = entries.contains
-    return [entries, *found]
+from tests.chaos.simulation.cluster.successors import ALL, EPHEMERAL, judges, run_under_faults
 
 
 @pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, EPHEMERAL)])
