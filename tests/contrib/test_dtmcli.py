@@ -21,6 +21,7 @@ from yarl import URL
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.contrib.environment import uv
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 SCHEMA = """\
@@ -45,8 +46,8 @@ def mysql() -> Iterator[str]:
             create = ["micromamba", "create", "-y", "-q", "-p", f"{folder}/mysql"]
             run([*create, "-c", "conda-forge", "mysql-server=9.6.0"])
             program = f"{folder}/mysql/bin/mysqld"
-        install = [sys.executable, "-m", "pip", "install", "-q", "--no-deps"]
-        run([*install, "--target", f"{folder}/python", "dtmcli", "pymysql"])
+        target = "--python", sys.executable, "--target", f"{folder}/python"
+        uv("pip", "install", "--no-deps", *target, "dtmcli", "pymysql")
         patch.syspath_prepend(f"{folder}/python")
         schema, socket = Path(folder, "schema.sql"), Path(folder, "socket")
         schema.write_text(SCHEMA)

@@ -6,7 +6,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import psycopg
@@ -151,17 +151,22 @@ def test_a_program_of_the_page(
     )
 
 
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with closing(Server()) as made:
+        yield made
+
+
 @pytest.fixture
-def shop() -> Iterator[Server]:
+def shop(server: Server) -> Server:
     """Provide a server with the database `shop`, which has 100 bolts."""
-    server = Server()
     with server.connect(autocommit=True) as connection:
+        connection.execute("drop database if exists shop with (force)")
         connection.execute("create database shop")
     with psycopg.connect(server.dsn, dbname="shop") as connection:
         connection.execute("create table parts (name text primary key, pieces int)")
         connection.execute("insert into parts values ('bolt', 100)")
-    yield server
-    server.close()
+    return server
 
 
 @pytest.mark.parametrize(

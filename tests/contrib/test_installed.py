@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import socket
-import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import LocalCluster, real_cluster
+from raftcoord.client import Client
+from tests.cluster.harness import LocalCluster, real_cluster, wait_for
 from tests.contrib.environment import Environment
 from tests.project.runner import ROOT
 
@@ -42,14 +44,13 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def test_the_wheel_passes_strict_type_checkers(environment: Environment) -> None:
     environment.pip("install", "mypy", "basedpyright")
-    page = str(ROOT / "tests" / "contrib" / "typed.py")
-    environment.run("-m", "mypy", "--strict", "--no-incremental", page)
-    wrong = environment.folder / "wrong.py"
-    wrong.write_text(Path(page).read_text() + 'client.lock("a", tll=3)\n')
-    environment.run("-m", "mypy", "--strict", "--no-incremental", str(wrong), code=1)
+    program = (ROOT / "tests" / "contrib" / "typed.py").read_text()
+    (environment.folder / "typed.py").write_text(program + 'client.lock("a", tll=3)\n')
     (environment.folder / "pyrightconfig.json").write_text('{"typeCheckingMode": "strict"}')
-    for file, code in ((page, 0), (str(wrong), 1)):
-        environment.run("-m", "basedpyright", "--pythonpath", environment.python, file, code=code)
+    wrong_line = str(program.count("\n") + 1)
+    for checker in ("mypy", "--strict"), ("basedpyright", "--pythonpath", environment.python):
+        output = environment.run("-m", *checker, "typed.py", code=1)
+        assert set(re.findall(r"typed\.py:(\d+):", output)) == {wrong_line}, output
 
 
 def test_tooz_works_behind_a_proxy_that_loses_responses(
@@ -67,22 +68,21 @@ def test_tooz_reports_a_refused_connection(environment: Environment) -> None:
         environment.run("-c", START, url)
 
 
-@pytest.mark.parametrize("kills", [False, True], ids=["without faults", "while the leader dies"])
-def test_the_tests_of_tooz_pass(
-    environment: Environment, cluster: LocalCluster, *, kills: bool
+def test_the_tests_of_tooz_pass_while_the_leader_is_killed(
+    environment: Environment, cluster: LocalCluster
 ) -> None:
     environment.pip("install", *TOOZ)
     nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
-    killing = threading.Timer(10, lambda: cluster.run("kill", cluster.status()["leader"]))
-    if kills:
-        killing.start()
-    output = environment.run(
-        *("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs"),
-        *("tooz.tests.test_coordination", "tooz.tests.test_partitioner"),
-        *("-k", "not bad_host"),  # it would connect to a port that is not ours
-        TOOZ_TEST_URL=f"raftcoord://{nodes}",
-    )
-    if kills:
-        killing.join()
+    with ThreadPoolExecutor() as threads, Client(nodes) as client:
+        tests = threads.submit(
+            environment.run,
+            *("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs"),
+            *("tooz.tests.test_coordination", "tooz.tests.test_partitioner"),
+            *("-k", "not bad_host"),  # it would connect to a port that is not ours
+            TOOZ_TEST_URL=f"raftcoord://{nodes}",
+        )
+        wait_for(lambda: client._core.request("GET", "/v1/rings").value["rings"], "a group", 180)
+        cluster.run("kill", cluster.status()["leader"])
+        output = tests.result()
     print(output)
     assert f"{PASSED} passed, 1 skipped" in output

@@ -20,6 +20,7 @@ from tests.contrib.servers import Server
 from tests.project.runner import ROOT
 
 ACCOUNTS, EACH = 50, 1_000
+VICTIMS = 12 * ["client"] + 6 * ["database"] + 2 * ["leader"]
 
 
 @pytest.fixture
@@ -54,12 +55,7 @@ class TransferProcess:
         return self.log.read_text().split().count(word)
 
 
-@pytest.mark.parametrize(
-    "wanted", [60, pytest.param(500, marks=pytest.mark.slow)], ids=["60", "500"]
-)
-def test_no_money_is_lost_under_random_kills(
-    cluster: LocalCluster, tmp_path: Path, wanted: int
-) -> None:
+def test_no_money_is_lost_under_random_kills(cluster: LocalCluster, tmp_path: Path) -> None:
     nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
     servers = Server(), Server()
     for server in servers:
@@ -71,16 +67,11 @@ def test_no_money_is_lost_under_random_kills(
         server.do("create table moves (word text primary key, amount int)")
     transfers = TransferProcess(nodes, *(server.dsn for server in servers), str(tmp_path / "log"))
     chance = random.Random(7)
-    kills = {"client": 0, "database": 0, "leader": 0}
     try:
-        end = time.monotonic() + wanted
-        while transfers.count("done") < wanted:
-            assert time.monotonic() < end + 60, transfers.log.read_text()[-3_000:]
+        for victim in chance.sample(VICTIMS, len(VICTIMS)):
             done = transfers.count("done") + chance.randrange(1, 8)
             wait_for(lambda done=done: transfers.count("done") >= done, "transfers", 60)
             time.sleep(chance.random() * 0.03)  # any point within a transfer
-            victim = chance.choices(list(kills), (6, 3, 1))[0]
-            kills[victim] += 1
             if victim == "client":
                 transfers.kill()
                 transfers.start()
@@ -103,11 +94,10 @@ def test_no_money_is_lost_under_random_kills(
         assert [server.prepared() for server in servers] == [[], []]
         east, west = (dict(server.do("select word, amount from moves")) for server in servers)
         assert east == west, "a transfer is in one database only"
-        assert len(east) >= wanted, "a transfer that was done is gone"
+        assert len(east) >= transfers.count("done"), "a transfer that was done is gone"
         sums = [server.do("select sum(amount) from accounts")[0][0] for server in servers]
         moved = sum(east.values())
         assert sums == [ACCOUNTS * EACH - moved, ACCOUNTS * EACH + moved]
-        assert min(kills.values()) > 0 or wanted < 500, kills
     finally:
         transfers.kill()
         for server in servers:

@@ -33,7 +33,7 @@ def _python_for_postgres() -> str:
                 python,
                 "-I",
                 "-c",
-                "import ssl, sys, venv; assert sys.version_info >= (3, 11)",
+                "import ssl, sys; assert sys.version_info >= (3, 11)",
             ]
             subprocess.run(check, check=True, capture_output=True, cwd="/", **as_server_user())
             return python
@@ -47,7 +47,10 @@ def patroni() -> Iterator[Packages]:
     python = _python_for_postgres()
     with tempfile.TemporaryDirectory(prefix="patroni-") as folder:
         Path(folder).chmod(0o755)
-        yield Packages(Path(folder), *PATRONI, python=python)
+        made = Packages(Path(folder), *PATRONI, python=python)
+        # PostgreSQL's user cannot store bytecode there, and would compile it at each start.
+        made.run("-c", "import patroni.api, patroni.dcs.etcd3, patroni.ha, psycopg")
+        yield made
 
 
 @pytest.fixture(scope="package")

@@ -11,7 +11,7 @@ from chaos.nemesis.network.proxy import ProxiedLinks, ProxyConfig
 from cluster.harness.nodes import Nodes
 from cluster.harness.waiting import wait_for
 from raftcoord.local.commands.up import certify
-from raftcoord.local.data.folder import DataFolder, held
+from raftcoord.local.data.folder import held
 from raftcoord.local.data.layout import ClusterLayout, free_port
 
 SIZE = 3
@@ -20,17 +20,19 @@ LEVEL_OF_KEYS = 4
 
 
 class EtcdNodes(Nodes):
-    """Nodes whose peer traffic passes through the link proxy. Clients reach them directly."""
+    """Nodes that clients reach directly."""
 
-    def __init__(self, folder: DataFolder) -> None:
-        super().__init__(folder)
+    links: ProxiedLinks | None = None
+
+    def start_link_proxy(self, log: Path) -> None:
+        """Pass all peer traffic through the link proxy. Call it before the nodes start."""
         ports, markers = {}, {}
         for node, launch in self.launch.items():
             inner = launch.place.port + SIZE
             launch.flags += ["--peers-port", str(inner)]
             ports[node], markers[node] = (launch.place.peer_port, inner), str(launch.place.config)
-        log = folder.places.folder / "links.log"
         self.links = ProxiedLinks(ProxyConfig(ports, "etcd", markers), log)
+        self.links.start()
 
     def wait_for_leader(self) -> str:
         return wait_for(self.leader, "a leader")
@@ -46,6 +48,7 @@ class EtcdNodes(Nodes):
     @contextmanager
     def cut_off(self, node: str) -> Iterator[None]:
         """Drop all traffic between a node and its peers during the block."""
+        assert self.links is not None, "the cluster needs `proxied=True`"
         self.links.apply_rules(node, [Rule(*pair, hold=True) for pair in self.links.pairs(node)])
         yield
         self.links.heal(node)
@@ -53,8 +56,13 @@ class EtcdNodes(Nodes):
 
 
 @contextmanager
-def etcd_nodes(folder: Path, *, secure: bool = False) -> Iterator[EtcdNodes]:
-    """Yield a ready cluster. If it is secure, its certificates are in the subfolder `tls`."""
+def etcd_nodes(folder: Path, *, secure: bool = False, proxied: bool = False) -> Iterator[EtcdNodes]:
+    """Yield a ready cluster.
+
+    Args:
+        secure: use TLS, with the certificates in the subfolder `tls`.
+        proxied: allow `cut_off`, at the cost of a proxy between the nodes.
+    """
     with held(ClusterLayout(folder), make=True) as data:
         data.places.settings.write_text(SETTINGS)
         state = data.settle(SIZE, free_port(2 * SIZE))
@@ -64,7 +72,8 @@ def etcd_nodes(folder: Path, *, secure: bool = False) -> Iterator[EtcdNodes]:
         data.prepare(state)
         nodes = EtcdNodes(data)
         try:
-            nodes.links.start()
+            if proxied:
+                nodes.start_link_proxy(folder / "links.log")
             nodes.start(*nodes.ids)
             nodes.wait_until_ready()
             wait_for(
@@ -76,4 +85,5 @@ def etcd_nodes(folder: Path, *, secure: bool = False) -> Iterator[EtcdNodes]:
             yield nodes
         finally:
             nodes.kill(*nodes.ids)
-            nodes.links.stop()
+            if nodes.links is not None:
+                nodes.links.stop()

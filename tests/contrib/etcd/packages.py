@@ -7,35 +7,21 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
-from tests.project.constraints import warn_of_unpinned
+from tests.contrib.environment import TIMEOUT, Environment
 from tests.project.runner import ROOT
-
-TIMEOUT = 300
 
 
 class Packages:
-    """A new virtual environment that every user may read. Skips the test if pip fails.
+    """A new virtual environment that every user may read.
 
     Args:
         python: the interpreter that it is based on.
     """
 
     def __init__(self, folder: Path, *requirements: str, python: str = sys.executable) -> None:
-        self.folder = folder
-        self.python = str(folder / "bin" / "python")
-        pip = [sys.executable, "-m", "pip", "--python", self.python]
-        for command in (
-            [python, "-m", "venv", "--without-pip", str(folder)],
-            [*pip, "install", "-q", "--disable-pip-version-check", *requirements],
-        ):
-            done = subprocess.run(
-                command, capture_output=True, text=True, timeout=TIMEOUT, umask=0o022
-            )
-            if done.returncode:
-                pytest.skip(f"{', '.join(requirements)} cannot be installed: {done.stderr[-500:]}")
-        warn_of_unpinned(folder)
+        environment = Environment(folder, python)
+        environment.pip("install", *requirements)
+        self.folder, self.python = folder, environment.python
 
     def attempt(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Run Python with only these variables; others could name a proxy, a CA or a real etcd."""
@@ -47,6 +33,7 @@ class Packages:
             stderr=subprocess.STDOUT,
             text=True,
             timeout=TIMEOUT,
+            umask=0o022,
         )
 
     def run(self, *arguments: str, **variables: str) -> str:

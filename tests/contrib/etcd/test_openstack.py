@@ -8,7 +8,13 @@ from tests.contrib.etcd.nodes import EtcdNodes
 from tests.contrib.etcd.packages import Packages
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-PYTEST = ("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs")
+MAIN = """
+import futurist._thread, pytest
+# Each stop of a tooz coordinator waits for its idle thread, which by default polls once a second.
+futurist._thread.ThreadWorker.MAX_IDLE_FOR = 0.02
+raise SystemExit(pytest.main())
+"""
+PYTEST = ("-c", MAIN, "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs")
 
 
 def test_the_tests_of_etcd3gw_pass(openstack: Packages, nodes: EtcdNodes) -> None:

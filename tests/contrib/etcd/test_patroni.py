@@ -11,7 +11,7 @@ import pytest
 
 from cluster.harness.waiting import wait_for
 from tests.contrib.etcd.members import SCOPE, Member
-from tests.contrib.etcd.nodes import EtcdNodes
+from tests.contrib.etcd.nodes import EtcdNodes, etcd_nodes
 from tests.contrib.etcd.observer import Observer
 from tests.contrib.etcd.packages import Packages
 from tests.contrib.servers import USER, as_server_user
@@ -79,6 +79,12 @@ class Database:
         names = ("--leader", old.name, "--candidate", new.name)
         self.patronictl("switchover", *names, confirms="Successfully switched over")
         self.wait_for_roles(new, old)
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[EtcdNodes]:
+    with etcd_nodes(tmp_path, proxied=True) as made:
+        yield made
 
 
 @pytest.fixture

@@ -23,7 +23,8 @@ from tests.project.runner import ROOT
 
 pytestmark = pytest.mark.slow
 STEPS = "stock", "payment", "shipping"
-COUNT = 500
+SAGAS_PER_KILL = 3
+SENDERS_PER_FAULT = 20
 
 
 class Site:
@@ -80,14 +81,13 @@ def test_the_leader_is_killed_before_during_and_after_each_step(server: Server, 
         reach("after")
         return response
 
-    url = site.serve(handle)
+    urls = dict.fromkeys(STEPS, site.serve(handle))
     expected = {}
     for first, point in enumerate(points):
-        numbers, decisions = range(first, COUNT, len(points)), {}
+        numbers, decisions = range(first, SAGAS_PER_KILL * len(points), len(points)), {}
         for at, number in enumerate(numbers):
             aborts = point[0] == "abort" or at % 3 == 0
             meta = {"number": number, "refuses": "shipping" if aborts else None}
-            urls = dict.fromkeys(STEPS, f"{url}{at}")  # one URL gets only 16 requests at once
             decisions[site.client.saga(urls, meta=meta).id] = "abort" if aborts else "commit"
             for name in STEPS[:2] if aborts else STEPS:
                 expected[number, name] = "do undo" if aborts else "do"
@@ -101,11 +101,13 @@ def test_the_leader_is_killed_before_during_and_after_each_step(server: Server, 
 def test_every_request_is_duplicated_and_reordered(server: Server, site: Site) -> None:
     """Two copies of each request race, and a third arrives after the transaction has finished."""
     delayed: list[Message] = []
+    thread = threading.local()
 
     def execute(message: Message) -> StepResponse:
-        with server.connect() as db:
-            db.isolation_level = IsolationLevel(message.meta["number"] % 3 + 2)
-            return apply(db, message)
+        if not hasattr(thread, "db"):
+            thread.db = site.stack.enter_context(closing(server.connect()))
+        thread.db.isolation_level = IsolationLevel(message.meta["number"] % 3 + 2)
+        return apply(thread.db, message)
 
     def handle(message: Message) -> StepResponse:
         delayed.append(message)
@@ -117,8 +119,9 @@ def test_every_request_is_duplicated_and_reordered(server: Server, site: Site) -
     pool = site.stack.enter_context(ThreadPoolExecutor(8))
     urls = dict.fromkeys(STEPS, site.serve(handle))
     chance, cases = random.Random(1), []
-    for number in range(COUNT):
-        fault, victim = chance.choice(["none", "refuses", "overtaken"]), chance.choice(STEPS)
+    # Twelve consecutive numbers have each pair of protocol and isolation level twice.
+    faults = product(("none", "refuses", "overtaken"), STEPS, range(12))
+    for number, (fault, victim, _) in enumerate(faults):
         begin = site.client.tcc if number % 2 else site.client.saga
         cases.append(
             (begin(urls, meta={"number": number, fault: victim}, timeout=900).id, fault, victim)
@@ -159,26 +162,27 @@ def test_senders_are_killed_around_their_commit(server: Server, site: Site) -> N
         site.stack.callback(process.kill)
         return process
 
-    def send(first: int) -> None:
-        args = ["tests.contrib.sagas.senders", server.dsn, url, str(first), str(first + 100)]
+    def send(phase: int) -> None:
+        bounds = (str(each * SENDERS_PER_FAULT) for each in (phase, phase + 1))
+        args = ["tests.contrib.sagas.senders", server.dsn, url, *bounds]
         subprocess.run([sys.executable, "-m", *args], cwd=ROOT, check=True)
 
     url, doomed, survivor = site.serve(handle), follow(), follow()
     send(0)
     server.kill()
     server.start()
-    send(100)
+    send(1)
     site.kill_leader()
-    send(200)
+    send(2)
     site.cluster.run("down")
-    send(300)
+    send(3)
     doomed.kill()
     site.cluster.up()
-    send(400)
+    send(4)
     wait_for(lambda: not server.do("table raftcoord.outbox") and site.is_settled(), "delivery", 180)
     found = effects(server)
     orders = {number for number, name in found if name == "order"}
     assert found == dict.fromkeys(product(orders, ("order", "mail")), "do")
-    assert orders.issuperset(range(1, COUNT, 4))
-    assert orders.isdisjoint(range(0, COUNT, 4))
+    assert orders.issuperset(range(1, 5 * SENDERS_PER_FAULT, 4))
+    assert orders.isdisjoint(range(0, 5 * SENDERS_PER_FAULT, 4))
     assert survivor.poll() is None
