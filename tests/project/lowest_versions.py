@@ -2,8 +2,8 @@
 
 It installs the lowest version that `pyproject.toml` allows for each dependency of the product, and
 that docs/start/install.md states for each integration, into temporary environments. Arguments
-replace the default selection of tests. In a new clone, run `python3 -m tests` first: a local
-cluster needs its `.venv`.
+replace the default selection of tests. In a new clone, run `python3 -m tests` first: its `.venv`
+has uv, and runs the local clusters.
 """
 
 from __future__ import annotations
@@ -14,17 +14,18 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-import venv
 from collections.abc import Sequence
+from importlib.util import find_spec
 from itertools import starmap
 from pathlib import Path
 
 from cluster.environment import ROOT, Environment, Pin
+from tests.contrib.environment import uv
 from tests.project.constraints import write_constraints
 
 TOOL_EXTRAS = ("bench", "chaos", "docs")
 """Extras that the product does not import."""
-TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "greenlet")
+TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "greenlet", "uv")
 DATABASE_LIBRARIES = ("psycopg-binary", "psycopg2-binary", "asyncpg", "sqlalchemy")
 COMPANIONS = {
     "click": "8.1.3",
@@ -37,29 +38,61 @@ COMPANIONS = {
     "fakeredis": "2.20.0",
 }
 """Versions of other packages that fit the oldest integrations."""
-TESTS = (
-    # Of the state machine and consensus, only the parts that encode, hash or use sockets.
-    *("tests/machine/compatibility", "tests/machine/resources/test_hashring.py"),
-    *("tests/machine/store/test_snapshot.py", "tests/machine/test_stories.py"),
-    *("tests/consensus/bootstrap", "tests/consensus/node", "tests/consensus/transport"),
-    # Of the clients, only the parts that connect, encode values and hash.
-    *("tests/client/transport", "tests/client/keys", "tests/client/test_rings.py"),
-    *(f"tests/{name}" for name in ("server", "simple", "cli", "testing", "fuzz")),
-    *("tests/contrib/sagas", "tests/contrib/test_postgres.py"),
+
+
+def files(folder: str, names: str) -> tuple[str, ...]:
+    """Return the paths of test files, given their names without `test_` and `.py`."""
+    return tuple(f"tests/{folder}/test_{name}.py" for name in names.split())
+
+
+DEPENDENCY_TESTS = (
+    # msgspec, msgpack and xxhash
+    *("tests/machine/compatibility", "tests/fuzz"),
+    *files("machine/resources", "hashring"),
+    *files("machine/store", "snapshot"),
+    *files("machine", "stories"),
+    *files("consensus/transport", "frames handshake"),
+    *files("server/process", "config"),
+    *files("server/routes", "etcd keys openapi transactions"),
+    *files("client/keys", "store"),
+    *files("simple", "hashing"),
+    # aiohttp and uvloop
+    *files("server/connections", "access half_closed server stream"),
+    *files("server/handling", "bad_input client_certificates"),
+    *files("server/routes", "etcd_watch simple_protocol watch"),
+    *files("server/saga_callbacks", "callbacks name_server query responses"),
+    *files("client/transport", "access credentials proxies rejections watch_nodes"),
+    # h2 and protobuf
+    "tests/server/grpc",
+    # prometheus-client, OpenTelemetry and cryptography
+    *files("server/operations", "certificates escaping metrics traces"),
+    # click and rich
+    *files("cli", "access certs keys manual output proxies serve transactions views"),
+    # The database drivers and SQLAlchemy
+    *files("contrib/sagas", "begin_hooks cancellation drivers orm_sessions outbox steps waits"),
+    *files("contrib", "postgres"),
 )
-INSTALLING_TESTS = ("frameworks", "greenlets", "lock_holders", "tooz")
+"""Tests of the code that calls each dependency."""
+PYTHON_TESTS = (
+    *files("client/runtime", "background callables clock forks interpreter"),
+    *files("client/locks", "interruptions orphans thread_pools"),
+    *files("client/members", "endings forks"),
+    *files("consensus/transport", "tls transport"),
+    *("tests/client/lifetimes", "tests/testing"),
+)
+"""Quick tests of code that depends on Python's version. CI runs the others only on the newest."""
+INSTALLING_TESTS = files("contrib", "frameworks greenlets lock_holders tooz")
 """Tests that build environments of their own, and are all marked `slow`."""
-SERVER_EXTRA_TESTS = tuple(
-    f"tests/server/connections/test_{name}.py"
-    for name in ("attacks", "binding", "heads", "parsers_agree", "reading", "reads")
+SERVER_EXTRA_TESTS = files(
+    "server/connections", "attacks binding heads parsers_agree reading reads"
 )
 """Tests of the node's own HTTP parser, and of limits that an older aiohttp lacks."""
-QUICK = ("-m", "not slow", "-n", "6", "--dist", "worksteal")
+QUICK = ("-m", "not slow", "-n", "3", "--dist", "loadfile")
 RUNS = (
-    (*QUICK, *TESTS, *(f"--ignore={path}" for path in SERVER_EXTRA_TESTS)),
+    (*QUICK, *DEPENDENCY_TESTS, *PYTHON_TESTS),
     (
-        *("-n", "3", "--dist", "loadfile", "-k", "not killed and not crontab and not commands_of"),
-        *(f"tests/contrib/test_{name}.py" for name in INSTALLING_TESTS),
+        *("-n", "2", "--dist", "loadfile", "-k", "not killed and not crontab and not commands_of"),
+        *INSTALLING_TESTS,
     ),
 )
 """Arguments for pytest."""
@@ -97,17 +130,15 @@ def main(arguments: list[str]) -> int:
     print(*starmap(Pin, versions.items()), flush=True)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        venv.create(folder, with_pip=True)
         python = folder / "bin" / "python"
         external = {pin.name.lower(): pin.version for pin in pins["external"]}
         own = external | versions
         del own["pytest"]  # this project's tests need the pinned version
-        constraints = write_constraints(folder, starmap(Pin, own.items()))
-        variables = {**os.environ, "PIP_CONSTRAINT": constraints, "PYTHONPATH": str(ROOT)}
+        os.environ["PIP_CONSTRAINT"] = write_constraints(folder, starmap(Pin, own.items()))
+        variables = {**os.environ, "PYTHONPATH": str(ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        install = [python, "-m", "pip", "install", "-q"]
-        packages = [*lowest_versions(), *DATABASE_LIBRARIES, *tools]
-        subprocess.run([*install, *packages], env=variables, check=True)
+        uv("venv", "--no-project", "--allow-existing", "--python", sys.executable, folder)
+        uv("pip", "install", "--python", python, *lowest_versions(), *DATABASE_LIBRARIES, *tools)
         # Tests that build their own environments inherit the constraints.
         write_constraints(folder, starmap(Pin, (external | versions | COMPANIONS).items()))
 
@@ -119,10 +150,12 @@ def main(arguments: list[str]) -> int:
         statuses = [test(run) for run in RUNS]
         server = lowest_versions("server")
         write_constraints(folder, starmap(Pin, (own | server).items()))
-        subprocess.run([*install, *server], env=variables, check=True)
+        uv("pip", "install", "--python", python, *server)
         statuses.append(test((*QUICK, *SERVER_EXTRA_TESTS)))
         return int(any(statuses))
 
 
 if __name__ == "__main__":
+    if find_spec("uv") is None:
+        Environment.of_project().reexec()
     sys.exit(main(sys.argv[1:]))

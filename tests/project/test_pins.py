@@ -17,7 +17,7 @@ from cluster import environment
 from cluster.environment import Pin, canonical, read_pins
 from raftcoord.server.connections.binding import TESTED
 from tests.project.constraints import all_pins
-from tests.project.lowest_versions import lowest_versions, stated_versions
+from tests.project.lowest_versions import RUNS, SERVER_EXTRA_TESTS, lowest_versions, stated_versions
 from tests.project.runner import ROOT
 
 PINS = read_pins(Path(environment.__file__).with_name("pins.txt"))
@@ -101,6 +101,11 @@ def test_every_dependency_has_a_lowest_version_to_test() -> None:
     declared = {each.name for section in project().values() for each in section}
     declared -= {each.name for each in project()["report"]}  # the product does not import it
     assert set(lowest_versions()) >= declared | {"psycopg", "tooz", "opentelemetry-sdk"}
+
+
+def test_the_tests_for_the_lowest_versions_exist() -> None:
+    words = [word for run in (*RUNS, SERVER_EXTRA_TESTS) for word in run]
+    assert [word for word in words if "/" in word and not (ROOT / word).exists()] == []
 
 
 def test_manual_states_the_declared_lowest_versions() -> None:
