@@ -21,6 +21,7 @@ from raftcoord.commands import (
     Queued,
     RaiseLevel,
     ReleaseLock,
+    bounds,
     encode,
 )
 from raftcoord.errors import Deadlock, LimitReached, LockHeld
@@ -28,6 +29,7 @@ from raftcoord.machine import Machine
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.queue import Waiter
 from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store import deadlines, feed
 from tests.machine.helpers import tables_of
 
 HOUR = 3_600_000
@@ -193,15 +195,19 @@ def test_a_search_for_deadlocks_ends() -> None:
 
 
 @pytest.mark.slow
-def test_a_million_names_leave_nothing() -> None:
-    caller = Caller()
-    for thousand in range(60):  # enough to fill the change feed
-        caller.take_and_release([f"first/{thousand}/{number}" for number in range(1_000)])
+def test_released_names_leave_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Smaller buffers fill sooner, and vary too little to hide a leak.
+    monkeypatch.setattr(bounds, "FEED", bounds.FEED // 20)
+    monkeypatch.setattr(feed, "DROPPED_AT_ONCE", feed.DROPPED_AT_ONCE // 20)
+    monkeypatch.setattr(deadlines, "SLACK", deadlines.SLACK // 20)
+    caller, names, batch = Caller(), 50_000, 50
+    for group in range(60):  # enough to fill the change feed
+        caller.take_and_release([f"first/{group}/{number}" for number in range(batch)])
     gc.collect()
     size, blocks = len(b"".join(caller.machine.pack())), sys.getallocatedblocks()
-    for thousand in range(1_000):
-        caller.take_and_release([f"orders/{thousand}/{number}" for number in range(1_000)])
+    for group in range(names // batch):
+        caller.take_and_release([f"orders/{group}/{number}" for number in range(batch)])
     gc.collect()
     assert len(b"".join(caller.machine.pack())) < size * 1.1
-    assert sys.getallocatedblocks() < blocks + 10_000
-    assert all(sys.getsizeof(table.rows) < 1 << 20 for table in tables_of(caller.machine))
+    assert sys.getallocatedblocks() < blocks + names / 100
+    assert all(sys.getsizeof(table.rows) < names for table in tables_of(caller.machine))
