@@ -243,7 +243,8 @@ def test_image_uses_the_newest_python_that_ci_tests() -> None:
 
 
 @pytest.mark.slow
-def test_dockerfile_steps_succeed(tmp_path: Path) -> None:
+def test_dockerfile_steps_succeed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PIP_COMPILE", "0")  # most installed modules are never imported
     environment = Environment(tmp_path / "environment")
     (tmp_path / "source").mkdir()
     for word, rest in image():
