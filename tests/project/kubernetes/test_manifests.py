@@ -6,6 +6,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -61,20 +62,30 @@ def test_the_reader_fetches_the_newest_backup_of_the_cron_job(tmp_path: Path) ->
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    ("variant", "version", "scene"),
-    [
-        ("base", "1.33", "procedures"),
-        ("tls", "1.34", "procedures"),
-        ("base", "1.33", "rollout"),
-        ("base", "1.33", "rollout_until_dns_expires"),
-        ("base", "1.33", "upgrade"),
-        ("base", "1.34", "rollout_beside_an_unready_pod"),
-        ("base", "1.34", "all_pods_deleted"),
-    ],
-)
-def test_no_request_fails(tmp_path: Path, variant: str, version: str, scene: str) -> None:
-    play(tmp_path, variant, version, scene)
+def test_no_request_fails_during_the_procedures(tmp_path: Path) -> None:
+    """The TLS variant includes the base variant, which the rollouts run alone."""
+    play(tmp_path, "tls", "1.34", "procedures")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_no_request_fails_during_a_rollout(tmp_path: Path) -> None:
+    """Two plays run at a time, because they mostly wait for DNS caches and grace periods."""
+    released_build(V0_1_0B)  # for the upgrade; skips the test outside a clone
+    versions = {
+        "rollout_beside_an_unready_pod": "1.34",
+        "rollout": "1.33",
+        "upgrade": "1.33",
+        "all_pods_deleted": "1.34",
+        "rollout_until_dns_expires": "1.33",
+    }
+    with ThreadPoolExecutor(2) as pool:
+        plays = [
+            pool.submit(play, tmp_path / scene, "base", version, scene)
+            for scene, version in versions.items()
+        ]
+    for one in plays:
+        one.result()
 
 
 @pytest.mark.slow
@@ -85,8 +96,6 @@ def test_a_rollout_without_the_options_fails_a_request(tmp_path: Path) -> None:
 
 def play(tmp_path: Path, variant: str, version: str, scene: str) -> None:
     """Run a method of `play.Play` with the controller of a Kubernetes version."""
-    if scene == "upgrade":
-        released_build(V0_1_0B)  # skips the test outside a clone
     pytest.importorskip("cryptography")
     if reason := unsupported_reason():
         pytest.skip(reason)
