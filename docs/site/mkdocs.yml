@@ -4,7 +4,7 @@ site_description: "A coordination server in Python: locks, a consistent-hash rin
 docs_dir: ..
 site_dir: ../../.site
 exclude_docs: site/
-hooks: [commands.py, reference.py]
+hooks: [commands.py, reference.py, source_links.py]
 plugins:
   - search
   - mkdocstrings:

@@ -29,6 +29,17 @@ def test_every_exported_name_is_in_the_reference(module: str) -> None:
     assert [path for path in paths if resolve_name(path) not in described] == []
 
 
+def test_every_name_links_to_the_file_that_defines_it() -> None:
+    for page in (ROOT / "docs/reference/python").glob("*.md"):
+        for entry in page.read_text().split("\n::: ")[1:]:
+            name = entry.split()[0].rpartition(".")[2]
+            link = re.search(r"^\[Source\]\((.*)\)$", entry, re.M)
+            assert link, f"{name} in {page.name} has no link to its source"
+            source = page.parent / link[1]
+            definition = rf"^(class |def |async def )?{name}( =|[(:])"
+            assert source.stem == name or re.search(definition, source.read_text(), re.M), name
+
+
 def test_every_option_and_result_field_is_described() -> None:
     kinds = list(filter(is_typeddict, CLIENT_CLASSES))
     assert raftcoord.client.LockOptions in kinds
