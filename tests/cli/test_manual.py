@@ -9,7 +9,7 @@ from tests.project.reference_pages import FOLDER, commands
 
 def test_the_page_names_exactly_the_commands_that_exist() -> None:
     page = (FOLDER / "command-list.md").read_text()
-    listed = set(re.findall(r"^\| `([a-z -]*[a-z])", page, re.M))
+    listed = set(re.findall(r"^- `([a-z -]*[a-z])", page, re.M))
     assert listed == {path for path, _ in commands()}
 
 

@@ -28,13 +28,13 @@ The client also has [errors of its own](python/errors.md).
 _ROUTES_INTRO = """\
 # List of routes
 
-Every node describes the fields of these routes at `/docs`. The [HTTP API](api.md) has the rules
-that they share. [dtm's routes](dtm.md) and [etcd's](etcd.md) have their own pages.
+Every node describes these routes at `/docs` and `/openapi.json`. The [HTTP API](api.md) has the
+rules that they share. [dtm's routes](dtm.md) and [etcd's](etcd.md) have their own pages.
 """
 _COMMANDS_INTRO = """\
 # List of commands
 
-`raftcoord COMMAND --help` has each command's flags and details. [Command line](cli.md) has the
+`raftcoord COMMAND --help` describes each command and its flags. [Command line](cli.md) has the
 rules that they share.
 """
 _ERROR_FAMILIES = {
@@ -83,10 +83,10 @@ def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return line(heads) + "|---" * len(heads) + "|\n" + "".join(map(line, rows))
 
 
-def _sections(head: str, rows_by_topic: dict[str, list[tuple[str, str]]]) -> Iterator[str]:
-    for topic, rows in rows_by_topic.items():
+def _sections(names_by_topic: dict[str, list[str]]) -> Iterator[str]:
+    for topic, names in names_by_topic.items():
         yield f"## {topic}\n"
-        yield _table((head, "effect"), rows)
+        yield "".join(f"- `{name}`\n" for name in names)
         if links := [link for link, topics in _RELATED_PAGES.items() if topic in topics]:
             yield f"See also: {', '.join(links)}.\n"
 
@@ -111,26 +111,22 @@ def _errors() -> Iterator[str]:
 
 
 def _routes() -> Iterator[str]:
-    by_tag: dict[str, list[tuple[str, str]]] = {}
+    by_tag: dict[str, list[str]] = {}
     for path, methods in openapi.document(ALL)["paths"].items():
         for method, operation in methods.items():
-            row = f"`{method.upper()} {path}`", operation["summary"]
-            by_tag.setdefault(operation["tags"][0], []).append(row)
+            by_tag.setdefault(operation["tags"][0], []).append(f"{method.upper()} {path}")
     yield _ROUTES_INTRO
-    yield from _sections("route", by_tag)
+    yield from _sections(by_tag)
 
 
 def _commands() -> Iterator[str]:
-    by_group: dict[str, list[tuple[str, str]]] = {}
+    by_group: dict[str, list[str]] = {}
     for path, command in commands():
         context = click.Context(command)
         arguments = [word for each in command.params for word in each.get_usage_pieces(context)]
-        summary = (command.help or "").partition("\n\n")[0]
-        summary = re.sub(r"(?<=: )raftcoord .*|(?<= )--\w[\w-]*", r"`\g<0>`", summary)
-        row = f"`{' '.join([path, *arguments])}`".replace("|", ","), summary
-        by_group.setdefault(path.split()[0], []).append(row)
+        by_group.setdefault(path.split()[0], []).append(" ".join([path, *arguments]))
     yield _COMMANDS_INTRO
-    yield from _sections("command", by_group)
+    yield from _sections(by_group)
 
 
 PAGES = {"errors.md": _errors, "route-list.md": _routes, "command-list.md": _commands}

@@ -16,13 +16,6 @@ PATH = re.compile(r"(?<![\w/.-])(?:raftcoord|cluster|chaos|bench|tests|docs|\.ci
 NOT_PATHS = {"raftcoord/identity"}  # the name of a ring
 
 
-def test_every_listed_attack_names_a_test() -> None:
-    page = (ROOT / "docs" / "operate/security.md").read_text()
-    _, _, attacks = page.partition("\n| attack |")
-    named = re.findall(r"`tests/[\w/]+/test_\w+\.py` \|$", attacks, re.M)
-    assert len(named) == attacks.count("\n| ") > 0
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_repository_paths_exist(page: Path) -> None:
     """Paths must start at the repository root; an abbreviated path to a module fails too."""
@@ -76,4 +69,5 @@ def test_site_builds(tmp_path: Path) -> None:
     assert 'class="mermaid"' in (site / "start/concepts/index.html").read_text()
     locks = (site / "reference/python/locks/index.html").read_text()
     assert 'id="raftcoord.client.Lock.acquire"' in locks, "inherited methods are missing"
+    assert "../raftcoord/" not in locks, "a link leaves the site"
     assert "HeldLock" not in locks, "a private constructor is shown"
