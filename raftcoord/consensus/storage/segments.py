@@ -25,6 +25,7 @@ _MAGIC: Final = b"RCjrnl\x0d\x0a"
 _PREFIX: Final = Struct("<8sII")
 _NAME: Final = "journal-"
 _END: Final = ".log"
+_ZEROS: Final = bytes(64 << 10)
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +176,9 @@ def _header_seed(number: int) -> int:
 
 def is_blank(data: bytes, offset: int) -> bool:
     """Return whether the bytes from `offset` on are still zero, as preallocated."""
-    return len(data.rstrip(b"\0")) <= offset
+    # Each start checks whole files. `rstrip` would examine them byte by byte.
+    step = len(_ZEROS)
+    return all(_ZEROS.startswith(data[at : at + step]) for at in range(offset, len(data), step))
 
 
 def is_unfinished(data: bytes, offset: int) -> bool:

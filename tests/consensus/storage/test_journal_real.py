@@ -14,6 +14,7 @@ import pytest
 
 from raftcoord.consensus.environment import FAILED, RealEnvironment
 from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.segments import is_blank
 from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import DataDamaged
 from tests.platforms import require_linux
@@ -211,3 +212,11 @@ def test_killed_while_it_writes(tmp_path: Path) -> None:
             assert entry[:8] == at.to_bytes(8)
         floor = index
         journal._destroy()
+
+
+@pytest.mark.parametrize("position", [0, 65_535, 65_536, 199_999])
+def test_a_single_byte_in_a_large_file_is_not_blank(position: int) -> None:
+    data = (bytes(position) + b"x").ljust(200_000, b"\0")
+    assert not is_blank(data, 0)
+    assert not is_blank(data, position)
+    assert is_blank(data, position + 1)
