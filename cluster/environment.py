@@ -14,7 +14,7 @@ import json
 import os
 import shlex
 import sys
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -91,10 +91,13 @@ def read_pins(file: Path) -> dict[str, list[Pin]]:
     return sections
 
 
-def installed(path: Iterable[str]) -> dict[str, bool]:
+def installed(path: Iterable[str], only: Container[str] | None = None) -> dict[str, bool]:
     """Map the marker (`name-version`) of each package on `path` to whether its code exists.
 
     A package's code may have been deleted while its metadata remains.
+
+    Args:
+        only: the markers to look for; None for all.
     """
     found: dict[str, bool] = {}
     for folder in path:
@@ -103,8 +106,10 @@ def installed(path: Iterable[str]) -> dict[str, bool]:
         except OSError:
             continue
         for name in names:
-            if name.endswith(".dist-info"):
-                marker = marker_of(name)
+            if not name.endswith(".dist-info"):
+                continue
+            marker = marker_of(name)
+            if only is None or marker in only:
                 found[marker] = found.get(marker, False) or _is_whole(Path(folder or "."), name)
     return found
 
@@ -180,8 +185,9 @@ class Environment:
         """Locate the group's packages: "here" (this interpreter), "there" (`.venv`) or
         "missing"."""
         inside = self.is_running()
-        present = installed(sys.path)
-        has_all = all(present.get(pin.marker) for pin in self.needed(group))
+        needed = {pin.marker for pin in self.needed(group)}
+        present = installed(sys.path, only=needed)
+        has_all = all(present.get(marker) for marker in needed)
         if has_all and (not inside or self.complete(group)):
             return "here"
         return "there" if not inside and self.complete(group) else "missing"

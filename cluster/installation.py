@@ -36,6 +36,9 @@ from cluster.environment import (
 
 LOCK = "raftcoord-lock"
 PARTIAL = "raftcoord-partial"
+COMPILED_ON_IMPORT = ("tests",)
+"""Groups that pip does not byte-compile. The tests import a small part of their packages, and
+cache its bytecode even under PYTHONDONTWRITEBYTECODE."""
 
 _NO_NETWORK = re.compile(
     r"NewConnectionError|name resolution|Network is unreachable|Connection refused"
@@ -79,7 +82,9 @@ def _install_locked(environment: Environment, group: str) -> None:
         _remove_metadata(environment, missing)
         say(f"installing {len(missing)} package{'s' * (len(missing) != 1)}")
         try:
-            _add_packages(environment, required, [section for section in optional if section])
+            _add_packages(
+                environment, group, required, [section for section in optional if section]
+            )
         except SetupError:
             # The next start reinstalls every listed package. List only those that pip has
             # written, so that a package that the user now installs by hand is kept.
@@ -100,7 +105,9 @@ def _remove_metadata(environment: Environment, markers: list[str]) -> None:
                 shutil.rmtree(metadata)
 
 
-def _add_packages(environment: Environment, required: list[Pin], optional: list[list[Pin]]) -> None:
+def _add_packages(
+    environment: Environment, group: str, required: list[Pin], optional: list[list[Pin]]
+) -> None:
     """Install `required`, and each list in `optional` that has wheels for this platform."""
     # Environments created by other tools may lack pip.
     if not any((site / "pip").exists() for site in environment.sites):
@@ -111,33 +118,36 @@ def _add_packages(environment: Environment, required: list[Pin], optional: list[
         [environment.python, "-m", "compileall", "-qq", *sources], stderr=subprocess.DEVNULL
     ):
         try:
-            _pip_install(environment, required, [pin for pins in optional for pin in pins])
+            _pip_install(environment, group, required, [pin for pins in optional for pin in pins])
         except SetupError:
             if not optional:
                 raise
-            _install_separately(environment, required, optional)
+            _install_separately(environment, group, required, optional)
 
 
 def _install_separately(
-    environment: Environment, required: list[Pin], optional: list[list[Pin]]
+    environment: Environment, group: str, required: list[Pin], optional: list[list[Pin]]
 ) -> None:
     """Install each list with its own pip call, and skip the optional ones that fail."""
     if required:
-        _pip_install(environment, required, [])
+        _pip_install(environment, group, required, [])
     for pins in optional:
         try:
-            _pip_install(environment, [], pins)
+            _pip_install(environment, group, [], pins)
         except SetupError as error:
             _remove_metadata(environment, [pin.marker for pin in pins])
             say(f"continuing without {', '.join(map(str, pins))} (optional): {error}")
 
 
-def _pip_install(environment: Environment, pins: list[Pin], wheels_only: list[Pin]) -> None:
+def _pip_install(
+    environment: Environment, group: str, pins: list[Pin], wheels_only: list[Pin]
+) -> None:
     """Install both lists with one pip call, or raise SetupError with the cause."""
     # The pins list every package, so pip must not resolve dependencies.
     command = [
         *(str(environment.python), "-I", "-m", "pip", "install", "--no-deps", "--no-input"),
-        *("--retries", "2", "--disable-pip-version-check", "--compile"),
+        *("--retries", "2", "--disable-pip-version-check"),
+        "--no-compile" if group in COMPILED_ON_IMPORT else "--compile",
         *(f"--only-binary={pin.name}" for pin in wheels_only),
         *map(str, pins + wheels_only),
     ]

@@ -171,6 +171,20 @@ def test_the_environment_has_bytecode_and_pip(project: Project) -> None:
     )
 
 
+def test_packages_of_the_tests_are_not_compiled(project: Project) -> None:
+    make_wheel(project.folder / "wheels", "1.0", "checker")
+    project.pin("tinypin==2.0", "[tests]", "checker==1.0")
+    command = [PYTHON, "-c", "from cluster import bootstrap; bootstrap.enter('tests')"]
+    subprocess.run(command, cwd=project.folder, env=project.environment, check=True)
+    assert [file.name for file in project.venv.rglob("checker.*")] == ["checker.py"]
+
+
+def test_a_start_checks_only_the_packages_that_it_needs(tmp_path: Path) -> None:
+    for name in ("needed", "other"):
+        (tmp_path / f"{name}-1.0.dist-info").mkdir()
+    assert environment.installed([str(tmp_path)], only={"needed-1.0"}) == {"needed-1.0": True}
+
+
 def test_only_a_secure_cluster_needs_the_certificate_packages() -> None:
     assert package_group(["up"]) == "runtime"
     assert package_group(["up", "--secure"]) == "certs"
