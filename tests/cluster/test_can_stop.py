@@ -1,21 +1,18 @@
-"""`cluster can-stop` against real nodes of this build and of the released ones."""
+"""`cluster can-stop` against real nodes. test_upgrade.py uses it with the released builds."""
 
 import json
 import signal
 from contextlib import closing
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
-from tests.released import Release, each_release, released_build
 
 
-def expect(nodes: OwnNodes, *members: str, safe: bool, at: str = "n1") -> str:
+def expect(nodes: OwnNodes, *members: str, safe: bool) -> str:
     """Check the verdict for these members, given one node's address. Return the obstacles."""
     wait = "2m" if safe else "0"
-    done = nodes.command("cluster", "can-stop", *members, "--wait", wait, "--json", at=[at])
+    done = nodes.command("cluster", "can-stop", *members, "--wait", wait, "--json", at=["n1"])
     assert done.exit_code == (0 if safe else 1), done.output
     return " ".join(json.loads(done.stdout)["obstacles"])
 
@@ -50,18 +47,3 @@ def test_a_leader_that_alone_connects_the_followers_cannot_stop(tmp_path: Path) 
 
         wait_for(lambda: "! n2 and n3 are not connected" in obstacles(), "the missing connection")
         assert obstacles().startswith("No: ")
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-@each_release
-def test_it_guides_an_upgrade(tmp_path: Path, release: Release) -> None:
-    with closing(OwnNodes(tmp_path)) as nodes:
-        nodes.configure()
-        nodes.start(*NAMES, flags=("--init",), build=released_build(release))
-        for name, other in zip(NAMES, (*NAMES[1:], NAMES[0]), strict=True):
-            expect(nodes, name, safe=True)
-            nodes.stop(name, how=signal.SIGTERM)
-            assert f"{name} does not answer" in expect(nodes, other, safe=False, at=other)
-            nodes.start(name)
-        expect(nodes, safe=True)

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner, Result
 
 from cluster.harness.waiting import PATIENCE
+from raftcoord.cli import main
 from raftcoord.client import Client
 from raftcoord.commands import KEY_STORE, LEVELS, TRACKED, TRANSACTION_PREFIXES
 from raftcoord.errors import Forbidden
@@ -69,6 +71,28 @@ def exchange(cluster: LocalCluster, number: int, *, new: bool) -> None:
     mark = cluster.folder / f"n{number}.new"
     mark.touch() if new else mark.unlink()
     cluster.run("start", str(number), code=None)
+
+
+def can_stop(cluster: LocalCluster, *words: str, at: int = 1) -> Result:
+    address = f"127.0.0.1:{cluster.port + at - 1}"
+    return CliRunner().invoke(main, ["cluster", "can-stop", *words, "--nodes", address])
+
+
+def wait_until_safe(cluster: LocalCluster, *members: str) -> None:
+    verdict = can_stop(cluster, *members, "--wait", "2m")
+    assert verdict.exit_code == 0, verdict.output
+
+
+def upgrade_when_safe(cluster: LocalCluster, number: int) -> None:
+    """Upgrade a node once `cluster can-stop` allows it. It must not allow a second one."""
+    wait_until_safe(cluster, f"n{number}")
+    cluster.run("stop", str(number))
+    other = number % 3 + 1
+    verdict = can_stop(cluster, f"n{other}", at=other)
+    assert verdict.exit_code == 1, verdict.output
+    assert f"n{number} does not answer" in verdict.output
+    (cluster.folder / f"n{number}.new").touch()
+    cluster.run("start", str(number))
 
 
 def revision(cluster: LocalCluster) -> int:
@@ -183,7 +207,7 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     load.goes_on()
     for number in NUMBERS:
         with etcd.continues_despite_restart(number) if etcd else nullcontext():
-            exchange(cluster, number, new=True)
+            upgrade_when_safe(cluster, number)
             load.goes_on()
         if number < 3:
             assert levels(cluster, number) == (old, NEWEST)
@@ -195,6 +219,7 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
             for path, body in NEED_KEYS.items():
                 assert ask(cluster, number, "PUT", path, body).body["type"] == "upgrade-unfinished"
     wait_for_level(cluster, NEWEST)
+    wait_until_safe(cluster)
     assert ask(cluster, 1, "POST", "/v1/transactions", SAGA).status == 200
     assert ask(cluster, 1, "DELETE", CONDITIONAL_LEAVE).body["changed"] is False
     assert ask(cluster, 1, "PUT", "/v1/keys/a", NEED_KEYS["/v1/keys/a"]).status == 200
