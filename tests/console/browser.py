@@ -12,7 +12,9 @@ from playwright.sync_api import Browser, Page, Request, sync_playwright
 
 from tests import debian
 
-PROGRAMS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+HEADLESS_SHELL = "chromium-headless-shell"
+"""Program and Debian package. The full browser builds its user interface for each new window."""
+PROGRAMS = (HEADLESS_SHELL, "chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 QUIET = (
     *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--disable-dev-shm-usage"),
@@ -29,7 +31,7 @@ def _found() -> str | None:
 def browser() -> Iterator[Browser]:
     """Yield a headless browser. Chromium's sandbox does not work as root."""
     sandbox = [] if os.geteuid() else ["--no-sandbox"]
-    path = debian.program(_found, "Chromium", "chromium")
+    path = debian.program(_found, "Chromium", HEADLESS_SHELL)
     with sync_playwright() as playwright:
         made = playwright.chromium.launch(executable_path=path, args=[*QUIET, *sandbox])
         try:
