@@ -14,8 +14,8 @@ import signal
 import sys
 import threading
 import tomllib
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from socketserver import StreamRequestHandler, TCPServer
 
 
 def main() -> int:
@@ -72,8 +72,15 @@ class Leadership:
 def serve(config: dict, leadership: Leadership, members: list[str]) -> None:
     name = config["node"]["id"]
 
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
+    class Handler(StreamRequestHandler):
+        """HTTP/1.0 without `http.server`, whose imports would dominate the start."""
+
+        def handle(self) -> None:
+            length = 0
+            while line := self.rfile.readline().strip():
+                if line.startswith(b"Content-Length:"):
+                    length = int(line.partition(b":")[2])
+            self.rfile.read(length)  # closing a socket with unread data resets the connection
             leader, term = leadership.read()
             peers = {
                 member: {"connected": True, "lag": 0 if leadership.mine else None}
@@ -92,15 +99,10 @@ def serve(config: dict, leadership: Leadership, members: list[str]) -> None:
                     "peers": peers,
                 }
             ).encode()
-            self.send_response(200)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+            self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
 
-        def log_message(self, *_: object) -> None:
-            pass
-
-    HTTPServer((config["http"]["host"], config["http"]["port"]), Handler).serve_forever()
+    TCPServer.allow_reuse_address = True
+    TCPServer((config["http"]["host"], config["http"]["port"]), Handler).serve_forever()
 
 
 if __name__ == "__main__":

@@ -141,7 +141,7 @@ class LocalCluster:
         return screen
 
     def status(self) -> dict[str, Any]:
-        return json.loads(self.run("status", "--json", code=None).stdout)
+        return json.loads(run_in_process("status", "--json", "--data", str(self.folder)).stdout)
 
     def shows_in_status(self, text: str, times: int) -> None:
         """Wait for a healthy status that contains `text` this many times. Slow nodes look

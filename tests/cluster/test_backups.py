@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from cluster.environment import ROOT
+from raftcoord.cli import main
 from raftcoord.machine.successor import LEAP
 from tests.cluster.harness import LocalCluster
 from tests.cluster.load import Load, ask, listed
@@ -32,14 +31,8 @@ def another(tmp_path: Path) -> Iterator[Made]:
 
 
 def backup(*words: str, code: int = 0) -> str:
-    done = subprocess.run(
-        [sys.executable, "-m", "raftcoord", "snapshot", *words],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert done.returncode == code, done.stderr
+    done = CliRunner().invoke(main, ["snapshot", *words], catch_exceptions=False)
+    assert done.exit_code == code, done.stderr
     assert code == 0 or done.stderr.count("\n") == 1
     return done.stderr if code else done.stdout
 

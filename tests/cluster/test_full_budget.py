@@ -17,8 +17,10 @@ def test_full_cluster_restarts_from_a_snapshot_and_recovers(tmp_path: Path) -> N
         wait_for(lambda: all(nodes.status(name)["level"] >= 4 for name in NAMES), "level 4")
         assert nodes.command("budget", "set", "--memory", "1MiB").exit_code == 0
 
+        leader = nodes.leader()
+
         def acquire(name: str):
-            return nodes.ask(nodes.leader(), f"/v1/locks/{name}/acquire", ACQUIRE)
+            return nodes.ask(leader, f"/v1/locks/{name}/acquire", ACQUIRE)
 
         tokens: list[int] = []
         while (response := acquire(str(len(tokens))))[0] == 200:
@@ -33,10 +35,11 @@ def test_full_cluster_restarts_from_a_snapshot_and_recovers(tmp_path: Path) -> N
         nodes.stop(*NAMES)
         nodes.start(*NAMES)
         nodes.ready(*NAMES)
+        leader = nodes.leader()
         assert acquire("more")[0] == 429
 
         for number, token in enumerate(tokens[:5]):
             release = {"owner": "me", "token": token}
-            assert nodes.ask(nodes.leader(), f"/v1/locks/{number}/release", release)[0] == 200
+            assert nodes.ask(leader, f"/v1/locks/{number}/release", release)[0] == 200
         assert acquire("more")[0] == 200
         assert not any(nodes.status(name)["alarms"] for name in NAMES)

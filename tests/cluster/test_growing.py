@@ -16,7 +16,7 @@ from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import CALM, LocalCluster, wait_for
-from tests.cluster.load import ask
+from tests.cluster.load import IDLE_PAUSE, ask
 from tests.cluster.own_nodes import NodeProcess
 from tests.cluster.test_members import command, roles, shown
 
@@ -67,6 +67,7 @@ class Workers:
     def __init__(self, client: Client) -> None:
         self.client, self.done = client, 0
         self.failures: list[RaftcoordError] = []
+        self._pause = IDLE_PAUSE
         self._ended = threading.Event()
         self._threads = [threading.Thread(target=self._work, args=(at,)) for at in range(3)]
         self.kept: Any = client.lock("kept", ttl=60).acquire()
@@ -75,7 +76,7 @@ class Workers:
 
     def _work(self, at: int) -> None:
         for number in itertools.count():
-            if self._ended.is_set():
+            if self._ended.wait(self._pause):
                 return
             try:
                 with self.client.lock(f"work-{at}-{number % 7}", ttl=60):
@@ -84,9 +85,11 @@ class Workers:
                 self.failures.append(error)
 
     def more(self, count: int = 60) -> None:
-        """Wait for `count` more lock cycles."""
+        """Run at the full rate for `count` more lock cycles."""
         target = self.done + count
+        self._pause = 0.0
         wait_for(lambda: self.done >= target or self.failures, f"{count} more", 60)
+        self._pause = IDLE_PAUSE
         assert not self.failures, self.failures[0]
 
     def end(self) -> None:

@@ -54,8 +54,8 @@ def test_a_follower_that_was_left_behind_is_caught_up_by_a_snapshot(cluster: Loc
     follower = number_of(cluster, "follower")
     cluster.run("stop", str(follower))
     assert (cluster.folder / f"n{follower}/journal" / segments.name(1)).exists()
-    load = Load(cluster)
-    load.more(2000)
+    load = Load(cluster, meta="x" * 1000)
+    load.more(300)
     # A leader keeps its log for some seconds if the follower was catching up when it stopped.
     firsts = [cluster.folder / f"n{it}/journal" / segments.name(1) for it in {1, 2, 3} - {follower}]
     wait_for(lambda: not any(map(Path.exists, firsts)), "the others to compact their logs")

@@ -36,12 +36,18 @@ def test_one_node_is_enough_for_a_new_cluster(cluster: LocalCluster) -> None:
     former = cluster.status()["cluster"]
     assert "the cluster runs" in cluster.refused("recover", "2", "--yes")
     cluster.run("down")
-    for other in ("n1", "n3"):
-        shutil.rmtree(cluster.folder / other)
+    # n1 has lost its data. n3 was still joining, and must leave its old data too.
+    shutil.rmtree(cluster.folder / "n1")
+    file = cluster.folder / "state.json"
+    state = json.loads(file.read_text())
+    state["stages"]["n3"] = "joining"
+    file.write_text(json.dumps(state))
     assert "has no data" in cluster.refused("recover", "1", "--yes")
     assert "pass --yes" in cluster.refused("recover", "2")
 
-    assert "a new cluster begins with n2" in cluster.run("recover", "2", "--yes").stdout
+    output = cluster.run("recover", "2", "--yes").stdout
+    assert "a new cluster begins with n2" in output
+    assert "the old data of n3 is now in" in output
     cluster.up()
     wait_for(lambda: all(it["phase"] == "ready" for it in cluster.status()["nodes"]), "all", 60)
     status = ask(cluster.port + 1, "GET", "/v1/status")
@@ -55,17 +61,6 @@ def test_one_node_is_enough_for_a_new_cluster(cluster: LocalCluster) -> None:
         assert (lost.status, lost.body["type"]) == (410, "outcome-lost")
     again = ask(cluster.port, "POST", "/v1/locks/a/acquire", {"owner": "me", "ttl": 600})
     assert again["token"] > token + (1 << 31)
-
-
-def test_a_node_that_was_still_joining_leaves_its_old_data_too(cluster: LocalCluster) -> None:
-    cluster.up()
-    cluster.run("down")
-    file = cluster.folder / "state.json"
-    state = json.loads(file.read_text())
-    state["stages"]["n1"] = "joining"
-    file.write_text(json.dumps(state))
-    assert "the old data of n1 is now in" in cluster.run("recover", "3", "--yes").stdout
-    cluster.start().shows("3 of 3 nodes are ready", 60)
 
 
 def test_a_recovery_is_refused_with_all_as_it_was_or_finished_by_the_same_command(
