@@ -249,11 +249,10 @@ def grid(found: Costs) -> Grid:
 def describe_costs(found: Costs) -> str:
     """Describe the costs that the model uses."""
     return (
-        f"The model uses these {found.source} costs. A write takes {found.leader * 1e6:,.0f} µs of "
-        f"processor time on the leader and {found.follower * 1e6:,.0f} µs on each follower. A node "
-        f"handles messages in batches, and spends another {found.turn * 1e6:,.0f} µs per batch on "
-        f"each group with messages in it. A disk sync takes {found.sync * 1e6:,.0f} µs. The "
-        f"one-way network delay is assumed to be {HOP * 1e6:,.0f} µs."
+        f"The {found.source} costs: {found.leader * 1e6:,.0f} µs per write on the leader and "
+        f"{found.follower * 1e6:,.0f} µs on each follower, {found.turn * 1e6:,.0f} µs per batch "
+        f"and group, and {found.sync * 1e6:,.0f} µs per sync. The assumed one-way delay is "
+        f"{HOP * 1e6:,.0f} µs."
     )
 
 

@@ -65,8 +65,6 @@ TABLES = {
             Row("production, follower, 64", "production", "follower, 64"),
             Row("plain, leader, 1", "locks", "leader, 1"),
             Row("plain, leader, 64", "locks", "leader, 64"),
-            Row("plain, follower, 1", "locks", "follower, 1"),
-            Row("plain, follower, 64", "locks", "follower, 64"),
             Row("contended, leader, 64", "contended", "HTTP"),
         ),
     ),
@@ -75,18 +73,14 @@ TABLES = {
         tuple(
             Row(f"{verb}, {case}", "keys", f"{verb}, {case}")
             for verb in ("put", "get")
-            for case in (
-                "leader, native : gRPC",
-                "leader, gRPC : gRPC",
-                "leader, native : JSON",
-                "follower, native : JSON",
-            )
+            for case in ("leader, native : gRPC", "leader, gRPC : gRPC")
         ),
     ),
     "etcd_latency": Table(
         "etcd",
         tuple(Row(case, "latency", case) for case in ("500 puts/s", "10 keepalives/s")),
-        unit="p50 ms",
+        (P99,),
+        "p50 ms",
     ),
     "etcd_connections": Table(
         "etcd",
@@ -97,9 +91,9 @@ TABLES = {
         ),
         (CPU, P99, REJECTED),
     ),
-    "redis": Table("redis", (_TASKS, Row("64 threads", "clients", "64 threads"), _CONTENDED)),
+    "redis": Table("redis", (_TASKS, Row("64 threads", "clients", "64 threads"), _CONTENDED), ()),
     "redis_handovers": Table("redis", (_CONTENDED,), (LONGEST_WAIT,), "hand-overs/s", "handovers"),
-    "zookeeper": Table("zookeeper", (_TASKS, _CONTENDED)),
+    "zookeeper": Table("zookeeper", (_TASKS, _CONTENDED), ()),
     "etcd_failover": Table(
         "etcd",
         (
@@ -122,7 +116,10 @@ TABLES = {
 """Name of a section of the page → its table."""
 WHOLE = ("transactions", "sagas", "overload", "stages")
 """Scenarios of which the manual needs all cases. `bench.scale` uses the stages."""
-OMITTED = {"overload": ("±", "p50 ms", "rounds", "ratio", "range", f"for {OURS}")}
+OMITTED = {
+    "overload": ("±", "p50 ms", "rounds", "ratio", "range", f"for {OURS}"),
+    **dict.fromkeys(("transactions", "sagas"), ("±", "CPU µs", "rounds")),
+}
 """Scenario → the columns of its table for which the page has no room."""
 MISSING = "not measured"
 
