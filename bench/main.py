@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 
+from bench.cost.record import RECORDED, check, record
 from bench.errors import BenchError
 from bench.folders import DATA, data_folder
 from bench.report import manual
@@ -23,7 +24,7 @@ from bench.runner import describe_run, measure
 from bench.scenarios import ALL, Plan, Scenario, Selected
 from bench.scenarios.stages import STAGES
 from bench.scenarios.stalls.measure import report, stalls
-from bench.smoke import smoke, smoke_stalls
+from bench.smoke import smoke_cost, smoke_stalls
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
 from raftcoord.local.errors import ClusterError
@@ -35,6 +36,8 @@ MANUAL = Plan(seconds=10, repeat=3, minutes=math.inf)
 """Plan of `--manual`. It has no time limit, which would reduce the rounds."""
 
 NAMES = {**ALL, "stages": STAGES}
+ALIASES = {"variants": "locks"}
+"""Former scenario → the one that reports its main figure."""
 
 
 def main(argv: list[str]) -> int:
@@ -57,8 +60,13 @@ def _go(options: argparse.Namespace) -> int:
             print(f"{scenario.name:<13} {scenario.title}")
         print(f"{'stages':<13} {STAGES}")
         return 0
+    if options.record_cost:
+        record(options.record_cost)
+        return 0
+    if options.cost:
+        return check(options.cost)
     if options.smoke:
-        return smoke(options.data, _say) | smoke_stalls(options.data, _say)
+        return smoke_cost(_say) | smoke_stalls(options.data, _say)
     if options.stalls:
         found = stalls(options.data, _say, is_short=options.quick, only=options.only or ())
         return report(found)
@@ -175,8 +183,15 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--smoke",
         action="store_true",
-        help="check in about a minute that no request costs too much",
+        help="run --cost and a short check of stalls",
     )
+    for flag, purpose in (
+        ("--cost", "check that no request executes over 1%% more bytecodes than recorded"),
+        ("--record-cost", "record the bytecodes of each kind of request"),
+    ):
+        parser.add_argument(
+            flag, nargs="?", type=Path, const=RECORDED, metavar="FILE", help=purpose
+        )
     parser.add_argument(
         "--stalls",
         action="store_true",
@@ -229,7 +244,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _names(known: Mapping[str, object]) -> Callable[[str], list[str]]:
     def convert(text: str) -> list[str]:
-        names = [name for name in text.split(",") if name]
+        names = [ALIASES.get(name, name) for name in text.split(",") if name]
         for name in names:
             if name not in known:
                 raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(known)}")

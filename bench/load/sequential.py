@@ -16,7 +16,8 @@ TIMEOUT = 60.0
 class SequentialClient:
     """Async context manager for one connection. Entering raises OSError if it cannot connect."""
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, protocol: type[Connection] = Connection) -> None:
+        self._protocol = protocol
         self._host = host
         self._port = port
         self._answers: asyncio.Queue[Response] = asyncio.Queue()
@@ -24,7 +25,7 @@ class SequentialClient:
 
     async def __aenter__(self) -> Self:
         _, self._connection = await asyncio.get_running_loop().create_connection(
-            lambda: Connection(
+            lambda: self._protocol(
                 lambda *response: self._answers.put_nowait(response),
                 lambda reason: self._answers.put_nowait((0, reason.encode())),
             ),

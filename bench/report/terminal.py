@@ -33,7 +33,7 @@ def show(results: Results, to: Console) -> None:
         if any(results.cases(scenario)):
             table(f"{scenario}: {title}", grid(results, scenario), 2, to)
     if results.stages:
-        title = "processor time of a lock+unlock by part of the node, 64 clients of the leader"
+        title = "processor time of a lock+unlock by node, 64 clients of the leader"
         table(title, stages(results), 1, to)
     to.print()
     _words(remarks(results), to)

@@ -13,7 +13,6 @@ from bench.scenarios.scenario import Case, Plan, Scenario, Selected
 from bench.scenarios.sessions import Sessions
 from bench.scenarios.slow_disks import SlowDisks
 from bench.scenarios.traffic import Connections, Latency
-from bench.scenarios.variants import Variants
 from bench.scenarios.volume import Backup, Download, Held, Memory, Restart
 from bench.scenarios.watchers import Watchers
 
@@ -22,8 +21,7 @@ ALL: dict[str, Scenario] = {
     for scenario in (
         Production(), Locks(), Clients(), Contended(), Transactions(), Sagas(), Reads(), Lookups(),
         Keys(), Latency(), Connections(), Failover(), SlowDisks(), Queues(), Watchers(), Crowds(),
-        Sessions(), Overload(), Variants(), ManyKeys(), Held(), Memory(), Restart(), Download(),
-        Backup(),
+        Sessions(), Overload(), ManyKeys(), Held(), Memory(), Restart(), Download(), Backup(),
     )
 }  # fmt: skip
 

@@ -8,18 +8,20 @@ from pathlib import Path
 
 import pytest
 
+from bench.report.results import OURS
+from cluster.environment import ROOT
 from cluster.harness.waiting import wait_for
 from raftcoord.local.processes import LINUX
-from tests.bench.test_run import OURS, ROOT, alive
+from tests.bench.fake_cluster import alive
 
 PROGRAM = """
 import sys
 from bench import folders
 from bench.main import main
 from bench.systems import KINDS
-from tests.bench.test_run import OURS, FakeCluster
+from tests.bench.fake_cluster import FakeCluster
 folders.in_memory = lambda kind: False
-KINDS[OURS] = FakeCluster
+KINDS[FakeCluster.name] = FakeCluster
 print(main(sys.argv[1:]), flush=True)
 sys.stdin.read()
 """

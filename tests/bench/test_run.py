@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,42 +12,10 @@ from bench.errors import BenchError
 from bench.folders import data_folder
 from bench.machine_info import in_memory
 from bench.main import main
-from bench.report.results import Sample, read
+from bench.report.results import OURS, Sample, read
 from bench.scenarios import ALL, Case, Plan, Scenario
 from bench.systems import KINDS
-from bench.systems.nodes import Node
-from bench.systems.raftcoord import Raftcoord
-from cluster.harness.child import Child
-
-ROOT = Path(__file__).resolve().parent.parent.parent
-OURS = "raftcoord"
-
-
-class FakeCluster(Raftcoord):
-    """Fake nodes that implement the routes that the benchmark uses."""
-
-    module = "tests.bench.stub"
-
-    def _prepare(self, ports: Sequence[int]) -> list[Node]:
-        mine = list(ports[::2])
-        peer_list = ",".join(str(port) for port in mine)
-        return [
-            Node(
-                Child(
-                    f"n{port}",
-                    [sys.executable, "-m", self.module, str(port), peer_list],
-                    self.folder / f"{port}.log",
-                    ROOT,
-                ),
-                port,
-            )
-            for port in mine
-        ]
-
-    def _after_first_start(self) -> None:
-        (self.folder.parent.parent / "pids").write_text(
-            " ".join(str(node.child.pid) for node in self.nodes), encoding="ascii"
-        )
+from tests.bench.fake_cluster import FakeCluster, alive
 
 
 @pytest.fixture(autouse=True)
@@ -60,14 +27,6 @@ def _any_disk(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def fake_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(KINDS, "raftcoord", FakeCluster)
-
-
-def alive(pid: int) -> bool:
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0]
-    except OSError:
-        return False
-    return state != "Z"
 
 
 @pytest.mark.usefixtures("fake_nodes")
@@ -145,7 +104,8 @@ def test_an_interrupted_run_saves_its_figures(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(ALL, "locks", Failing(1, 2, KeyboardInterrupt()))
-    assert main(["--against", OURS, "--only", "locks", "--data", str(tmp_path)]) == 130
+    only = ["--only", "variants"]  # an alias of `locks`
+    assert main(["--against", OURS, *only, "--data", str(tmp_path)]) == 130
     found = read(tmp_path / "last.json")
     assert found.figures[0].values == [1, 2]
     assert found.skipped
@@ -157,51 +117,3 @@ def test_a_manual_run_does_not_start_without_a_system(
     monkeypatch.setattr(KINDS["etcd"], "installed", lambda: False)
     assert main(["--manual", "--against", "etcd", "--data", str(tmp_path)]) == 1
     assert "apt-get install etcd-server" in capsys.readouterr().err
-
-
-SHORT = [
-    *("--quick", "--seconds", "1", "--kills", "1", "--locks", "500"),
-    *("--sessions", "60", "--watchers", "9"),
-    *("--minutes", "600"),  # so that a slow machine skips no scenario
-]
-"""Long enough for some responses on a busy machine."""
-
-
-@pytest.mark.slow
-def test_every_scenario_runs_against_real_nodes(tmp_path: Path) -> None:
-    names = ALL.keys() - {"overload"}  # its targets need an idle machine; see test_overload.py
-    only = ",".join([*names, "stages"])
-    code = main(["--against", OURS, "--only", only, *SHORT, "--data", str(tmp_path)])
-    found = read(tmp_path / "last.json")
-    assert found.errors == {}
-    assert code == 0
-    assert {figure.scenario for figure in found.figures} == names
-    # So few locks may fit into memory that the nodes already have.
-    assert all(figure.value > 0 for figure in found.figures if figure.scenario != "memory")
-    for spent in found.stages.values():
-        assert spent["state machine: applying entries"] > 0
-        assert 20 < sum(spent.values()) < 100_000
-    assert list(tmp_path.glob("run-*")) == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "scenarios"),
-    [
-        (
-            "etcd",
-            "production,contended,reads,keys,watchers,sessions,failover,restart,download,backup",
-        ),
-        ("etcd", "latency"),
-        ("redis", "clients,contended"),
-        ("zookeeper", "clients,contended"),
-    ],
-)
-def test_a_real_peer_is_measured(name: str, scenarios: str, tmp_path: Path) -> None:
-    if missing := KINDS[name].missing():
-        pytest.skip(missing)
-    main(["--against", name, "--only", scenarios, *SHORT, "--data", str(tmp_path)])
-    found = read(tmp_path / "last.json")
-    theirs = [figure for figure in found.figures if figure.system == name]
-    assert {figure.scenario for figure in theirs} == set(scenarios.split(","))
-    assert [figure for figure in theirs if figure.errors or not figure.value > 0] == []

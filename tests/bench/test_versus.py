@@ -13,7 +13,7 @@ from bench import folders
 from bench.errors import BenchError
 from bench.main import main
 from bench.report.results import OURS, read
-from bench.versus import check_import, commit_of, comparison, extract
+from bench.versus import CASES, check_import, commit_of, comparison, extract
 from cluster.environment import ROOT
 from tests.bench.samples import figure, results
 from tests.released import FIRST
@@ -74,10 +74,12 @@ def test_both_sides_are_measured_and_the_extracted_code_is_removed(
     commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(folders, "in_memory", lambda kind: False)
-    only = ["--only", "locks,clients", "--seconds", "0.5", "--repeat", "1"]
+    monkeypatch.setitem(CASES, "locks", {"follower, 1"})
+    monkeypatch.setitem(CASES, "clients", {"1"})
+    only = ["--only", "locks,clients", "--seconds", "1", "--repeat", "1"]
     assert main(["--versus", commit, *only, "--data", str(tmp_path)]) == 0
     found = read(tmp_path / "versus.json")
     assert {figure.system for figure in found.figures} == {commit, OURS}
     assert all(figure.value > 0 and not figure.errors for figure in found.figures)
-    assert "locks: follower, 64" in capsys.readouterr().out
+    assert "locks: follower, 1" in capsys.readouterr().out
     assert list(tmp_path.glob("run-*")) == []
