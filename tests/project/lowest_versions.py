@@ -3,7 +3,7 @@
 It installs the lowest version that `pyproject.toml` allows for each dependency of the product, and
 that docs/start/install.md states for each integration, into temporary environments. Arguments
 replace the default selection of tests. In a new clone, run `python3 -m tests` first: its `.venv`
-has uv, and runs the local clusters.
+has uv, and runs the local clusters. The variable `PYTHON` selects another interpreter.
 """
 
 from __future__ import annotations
@@ -78,6 +78,7 @@ PYTHON_TESTS = (
     *files("client/locks", "interruptions orphans thread_pools"),
     *files("client/members", "endings forks"),
     *files("consensus/transport", "tls transport"),
+    *files("consensus/storage", "journal_real real_file"),
     *("tests/client/lifetimes", "tests/testing"),
 )
 """Quick tests of code that depends on Python's version. CI runs the others only on the newest."""
@@ -128,6 +129,7 @@ def main(arguments: list[str]) -> int:
     pins = Environment.of_project().pins
     tools = [str(pin) for pin in pins["tests"] if pin.name in TEST_TOOLS]
     print(*starmap(Pin, versions.items()), flush=True)
+    interpreter = os.environ.get("PYTHON", sys.executable)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         python = folder / "bin" / "python"
@@ -137,7 +139,7 @@ def main(arguments: list[str]) -> int:
         os.environ["PIP_CONSTRAINT"] = write_constraints(folder, starmap(Pin, own.items()))
         variables = {**os.environ, "PYTHONPATH": str(ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        uv("venv", "--no-project", "--allow-existing", "--python", sys.executable, folder)
+        uv("venv", "--no-project", "--allow-existing", "--python", interpreter, folder)
         uv("pip", "install", "--python", python, *lowest_versions(), *DATABASE_LIBRARIES, *tools)
         # Tests that build their own environments inherit the constraints.
         write_constraints(folder, starmap(Pin, (external | versions | COMPANIONS).items()))

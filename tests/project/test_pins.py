@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.metadata
+import os
 import re
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from cluster.environment import Pin, canonical, read_pins
 from raftcoord.server.connections.binding import TESTED
 from tests.project.constraints import all_pins
 from tests.project.lowest_versions import RUNS, SERVER_EXTRA_TESTS, lowest_versions, stated_versions
-from tests.project.runner import ROOT
+from tests.project.runner import FAILED_CHECKS, ROOT
 
 PINS = read_pins(Path(environment.__file__).with_name("pins.txt"))
 TOOLS = {
@@ -45,6 +46,11 @@ INTEGRATIONS = {
     "opentelemetry-sdk",
     "opentelemetry-exporter-otlp-proto-http",
 }
+
+
+needs_pins = pytest.mark.skipif(
+    FAILED_CHECKS not in os.environ, reason="needs the pinned versions; run `python3 -m tests`"
+)
 
 
 def project() -> dict[str, list[Requirement]]:
@@ -113,6 +119,7 @@ def test_manual_states_the_declared_lowest_versions() -> None:
         assert stated_versions()[name] == lowest_versions()[name]
 
 
+@needs_pins
 def test_pins_match_the_transitive_dependencies() -> None:
     declared = {requirement.name for requirement in project()["runtime"]}
     runtime = names(PINS["runtime"])
@@ -123,6 +130,13 @@ def test_pins_match_the_transitive_dependencies() -> None:
     grpc = closure({"h2", "protobuf"})
     assert grpc == names(PINS["grpc"])
     assert tests - runtime - report - grpc == names(PINS["tests"])
+
+
+def test_the_dev_group_has_all_direct_dependencies() -> None:
+    group = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]["dev"]
+    declared = {each.name for section in project().values() for each in section}
+    needed = declared | TOOLS | INTEGRATIONS | BROWSER | BENCH_CLIENTS | {"h2", "protobuf"}
+    assert {Requirement(text).name for text in group} == needed
 
 
 def test_each_package_has_one_pin() -> None:
@@ -136,6 +150,7 @@ def test_pip_in_a_test_rejects_other_versions() -> None:
     assert "(constraint) ruff==" in done.stdout, done.stdout + done.stderr
 
 
+@needs_pins
 def test_optional_pins_match_their_dependencies() -> None:
     pytest.importorskip("uvloop")
     pytest.importorskip("cryptography")
@@ -159,6 +174,7 @@ def test_the_used_parts_of_rich_work_without_its_dependencies() -> None:
     assert b"cell" in subprocess.check_output([sys.executable, "-c", "\n".join(program)])
 
 
+@needs_pins
 def test_installed_versions_match_the_pins() -> None:
     for pin in [*PINS["runtime"], *PINS["report"], *PINS["tests"]]:
         assert importlib.metadata.version(pin.name) == pin.version
