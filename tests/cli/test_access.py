@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from raftcoord.cli import main
 from raftcoord.testing import MemoryCluster
+from tests.cli.helpers import run
 
 
 @pytest.fixture
@@ -21,13 +20,6 @@ def address(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         begun = run("access", "begin")
         monkeypatch.setenv("RAFTCOORD_CREDENTIAL", begun.strip())
         yield cluster.address
-
-
-def run(*words: str, code: int = 0) -> str:
-    """Run a command and return its output, including errors."""
-    done = CliRunner().invoke(main, words)
-    assert done.exit_code == code, (done.output, done.exception)
-    return done.output
 
 
 def test_rights_are_given_and_taken(address: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,10 +10,9 @@ from raftcoord.cli.budget import LIMITS
 from raftcoord.client import Client
 from raftcoord.errors import LimitReached
 from raftcoord.machine.budget import NAMES
-from tests.cli.test_transactions import lines
-from tests.cli.test_views import Cli
+from tests.cli.helpers import Cli, lines
 from tests.client.harness import InspectedCluster
-from tests.server.routes.test_budget import overfill
+from tests.server.routes.helpers import overfill
 
 
 @pytest.fixture

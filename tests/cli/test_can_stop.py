@@ -11,20 +11,8 @@ from raftcoord.cli import main
 from raftcoord.client import Unavailable
 from raftcoord.client.options import TTL
 from raftcoord.consensus.rules.slow_disks import supported_ttl
-from raftcoord.errors import Overloaded, RaftcoordError
-
-
-def respond_with(monkeypatch: pytest.MonkeyPatch, responses: dict[str, Any]) -> None:
-    """Give each URL a response, an error, or a function that returns the response."""
-
-    def read_node(url: str, path: str, **_: object) -> Any:
-        response = responses.get(url, Unavailable("down"))
-        if isinstance(response, RaftcoordError):
-            raise response
-        return response() if callable(response) else response
-
-    monkeypatch.setattr("raftcoord.cli.asking.read_node", read_node)
-    monkeypatch.setattr("raftcoord.cli.can_stop.INTERVAL", 0)
+from raftcoord.errors import Overloaded
+from tests.cli.helpers import respond_with
 
 
 class Members:

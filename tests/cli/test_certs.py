@@ -3,21 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
-import raftcoord.cli
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.operations.certificates import Certificates
+from tests.cli.helpers import init
 
 x509 = pytest.importorskip("cryptography.x509")
-
-
-def init(folder: Path, *arguments: str) -> Any:
-    return CliRunner().invoke(raftcoord.cli.main, ["certs", "init", str(folder), *arguments])
 
 
 def files(folder: Path, node: str) -> TlsConfig:

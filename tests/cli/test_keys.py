@@ -11,38 +11,18 @@ from typing import Any
 from urllib.request import urlopen
 
 import pytest
-from click.testing import CliRunner, Result
 
-from raftcoord.cli import main
 from raftcoord.cli.key_values import MAX_INPUT, print_value
-from raftcoord.client import Client
 from raftcoord.client.sync.keys import KeyWatch
 from raftcoord.client.sync.watches import Watch
 from raftcoord.server.handling.queries import parser_of
 from raftcoord.server.routes.keys import reads
 from raftcoord.testing import MemoryCluster
+from tests.cli.helpers import Shell
 from tests.project.runner import ROOT
 
 BOM = "\ufeff".encode()
 ESCAPES = "\x1b[31m\u202e"
-
-
-class Shell:
-    """Runner of commands, with a client of the same cluster."""
-
-    def __init__(self, address: str, client: Client) -> None:
-        self.address = address
-        self.client = client
-
-    def __call__(self, *words: str, code: int = 0, stdin: bytes = b"", **variables: str) -> Result:
-        environment = {"RAFTCOORD_NODES": self.address, "RAFTCOORD_LOCK": None, **variables}
-        done = CliRunner().invoke(main, words, input=stdin, env=environment)
-        assert done.exit_code == code, (done.output, done.exception)
-        assert not isinstance(done.exception, Exception)
-        return done
-
-    def json(self, *words: str) -> Any:
-        return json.loads(self(*words, "--json").stdout)
 
 
 @pytest.fixture(scope="module")

@@ -21,12 +21,12 @@ from raftcoord.commands import AcquireLock
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.operations.health_problems import HealthProblem, report
 from tests.certificates import CertificateFolder
-from tests.cli.test_views import Cli
+from tests.cli.helpers import Cli
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import wait_for
+from tests.server.operations.health_helpers import DOWN, configure
+from tests.server.operations.members_helpers import status
 from tests.server.operations.stuck_sagas import apply
-from tests.server.operations.test_health import DOWN, configure
-from tests.server.operations.test_members import status
 
 NAME = "a\u202e\u2028\u2066b"
 TEXT = "\x9b\x7f\x1b" + NAME

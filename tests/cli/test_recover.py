@@ -15,23 +15,7 @@ from raftcoord.machine import Machine
 from raftcoord.machine.successor import LEAP
 from raftcoord.server.config.config import load
 from raftcoord.server.process import node_settings
-
-CONFIG = """\
-[node]
-id = "n1"
-data = "n1"
-[http]
-port = {ports[0]}
-[peers]
-port = {ports[1]}
-secret_file = "secret"
-[cluster]
-name = "orders"
-[cluster.members]
-n1 = {{ peer = "127.0.0.1:{ports[1]}", http = "127.0.0.1:{ports[0]}" }}
-n2 = {{ peer = "127.0.0.1:{ports[2]}", http = "127.0.0.1:{ports[3]}" }}
-n3 = {{ peer = "127.0.0.1:{ports[4]}", http = "127.0.0.1:{ports[5]}" }}
-"""
+from tests.cli.helpers import CONFIG
 
 
 def make(config: str) -> None:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from raftcoord.contrib.schedules import Claim
 from raftcoord.testing import MemoryCluster
-from tests.cli.test_keys import Shell
+from tests.cli.helpers import Shell
 
 
 def test_ls_shows_the_last_run_and_its_process() -> None:

@@ -20,7 +20,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.transactions import listing
 from raftcoord.testing.server import InMemoryServer
-from tests.cli.test_views import Cli
+from tests.cli.helpers import Cli, lines
 from tests.client.harness import InspectedCluster
 from tests.server.operations.stuck_sagas import (
     DAY,
@@ -59,10 +59,6 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_NamedTextIOWrapper, "isatty", lambda self: True)
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("TERM", "dumb")
-
-
-def lines(output: str) -> list[str]:
-    return [" ".join(line.split()) for line in output.splitlines()]
 
 
 def test_ls_shows_the_failing_step(cli: Cli) -> None:

@@ -6,7 +6,6 @@ import json
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
 from click import unstyle
@@ -16,25 +15,9 @@ from raftcoord.cli import common, main
 from raftcoord.client import Client
 from raftcoord.client.transport.addresses import check_credential
 from raftcoord.local.data.layout import free_port
+from tests.cli.helpers import Cli
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import wait_for
-
-
-class Cli:
-    """Runner of commands against one server."""
-
-    def __init__(self, here: InspectedCluster) -> None:
-        self.here = here
-
-    def run(self, *words: str, code: int = 0) -> str:
-        """Run a command and return its output, including errors."""
-        done = CliRunner().invoke(main, [*words, "--nodes", self.here.address])
-        assert done.exit_code == code, (done.output, done.exception)
-        return done.output
-
-    def json(self, *words: str) -> Any:
-        """Run a command with --json and return the parsed output."""
-        return json.loads(self.run(*words, "--json"))
 
 
 @pytest.fixture

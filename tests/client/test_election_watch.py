@@ -1,7 +1,7 @@
 """The watch of an election, next to elections whose names begin with its name."""
 
 from tests.client.harness import next_change
-from tests.client.transport.test_successor import found_cluster
+from tests.client.transport.helpers import found_cluster
 
 OTHERS = ("shard-10", "shard-1/a")
 

@@ -20,9 +20,9 @@ from raftcoord.client.transport.stream import Response
 from raftcoord.errors import NotFound
 from raftcoord.server.gateway.publishers import Publishers
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
+from tests.client.helpers import agree
 from tests.client.proxy import FaultyProxy
 
-KEYS = [f"user:{number}" for number in range(300)]
 ACK = "POST /v1/rings/{name}/members/{id}/ack"
 
 
@@ -42,14 +42,6 @@ def ring_requests(cluster: InspectedCluster) -> Counter[str]:
             for route, status, timing in counted
             if route is not None and status == 200 and route.path.startswith("/v1/rings/")
         }
-    )
-
-
-def agree(ring: Any, members: dict[str, Any]) -> bool:
-    """Return whether the ring has these members, and each key is served by its owner alone."""
-    return ring.members().keys() == members.keys() and all(
-        [name for name, member in members.items() if member.range_of(key)] == [owner]
-        for key, owner in ring.get_many(KEYS).items()
     )
 
 

@@ -6,11 +6,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from raftcoord.cli import main
 from raftcoord.machine.successor import LEAP
 from tests.cluster.harness import LocalCluster
+from tests.cluster.helpers import backup
 from tests.cluster.load import Load, ask, listed
 
 Made = Callable[[], LocalCluster]
@@ -28,13 +27,6 @@ def another(tmp_path: Path) -> Iterator[Made]:
     yield make
     for cluster in made:
         cluster.close()
-
-
-def backup(*words: str, code: int = 0) -> str:
-    done = CliRunner().invoke(main, ["snapshot", *words], catch_exceptions=False)
-    assert done.exit_code == code, done.stderr
-    assert code == 0 or done.stderr.count("\n") == 1
-    return done.stderr if code else done.stdout
 
 
 def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) -> None:

@@ -16,9 +16,9 @@ from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import CALM, LocalCluster, wait_for
+from tests.cluster.helpers import command, roles, shown
 from tests.cluster.load import IDLE_PAUSE, ask
 from tests.cluster.own_nodes import NodeProcess
-from tests.cluster.test_members import command, roles, shown
 
 
 @pytest.fixture

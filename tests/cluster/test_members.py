@@ -12,8 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from raftcoord.cli import main
-from tests.cli.test_can_stop import respond_with
+from tests.cli.helpers import respond_with
 from tests.cluster.harness import LocalCluster, real_cluster, wait_for
+from tests.cluster.helpers import address, command, roles, shown
 from tests.cluster.load import Load, ask, judged
 
 PAUSE = 0.3
@@ -42,33 +43,11 @@ def own_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         yield made
 
 
-def address(cluster: LocalCluster, number: int) -> str:
-    return f"127.0.0.1:{cluster.port + number - 1}"
-
-
-def command(cluster: LocalCluster, number: int, *words: str, code: int = 0) -> str:
-    """Run `raftcoord cluster …` against one node."""
-    done = CliRunner().invoke(main, ["cluster", *words, "--nodes", address(cluster, number)])
-    assert done.exit_code == code, done.output
-    return done.output
-
-
-def shown(cluster: LocalCluster, number: int = 1, code: int = 0) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(command(cluster, number, "show", "--json", code=code))
-    return found
-
-
 def wait_until_healthy(cluster: LocalCluster) -> None:
     """Wait until all nodes are ready and the leader reports no problem."""
     wait_for(lambda: cluster.run("status", code=None).returncode == 0, "all nodes to be ready")
     show = ["cluster", "show", "--nodes", address(cluster, 1)]
     wait_for(lambda: CliRunner().invoke(main, show).exit_code == 0, "no problems")
-
-
-def roles(cluster: LocalCluster) -> list[int]:
-    """Return the node numbers, the leader first."""
-    leader = int(shown(cluster)["leader"].removeprefix("n"))
-    return [leader, *sorted({1, 2, 3} - {leader})]
 
 
 def test_leadership_is_handed_over_under_load(cluster: LocalCluster) -> None:

@@ -9,9 +9,9 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.local.commands.up import PROGRAM
-from tests.client.test_ring_updates import agree
+from tests.client.helpers import agree
 from tests.cluster.harness import LocalCluster, wait_for
-from tests.cluster.test_upgrade import BUILD
+from tests.cluster.helpers import BUILD
 from tests.released import Release, each_release, released_build
 
 

@@ -24,7 +24,7 @@ from chaos.nemesis.links import Rule
 from chaos.nemesis.logs import Collector
 from raftcoord.client import Client, Grant
 from raftcoord.local.data.layout import HOST
-from tests.chaos.nemesis.test_faults import prepared
+from tests.chaos.nemesis.harness import prepared
 from tests.cluster.load import Load, answered, judged
 
 pytestmark = pytest.mark.slow

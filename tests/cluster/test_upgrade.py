@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -26,12 +25,11 @@ from raftcoord.local.http import NoResponse, Reply
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.etcd_client import EtcdClient
 from tests.cluster.harness import LocalCluster, wait_for
+from tests.cluster.helpers import BUILD, backup
 from tests.cluster.load import IDLE_PAUSE, answered
 from tests.cluster.teams import Team
-from tests.cluster.test_backups import backup
 from tests.released import Release, each_release, released_build
 
-BUILD = [sys.executable, str(Path(__file__).with_name("build_node.py"))]
 NUMBERS = (1, 2, 3)
 NEWEST = LEVELS.highest
 SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 3600}

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from playwright.sync_api import expect
 
 from raftcoord.testing import MemoryCluster
-from tests.console.test_page import HOSTILE, Caller, Open, check_layout, visit
+from tests.console.helpers import HOSTILE, Caller, Open, check_layout, visit
 from tests.server.operations.stuck_sagas import ERROR, stuck_sagas
 
 ESCAPED = HOSTILE.replace("\u202e", "\\u202e")

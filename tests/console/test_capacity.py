@@ -3,8 +3,8 @@
 from playwright.sync_api import expect
 
 from raftcoord.testing import MemoryCluster
-from tests.console.test_page import HOSTILE, Caller, Open, sign_in, visit
-from tests.server.routes.test_budget import feature, overfill
+from tests.console.helpers import HOSTILE, Caller, Open, sign_in, visit
+from tests.server.routes.helpers import feature, overfill
 
 
 def test_operator_changes_a_limit(window: Open, raftcoord_cluster: MemoryCluster) -> None:

@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 from raftcoord.commands import AcquireLock, Envelope, encode
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
-from tests.console.test_page import Caller, Open, visit
+from tests.console.helpers import Caller, Open, visit
 
 OWNER = "worker-7.prod.example.internal/c2e93cdda94b5079/15"
 AWKWARD = "a/50%25 #1?x=y&z+ 订单"

@@ -5,8 +5,8 @@ from playwright.sync_api import Route, expect
 from raftcoord.commands import AcquireLock
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
-from tests.console.test_page import SECTIONS, Caller, Open, sign_in, visit
-from tests.console.test_teams import create_team
+from tests.console.helpers import SECTIONS, Caller, Open, sign_in, visit
+from tests.console.teams_helpers import create_team
 from tests.server.operations.stuck_sagas import ERROR, apply, stuck_sagas
 
 

@@ -7,7 +7,7 @@ from urllib.parse import quote
 from playwright.sync_api import Page, expect
 
 from raftcoord.testing import MemoryCluster
-from tests.console.test_page import HOSTILE, Caller, Open, sign_in, visit
+from tests.console.helpers import HOSTILE, Caller, Open, sign_in, visit
 
 
 def edit(page: Page, key: str, old: str, new: str) -> None:

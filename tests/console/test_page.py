@@ -2,61 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Callable
-from http.client import HTTPConnection
 from itertools import product
-from typing import Any
-from urllib.parse import quote
 
 import pytest
-from playwright.sync_api import Page, Route, expect
+from playwright.sync_api import Route, expect
 
 from raftcoord.commands import AcquireLock, AcquireLocks, BeginTransaction, Envelope, encode
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine.transactions import listing
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
-from tests.console.browser import TIMEOUT, Window
+from tests.console.helpers import HOSTILE, SECTIONS, Caller, Open, check_layout, sign_in, visit
 from tests.server.operations.stuck_sagas import ERROR, apply, begin_working_saga, stuck_sagas
-
-Open = Callable[..., Window]
-HOSTILE = "<img src=x onerror=alert(1)>\u202e&amp;"
-SECTIONS = ("", "locks", "elections", "keys", "rings", "transactions", "sessions")
-
-expect.set_options(timeout=TIMEOUT)
-
-
-class Caller:
-    """API client that is independent of the browser."""
-
-    def __init__(self, cluster: MemoryCluster, credential: str | None = None) -> None:
-        self.address = cluster.address
-        self.headers = {"Content-Type": "application/json"}
-        if credential is not None:
-            self.headers["Authorization"] = f"Bearer {credential}"
-
-    def __call__(self, method: str, *path: str, body: Any = None) -> Any:
-        connection = HTTPConnection(self.address, timeout=60)
-        target = "/v1/" + "/".join(quote(part, safe=":") for part in path)
-        data = None if body is None else json.dumps(body)
-        connection.request(method, target, data, self.headers)
-        with connection.getresponse() as response:
-            found = json.load(response)
-            assert response.status == 200, found
-        connection.close()
-        return found
-
-    def acquire(self, name: str, owner: str = "worker-1") -> int:
-        return self("POST", "locks", name, "acquire", body={"owner": owner, "ttl": 600})["token"]
-
-
-def visit(window: Window, cluster: MemoryCluster, section: str = "") -> Page:
-    """Open a section of the console and wait for the node's response."""
-    window.page.goto(f"http://{cluster.address}/#/{section}")
-    expect(window.page).to_have_title(re.compile(" · test$"))
-    return window.page
 
 
 def populate(api: Caller) -> None:
@@ -120,16 +78,6 @@ def test_names_are_text_and_stay_within_the_page(
         check_layout(page)
 
 
-def check_layout(page: Page) -> None:
-    """Check that no name became markup, reorders the text, or widens the page."""
-    assert "\u202e" not in page.content()
-    assert page.locator("main img").count() == 0
-    for width in (360, 800, 1200):
-        page.set_viewport_size({"width": width, "height": 740})
-        beyond = page.evaluate("document.documentElement.scrollWidth - innerWidth")
-        assert beyond <= 0, f"{page.url} is {beyond} px too wide for {width}"
-
-
 def test_language_and_colours_are_the_browser_s_until_they_are_changed(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
@@ -146,13 +94,6 @@ def test_language_and_colours_are_the_browser_s_until_they_are_changed(
     page.reload()
     expect(page.get_by_role("link", name="Rings", exact=True).first).to_be_visible()
     assert page.evaluate(colour) == light
-
-
-def sign_in(page: Page, credential: str) -> None:
-    """Enter a credential and wait for the page to reload."""
-    page.get_by_label("Credential").fill(credential)
-    with page.expect_event("load"):
-        page.keyboard.press("Enter")
 
 
 def test_a_credential_is_asked_for_and_goes_nowhere_else(

@@ -16,8 +16,8 @@ from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import real_cluster, wait_for
 from tests.contrib.environment import Environment
 from tests.contrib.servers import USER, Server
+from tests.project.reader import blocks, examples
 from tests.project.runner import ROOT
-from tests.project.test_readme import blocks, examples
 
 pytestmark = pytest.mark.slow
 PACKAGES = (

@@ -34,8 +34,7 @@ from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
 from tests.contrib.servers import Server, programs
 from tests.project.leftovers import unfinished
-from tests.project.test_guides import Reader, code_blocks
-from tests.project.test_readme import examples
+from tests.project.reader import Reader, code_blocks, examples
 
 Connection = psycopg.Connection
 

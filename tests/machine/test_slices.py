@@ -1,6 +1,5 @@
 """Long entries pause, stay invisible while they are paused, and have the same result."""
 
-from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import Any, get_args
@@ -12,7 +11,6 @@ from raftcoord.commands import (
     TRACKED,
     AcquireLock,
     AdvanceClock,
-    AnyCommand,
     BeginTransaction,
     CloseSession,
     CommitTransaction,
@@ -33,20 +31,10 @@ from raftcoord.machine.rings import points
 from raftcoord.machine.transactions import listing
 from raftcoord.machine.transactions.table import Selection
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
-from tests.machine.logs import Entry, LogMaker
+from tests.machine.logs import LogMaker
+from tests.machine.slices_helpers import entry_of, pauses
+from tests.machine.stories_helpers import STORIES
 from tests.machine.story import Story
-from tests.machine.test_stories import STORIES
-
-
-def entry_of(machine: Machine, command: AnyCommand) -> Entry:
-    index = machine.applied + 1
-    return index, 1, machine.clock, encode(Envelope("n1", 1, index, index, "", command))
-
-
-def pauses(machine: Machine, entry: Entry) -> Iterator[None]:
-    """Apply an entry, and yield at each of its steps."""
-    while machine.apply_slice(*entry, lambda: True) is None:
-        yield
 
 
 @pytest.fixture

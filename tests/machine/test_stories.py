@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.machine.helpers import check_indexes
+from tests.machine.stories_helpers import STORIES
 from tests.machine.story import Story
-
-STORIES = sorted(Path(__file__).with_name("stories").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from raftcoord import commands as c
 from raftcoord.commands import BudgetBounds
 from raftcoord.machine.budget import SHARE
-from tests.machine.resources.test_budget import HOUR, Cluster
-from tests.machine.resources.test_finished import DTM
+from tests.machine.resources.finished_helpers import DTM
+from tests.machine.resources.helpers import HOUR, Cluster
 from tests.project.runner import ROOT
 
 PAGE = (ROOT / "docs" / "operate/capacity.md").read_text()

@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.server.handling.test_access import ApiClient
+from tests.server.handling.access_helpers import ApiClient
 from tests.server.harness import Harness
 
 

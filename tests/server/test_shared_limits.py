@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.server.handling.test_access import ApiClient, identity
+from tests.server.handling.access_helpers import ApiClient, identity
 from tests.server.harness import in_loop, served
 from tests.server.node_limits import NODE_LIMITS
 from tests.server.shared_limits import SharedLimit, Team

@@ -19,8 +19,7 @@ from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import RealDisk
 from raftcoord.machine import Machine
 from tests.cli.backups.files import DAY, write_backup
-from tests.cli.test_access import run
-from tests.cli.test_recover import CONFIG
+from tests.cli.helpers import CONFIG, run
 from tests.machine.helpers import Driver, counters_of
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from raftcoord.cli.backups.pruning import prune
 from tests.cli.backups.files import DAY, write_backup
-from tests.cli.test_access import run
+from tests.cli.helpers import run
 from tests.cluster.harness import LocalCluster
 
 WEEK = 7 * DAY

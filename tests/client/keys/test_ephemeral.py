@@ -11,7 +11,7 @@ from raftcoord.client import Client, OutcomeUnknown, leases
 from raftcoord.client.keys import ephemeral
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
-from tests.client.transport.test_successor import found_cluster
+from tests.client.transport.helpers import found_cluster
 
 
 @pytest.fixture

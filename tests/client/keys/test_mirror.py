@@ -15,8 +15,8 @@ from raftcoord.commands import KeyBounds
 from raftcoord.server.gateway import key_watches
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
-from tests.client.runtime.test_forks import in_child
-from tests.client.transport.test_successor import backup_of, found_cluster
+from tests.client.runtime.helpers import in_child
+from tests.client.transport.helpers import backup_of, found_cluster
 from tests.cluster.harness import wait_for
 
 

@@ -29,8 +29,8 @@ from raftcoord.server import app
 from raftcoord.server.routes import keys as routes
 from tests.client.harness import Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
-from tests.client.runtime.test_forks import in_child
-from tests.client.transport.test_access import begin, worker
+from tests.client.runtime.helpers import in_child
+from tests.client.transport.helpers import begin, worker
 
 Color = StrEnum("Color", ["red"])
 Size = IntEnum("Size", ["small"])

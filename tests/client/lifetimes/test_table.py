@@ -20,7 +20,7 @@ from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriv
 from tests.client.lifetimes import rows
 from tests.client.lifetimes.rows import Loop, Row
 from tests.client.lifetimes.world import TTL, World
-from tests.client.runtime.test_forks import in_child
+from tests.client.runtime.helpers import in_child
 from tests.cluster.harness import wait_for
 
 # works:   it goes on, and has nothing to tell.

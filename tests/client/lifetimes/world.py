@@ -21,7 +21,7 @@ from raftcoord.client.transport import retries
 from raftcoord.server.gateway import keepalives, key_watches, read_batcher
 from raftcoord.server.operations.leader_duties import founding_payload
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
-from tests.client.transport.test_successor import backup_of, found_cluster
+from tests.client.transport.helpers import backup_of, found_cluster
 
 TTL = 600
 """Seconds of each lease. Only a jump of the clocks ends it, however slow the machine is."""

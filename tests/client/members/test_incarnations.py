@@ -11,6 +11,7 @@ from raftcoord.client import Ring
 from raftcoord.client.rings.records import MemberRecord
 from raftcoord.errors import UnknownMember
 from tests.client.harness import Driver
+from tests.client.members.helpers import level  # noqa: F401
 from tests.client.members.scenes import (
     SlowCallback,
     listed,
@@ -19,16 +20,6 @@ from tests.client.members.scenes import (
     sole_owner,
     stays_true,
 )
-
-
-@pytest.fixture(params=[1, 3, 4], ids="level-{}".format)
-def level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make clients use only the conditions of one feature level."""
-
-    async def reported(_: MemberRecord) -> int:
-        return int(request.param)
-
-    monkeypatch.setattr(MemberRecord, "_level", reported)
 
 
 @pytest.mark.parametrize("is_same_client", [False, True], ids=["other-client", "same-client"])

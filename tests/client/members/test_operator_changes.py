@@ -4,9 +4,9 @@ import pytest
 
 from raftcoord.client import Misused
 from raftcoord.client.rings.records import MemberRecord
+from tests.client.members.helpers import level  # noqa: F401
 from tests.client.members.scenes import SlowCallback, listed, serves_none, sole_owner
-from tests.client.members.test_incarnations import level  # noqa: F401
-from tests.client.transport.test_successor import found_cluster
+from tests.client.transport.helpers import found_cluster
 
 CHANGES = {"state": "draining", "weight": 3.0, "meta": {"by": ["operator"]}}
 

@@ -13,7 +13,7 @@ import pytest
 from raftcoord.client import Member
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.client.members.scenes import GRACE, serves_all, serves_none
-from tests.client.runtime.test_exits import started
+from tests.client.runtime.helpers import started
 
 PRELUDE = """
 import asyncio, multiprocessing, os, sys, time

@@ -16,6 +16,7 @@ import pytest
 
 from raftcoord.client import Client, LockLost, Misused
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
+from tests.client.runtime.helpers import started
 from tests.project.runner import ROOT
 
 HOLD = """
@@ -43,23 +44,6 @@ def holder(
         program: interpreter command, optionally with a wrapper.
     """
     return started(cluster, "\n".join((before, HOLD, then)), program)
-
-
-def started(
-    cluster: InspectedCluster, code: str, program: Sequence[str] = (sys.executable,)
-) -> subprocess.Popen[str]:
-    """Start a Python program and return when it has printed `held`."""
-    process = subprocess.Popen(
-        [*program, "-c", code, cluster.address],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    assert process.stdout is not None
-    assert process.stdout.readline() == "held\n"
-    return process
 
 
 def test_interpreter_exit_releases_locks(cluster: InspectedCluster) -> None:

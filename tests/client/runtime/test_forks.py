@@ -3,29 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import traceback
-from collections.abc import Callable
 
 import pytest
 
 from raftcoord.client import AlreadyHeld, AsyncClient, Client, LockTimeout, Misused
 from tests.client.harness import InspectedCluster
-
-
-def in_child(scenario: Callable[[], None]) -> None:
-    """Run a scenario in a forked process, and assert that it succeeds."""
-    child = os.fork()
-    if not child:
-        status = 1
-        try:
-            scenario()
-            status = 0
-        except BaseException:  # noqa: BLE001  # the child must not go on as a second test run
-            traceback.print_exc()
-        finally:
-            os._exit(status)
-    assert os.waitpid(child, 0)[1] == 0
+from tests.client.runtime.helpers import in_child
 
 
 def test_a_forked_child_uses_its_parents_client(cluster: InspectedCluster) -> None:

@@ -13,8 +13,8 @@ from raftcoord.local.errors import ClusterError
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import LocalCluster
 from tests.project.leftovers import unfinished
+from tests.project.reader import blocks, examples, run_example
 from tests.project.runner import ROOT
-from tests.project.test_readme import blocks, examples, run_example
 
 GUIDE = "docs/guides/sagas.md"
 REFERENCE = "docs/reference/sagas.md"

@@ -10,29 +10,13 @@ import pytest
 from raftcoord.client import AsyncClient, Client
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.testing import MemoryCluster
+from tests.client.transport.helpers import begin, worker
 
 
 @pytest.fixture
 def cluster() -> Iterator[MemoryCluster]:
     with MemoryCluster() as made:
         yield made
-
-
-def begin(cluster: MemoryCluster) -> str:
-    """Enable access control and return the admin's credential."""
-    with cluster.client() as client:
-        found = client._core.request("POST", "/v1/access:begin", {"identity": "root"}).value
-        return str(found["credential"])
-
-
-def worker(cluster: MemoryCluster, credential: str) -> str:
-    """Create an identity with write access under a/, and return its credential."""
-    with cluster.client(credential=credential) as root:
-        rules = [{"verb": "write", "kind": "*", "prefix": "a/"}]
-        root._core.request("PUT", "/v1/roles/a", {"rules": rules})
-        root._core.request("PUT", "/v1/identities/w", {"roles": ["a"]})
-        found = root._core.request("POST", "/v1/identities/w/credentials", {}).value
-        return str(found["credential"])
 
 
 def test_a_credential_grants_only_its_roles(

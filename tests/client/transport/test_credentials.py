@@ -18,7 +18,7 @@ from raftcoord.client.transport import credentials
 from raftcoord.errors import Malformed, Unauthenticated
 from raftcoord.testing import MemoryCluster
 from tests.client.proxy import FaultyProxy
-from tests.client.transport.test_access import begin, worker
+from tests.client.transport.helpers import begin, worker
 
 
 class Team:

@@ -6,24 +6,10 @@ import pytest
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres.identity import prefix_of
-from raftcoord.machine.successor import LEAP, Successor
+from raftcoord.machine.successor import LEAP
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import Driver, InspectedCluster, next_change
-
-
-def found_cluster(
-    server: InMemoryServer, name: str, *, ancestor: str | None = None, backup: bytes | None = None
-) -> None:
-    """Replace the cluster with a successor, as a restore does."""
-    made = Successor()
-    made.restore([backup_of(server)] if backup is None else [backup])
-    server.machine.restore(made.found_cluster(ancestor or server.node.cluster))
-    server.node.applied, server.node.cluster = server.machine.applied, name
-
-
-def backup_of(server: InMemoryServer) -> bytes:
-    """Return a backup of the server's state."""
-    return b"".join(server.machine.pack())
+from tests.client.transport.helpers import backup_of, found_cluster
 
 
 def test_a_client_switches_to_the_successor(driver: Driver) -> None:

@@ -18,7 +18,7 @@ from raftcoord.errors import NotReady
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.operations.health import problems
 from tests.consensus.harness.lockstep import Log, acknowledged
-from tests.consensus.node.test_node import LoopEnvironment, proposed, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings
 
 PATIENT = CoreSettings(election_min=2.0, election_max=3.0)
 

@@ -10,7 +10,7 @@ from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.timing import SLICE, slice_timer
 from tests.consensus.harness.lockstep import Log
-from tests.consensus.node.test_node import LoopEnvironment, proposed, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings
 
 
 class SlowLog(Log):

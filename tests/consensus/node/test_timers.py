@@ -8,7 +8,7 @@ from raftcoord.consensus.node import MemberAddress, Node
 from raftcoord.consensus.settings import CoreSettings
 from raftcoord.local.data.layout import free_port
 from tests.consensus.harness.lockstep import Log
-from tests.consensus.node.test_node import LoopEnvironment, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, settings
 
 LONG_TIMEOUTS = CoreSettings(election_min=1.0, election_max=5.0)
 

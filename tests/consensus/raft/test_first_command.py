@@ -8,7 +8,7 @@ from raftcoord.machine import Machine
 from raftcoord.machine.founding import NEW_BASES
 from raftcoord.server.operations.leader_duties import features, founding_payload
 from tests.consensus.harness.lockstep import Stopped, World
-from tests.consensus.raft.test_levels import build, submit, upgrade
+from tests.consensus.raft.helpers import build, submit, upgrade
 
 LEVEL_1, LEVEL_3 = Levels(*LEVELS.steps[:1]), Levels(*LEVELS.steps[:3])
 

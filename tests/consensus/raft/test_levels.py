@@ -1,28 +1,20 @@
 """Feature levels in clusters of old and new builds, with the real state machine."""
 
-import dataclasses
-from typing import Any
-
 import pytest
 
 from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD_BUILDS, ORDINARY
-from raftcoord.commands import Envelope, KeepAlive, Levels, SessionOpened, encode, level_of
+from raftcoord.commands import Envelope, KeepAlive, SessionOpened, encode, level_of
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.levels import common_level
 from raftcoord.errors import NodeTooOld, UpgradeUnfinished
 from raftcoord.machine import Machine
 from raftcoord.server.operations.leader_duties import features
-from tests.consensus.harness.lockstep import RunningMember, Stopped, World, kinds
+from tests.consensus.harness.lockstep import Stopped, World, kinds
+from tests.consensus.raft.helpers import build, submit, upgrade
 
 OLD = OLD_BUILDS[1]
 OLD_LEVEL, NEW_LEVEL = OLD.highest, NEW.highest
-
-
-def build(world: World, levels: Levels) -> None:
-    """Use this build for members started from now on."""
-    world.machine = lambda: Machine(levels)
-    world.settings = dataclasses.replace(world.settings, features=features(levels))
 
 
 def mixed(names: str = "ABC") -> World:
@@ -31,22 +23,6 @@ def mixed(names: str = "ABC") -> World:
     world.elect("A")
     world.pump()
     return world
-
-
-def upgrade(world: World, name: str, levels: Levels = NEW) -> RunningMember:
-    build(world, levels)
-    return world.restart(name)
-
-
-def submit(world: World, name: str, command: Any) -> list[Outcome]:
-    """Propose a command at a member, in the version that its gateway would choose."""
-    machine = world.members[name].machine
-    version = machine.levels.version(command, machine.level)
-    results: list[Outcome] = []
-    payload = encode(Envelope(name, 1, 0, 0, "", command, version), machine.levels)
-    world[name].proposals.propose(payload, results.append)
-    world.pump()
-    return results
 
 
 def levels_of(world: World) -> dict[str, int]:

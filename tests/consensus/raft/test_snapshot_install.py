@@ -5,7 +5,7 @@ import pytest
 from raftcoord.consensus.raft import snapshot_transfer, snapshotter
 from raftcoord.consensus.raft.core import FOLLOWER
 from tests.consensus.harness.lockstep import World
-from tests.consensus.raft.test_snapshots import VALUES, arrives, behind, until_chunks
+from tests.consensus.raft.helpers import VALUES, arrives, behind, until_chunks
 
 
 @pytest.fixture(autouse=True)

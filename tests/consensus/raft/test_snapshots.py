@@ -11,6 +11,7 @@ from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft import snapshot_transfer, snapshotter
 from tests.consensus.harness.fakes import Applied
 from tests.consensus.harness.lockstep import SNAPSHOTS, Log, World, acknowledged, kinds
+from tests.consensus.raft.helpers import VALUES, arrives, behind, until_chunks
 
 
 @pytest.fixture(autouse=True)
@@ -19,57 +20,9 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_transfer, "CHUNK", 64)
 
 
-VALUES = [f"value-{n:02}" for n in range(60)]
-
-
-def behind(**core: int) -> World:
-    """Return a cluster in which C has just reconnected and needs leader A's snapshot."""
-    world = World(**{"trailing_entries": 0, **core})
-    world.elect("A")
-    world.pump(rounds=2)
-    world.isolate("C")
-    world.propose("A", *VALUES)
-    world.pump("AB", rounds=4)
-    world["A"].snapshotter.take_snapshot()
-    world.pump("AB", rounds=2)
-    assert world["A"].core.log[0][1] > world["C"].core.last().index
-    world.heal("C")
-    return world
-
-
 def chunks(world: World) -> list[msg.SnapshotChunk]:
     """Return the chunks in flight to C."""
     return [m for m in world.in_flight("A", "C") if isinstance(m, msg.SnapshotChunk)]
-
-
-def until_chunks(world: World, count: int) -> None:
-    """Deliver messages one by one until C has `count` chunks."""
-    for _ in range(200):
-        if world.received("C") >= count * 64:
-            return
-        world.tick("A", dt=0.01)
-        world.deliver("A", "C", 1)
-        world.tick("C")
-        world.deliver("C", "A")
-        world.deliver("A", "B")
-        world.deliver("B", "A")
-    raise AssertionError("the snapshot does not travel")
-
-
-def arrives(world: World, *, installs: int = 1) -> None:
-    """Assert that C catches up with `installs` snapshots and then replicates normally."""
-    world.pump(rounds=20)
-    assert world.leaders, "a leader exists"
-    [leader] = world.leaders
-    results = world.propose(leader, "later")
-    world.pump(rounds=3)
-    assert acknowledged(results) == ["later"]
-    assert world["C"].core.counters["installs"] == installs
-    assert world.seen("C") == world.seen("A") == [*VALUES, "later"]
-    assert world["C"].core.machine.clock == world["A"].core.machine.clock
-    assert (
-        world["A"].core.followers["C"].match_index == world["A"].core.last().index or leader != "A"
-    )
 
 
 def test_section_7_a_follower_that_misses_the_logs_front_gets_a_snapshot() -> None:

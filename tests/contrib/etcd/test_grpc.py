@@ -15,8 +15,8 @@ import pytest
 from cluster.harness.waiting import wait_for
 from raftcoord.commands import KeyBounds
 from tests import debian
+from tests.contrib.etcd.helpers import Administrator
 from tests.contrib.etcd.nodes import etcd_nodes
-from tests.contrib.etcd.test_access import Administrator
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 GO_LIBRARIES = Path("/usr/share/gocode")

@@ -10,7 +10,7 @@ from raftcoord import Client
 from raftcoord.local.data.layout import free_port
 from tests import debian
 from tests.contrib.etcd.packages import Packages
-from tests.project.test_guides import Reader, code_blocks
+from tests.project.reader import Reader, code_blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 # A new block fails here until it has a test.

@@ -12,18 +12,13 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from raftcoord.client import Misused
 from raftcoord.contrib import postgres
 from tests.cluster.harness import wait_for
+from tests.contrib.sagas.helpers import DO, STOCK, url
 from tests.contrib.sagas.participants import apply, effects
 from tests.contrib.sagas.services import Service
-from tests.contrib.sagas.test_drivers import DO, STOCK
-from tests.contrib.servers import USER
 
 TENANT = text("select current_setting('app.tenant', true)")
 DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
 HOOKS = ["after_begin", "begin"]
-
-
-def url(server, driver):
-    return f"postgresql+{driver}://{USER}@/postgres?host={server.folder}"
 
 
 def set_tenant(connection):

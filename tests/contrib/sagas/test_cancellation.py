@@ -13,9 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_asyn
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from raftcoord.contrib import postgres
+from tests.contrib.sagas.helpers import DO, url
 from tests.contrib.sagas.services import MAIL
-from tests.contrib.sagas.test_begin_hooks import url
-from tests.contrib.sagas.test_drivers import DO
 from tests.contrib.servers import USER
 
 MODES = [

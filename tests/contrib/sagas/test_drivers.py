@@ -16,14 +16,13 @@ from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.contrib.helpers import absent_standby
+from tests.contrib.sagas.helpers import DO, STOCK
 from tests.contrib.sagas.participants import effects, listening
 from tests.contrib.sagas.services import DRIVERS, MAIL, Service, connect_asyncpg, service
 from tests.contrib.servers import USER, Bouncer, Server
-from tests.contrib.test_postgres_settings import absent_standby
 
-DO = Message("test", 1, "stock", ask="in_order", uid="1-a")
 UNDO = replace(DO, decision="abort")
-STOCK = 0, "stock"
 MODES = [*DRIVERS, *(f"{name} autocommit" for name in DRIVERS if name != "asyncpg")]
 
 

@@ -16,9 +16,9 @@ from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.testing import MemoryCluster
 from tests.client.harness import listed_transactions
 from tests.cluster.harness import wait_for
+from tests.contrib.helpers import absent_standby
 from tests.contrib.sagas.participants import apply, effects, serving
 from tests.contrib.servers import Server
-from tests.contrib.test_postgres_settings import absent_standby
 
 Urls = dict[str, str]
 

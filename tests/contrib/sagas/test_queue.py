@@ -17,6 +17,7 @@ from raftcoord.machine.budget import Budget
 from raftcoord.testing import MemoryCluster
 from tests.client.harness import listed_transactions
 from tests.cluster.harness import wait_for
+from tests.contrib.sagas.helpers import outcomes
 from tests.contrib.sagas.participants import serving
 from tests.contrib.servers import Server
 
@@ -49,13 +50,6 @@ def receiver(raftcoord_cluster: MemoryCluster) -> Iterator[Receiver]:
     made = Receiver()
     with serving(raftcoord_cluster.enable_callbacks(), made.handle) as made.urls["view"]:
         yield made
-
-
-def outcomes(client: Client, db: Connection, wait: float = 0) -> list[str]:
-    """Recover as if every pause had passed."""
-    with db.transaction():
-        db.execute("update raftcoord.queue set due = at")
-    return [part.outcome for part in postgres.recover(client, db, wait=wait)]
 
 
 def drain(client: Client, db: Connection, server: Server) -> None:

@@ -18,9 +18,9 @@ from raftcoord.contrib.postgres import schema
 from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.contrib.helpers import absent_standby
 from tests.contrib.sagas.participants import INSERT, apply, effects
 from tests.contrib.servers import Server
-from tests.contrib.test_postgres_settings import absent_standby
 
 DO = Message("test", 1, "stock", ask="at_once", uid="1-a")
 UNDO, CONFIRM = replace(DO, decision="abort"), replace(DO, decision="commit")

@@ -13,8 +13,8 @@ from raftcoord.contrib.postgres import transactions
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.errors import Forbidden
 from raftcoord.testing import MemoryCluster
+from tests.contrib.sagas.helpers import outcomes
 from tests.contrib.sagas.participants import apply, effects, listening
-from tests.contrib.sagas.test_queue import outcomes
 from tests.contrib.servers import Server
 
 Teams = tuple[Client, Client]

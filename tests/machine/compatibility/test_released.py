@@ -53,9 +53,9 @@ from raftcoord.machine import Machine
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import Driver
 from tests.machine.logs import Entry, LogMaker
-from tests.machine.resources.test_tracked import random_command
+from tests.machine.resources.tracked_helpers import random_command
+from tests.machine.stories_helpers import STORIES
 from tests.machine.story import Story
-from tests.machine.test_stories import STORIES
 from tests.released import FIRST, RELEASES, RENAMED_BOUNDS, V0_3_0, Release, released_build
 
 REPLAY = Path(__file__).with_name("replay.py")

@@ -1,61 +1,17 @@
 """The memory budget: rejections, shares, the reserve, and lanes of idempotency keys."""
 
 from itertools import count
-from typing import Any
 
 import pytest
 
 from raftcoord import commands as c
 from raftcoord.commands import BudgetBounds, LockBounds, TransactionBounds, bounds
-from raftcoord.errors import LimitReached, Malformed, RaftcoordError, Stale
+from raftcoord.errors import LimitReached, Malformed, Stale
 from raftcoord.machine import Machine
 from raftcoord.machine.budget import SHARE
 from tests.machine.helpers import Driver, check_indexes, copy_of
-from tests.machine.store.test_successor import successor_of
-
-MIB = 1 << 20
-HOUR = 3_600_000
-META = {"text": "x" * 3_000}
-
-
-class Cluster(Driver):
-    """A new cluster at the highest level."""
-
-    def __init__(self, **limits: Any) -> None:
-        super().__init__()
-        self._names = count()
-        self.do(c.FoundCluster(0))
-        self.do(c.RaiseLevel(c.BUDGETED))
-        self.call(c.SetBudget(limits))
-
-    def call(self, command, identity="", key=None):
-        seq, version = self.machine.applied + 1, c.LEVELS.version(command, self.machine.level)
-        keyed = key and c.keyed(key, command)
-        envelope = c.Envelope("n1", 1, seq, seq, identity, command, version, keyed)
-        return self.apply(c.encode(envelope)).reply
-
-    def claim(self, name, meta=META, key=None):
-        return self.call(c.ClaimSlot(name, str(next(self._names)), "a", HOUR, meta), key=key)
-
-    def lock(self, identity="", meta=META):
-        name = f"lock-{next(self._names)}"
-        return self.call(c.AcquireLock(name, "a", ttl=HOUR, meta=meta), identity)
-
-    def fill(self, add):
-        """Call `add` until it is rejected. Return the replies before, and the error."""
-        replies = []
-        while not isinstance(reply := add(), RaftcoordError):
-            replies.append(reply)
-            assert len(replies) < 20_000
-        assert isinstance(reply, LimitReached)
-        return replies, reply
-
-    def exhaust(self):
-        """Hold more than the budget, as after an operator has lowered it."""
-        self.call(c.SetBudget({"memory": 0}))
-        while self.machine.budget.used < MIB:
-            self.claim("ballast")
-        self.call(c.SetBudget({"memory": MIB}))
+from tests.machine.resources.helpers import HOUR, META, MIB, Cluster
+from tests.machine.store.helpers import successor_of
 
 
 def test_one_slot_name_leaves_space_for_others() -> None:

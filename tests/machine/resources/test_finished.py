@@ -9,46 +9,10 @@ from raftcoord import commands as c
 from raftcoord.commands import BudgetBounds, SimpleBounds, TransactionBounds
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.errors import Forgotten, LimitReached, TransactionDecided, TransactionExists
-from raftcoord.machine import Applied
 from raftcoord.machine.successor import Successor
 from raftcoord.machine.transactions import listing
-from tests.machine.helpers import Driver
-from tests.machine.resources.test_step_details import UNAVAILABLE, URL, Sagas
-
-OK = c.AttemptReport(200)
-ORDER = c.BeginTransaction(
-    ("stock", "payment", "shipping"),
-    60_000,
-    "auto",
-    meta={"order": 123_456, "customer": "c-98765"},
-    callbacks=dict.fromkeys(("stock", "payment", "shipping"), URL),
-    key="order/1",
-    ask="in_order",
-    nonce=1 << 55,
-)
-DTM = c.BeginDtm("g", "saga", True, (c.DtmBranch("01", URL, URL, b"{}"),))
-
-
-class Fast(Driver):
-    """Machine at the newest feature level, without checks."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.identity = ""
-        self.send(RaiseLevel(c.LEVELS.highest))
-
-    def send(self, command: c.AnyCommand) -> Applied:
-        version = c.LEVELS.version(command, self.machine.level)
-        return self.apply(c.encode(c.Envelope("n1", 1, 0, 0, self.identity, command, version)))
-
-
-def run(driver: Driver, begin: c.BeginTransaction = ORDER, **fields: Any) -> int:
-    """Run a saga to its commit, and return its id."""
-    number: int = driver.do(replace(begin, **fields)).id
-    report = OK if driver.machine.level >= c.STEP_DETAILS else None
-    for name in begin.participants:
-        driver.do(c.VoteTransaction(number, {name: "commit"}, report=report))
-    return number
+from tests.machine.resources.finished_helpers import DTM, OK, ORDER, Fast, run
+from tests.machine.resources.helpers import UNAVAILABLE, Sagas
 
 
 def test_packed_transaction_shows_everything_and_keeps_no_secret() -> None:

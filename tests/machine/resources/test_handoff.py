@@ -34,7 +34,7 @@ from raftcoord.commands import (
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError, RingInUse, SessionGone
 from raftcoord.incremental import finish
 from raftcoord.machine import Machine
-from tests.machine.resources.test_hashring import walked
+from tests.machine.resources.helpers import walked
 
 KEYS = tuple(f"key-{number}" for number in range(16))
 MEMBERS = ("a", "b", "c", "d")

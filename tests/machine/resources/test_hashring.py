@@ -39,6 +39,7 @@ from raftcoord.hashring import (
 )
 from raftcoord.machine import Machine
 from raftcoord.machine.rings import points as ring_points
+from tests.machine.resources.helpers import walked
 
 # Generated with md5sum, xxhsum and sort, independently of raftcoord.
 VECTORS = json.loads((Path(__file__).parents[1] / "hashring_vectors.json").read_text())
@@ -54,18 +55,6 @@ MEMBERS = st.dictionaries(
     st.text(alphabet="aé1日", min_size=1, max_size=3), st.sampled_from((0.01, 0.5, 1.0, 2.3))
 )
 ZONES = st.dictionaries(st.text(alphabet="aé1日", min_size=1, max_size=3), st.sampled_from("xyz"))
-
-
-def walked(members: dict[str, float], virtual_nodes: int, key: str) -> list[str]:
-    """Return all members clockwise from a key, comparing points as hex and ids as bytes."""
-    entries = sorted(
-        (md5(f"{member}{number}".encode()).hexdigest(), member.encode())
-        for member, weight in members.items()
-        for number in range(max(1, int(virtual_nodes * weight + 0.5)))
-    )
-    at = md5(key.encode()).hexdigest()
-    walk = [entry for entry in entries if entry[0] >= at] + entries
-    return list(dict.fromkeys(member.decode() for _, member in walk))
 
 
 def naive(members: dict[str, float], virtual_nodes: int, key: str, count: int) -> list[str]:

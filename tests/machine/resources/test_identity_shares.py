@@ -8,8 +8,8 @@ from raftcoord import commands as c
 from raftcoord.commands import IDENTITY_SHARES, BudgetBounds, LockBounds
 from raftcoord.errors import LimitReached
 from tests.machine.helpers import check_indexes, copy_of
-from tests.machine.resources.test_budget import HOUR, META, MIB, Cluster
-from tests.machine.store.test_successor import successor_of
+from tests.machine.resources.helpers import HOUR, META, MIB, Cluster
+from tests.machine.store.helpers import successor_of
 
 BUDGET = 200_000
 

@@ -14,9 +14,9 @@ from raftcoord.machine.keys import history, reads
 from raftcoord.machine.keys.records import NO_ENTRY
 from raftcoord.machine.successor import LEAP, Successor, without_history
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
-from tests.machine.resources.test_budget import HOUR, MIB
-from tests.machine.resources.test_keys import Keys, decoded, delete, values
-from tests.machine.store.test_successor import successor_of
+from tests.machine.resources.helpers import HOUR, MIB
+from tests.machine.resources.keys_helpers import Keys, decoded, delete, values
+from tests.machine.store.helpers import successor_of
 
 LARGE = bytes(200_000)
 JOBS = Span.of_prefix(b"jobs/")

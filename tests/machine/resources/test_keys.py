@@ -18,47 +18,13 @@ from raftcoord.errors import (
 from raftcoord.incremental import finish
 from raftcoord.machine import execution
 from raftcoord.machine.keys import history, reads
-from raftcoord.machine.keys.records import unpack
 from raftcoord.machine.successor import LEAP
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import check_indexes, copy_of, packed
-from tests.machine.resources.test_budget import HOUR, MIB, Cluster
-from tests.machine.store.test_successor import successor_of
-from tests.machine.test_slices import entry_of, pauses
-
-ALL = Span.of_prefix(b"")
-
-
-class Keys(Cluster):
-    def commit(self, *operations, guards=()):
-        return self.call(c.CommitKeys(operations, guards))
-
-    def put(self, key, value=b"v", **options):
-        return self.commit(c.PutKey(key, value, **options))
-
-    def session(self, ttl=HOUR):
-        return self.call(c.OpenSession(ttl)).id
-
-    def values(self, version=None):
-        return values(self.machine, version)
-
-    def changes(self, version):
-        found, _ = self.machine.key_store.history.after(version, ALL)
-        return [(change.version, change.key) for change in found]
-
-
-def values(machine, version=None):
-    keys = machine.key_store
-    position = keys.history.position_after(version or keys.version)
-    return decoded(finish(reads.read_span(machine, ALL, position)))
-
-
-def decoded(found):
-    return {key: unpack(found.rows[key]).value for key in found.keys}
-
-
-def delete(prefix, limit=0):
-    return c.DeleteKeys(Span.of_prefix(prefix), limit)
+from tests.machine.resources.helpers import HOUR, MIB
+from tests.machine.resources.keys_helpers import ALL, Keys, decoded, delete
+from tests.machine.slices_helpers import entry_of, pauses
+from tests.machine.store.helpers import successor_of
 
 
 @pytest.fixture

@@ -8,47 +8,8 @@ from raftcoord import commands as c
 from raftcoord.commands import TransactionBounds
 from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.errors import LimitReached, Malformed
-from raftcoord.machine import Applied
-from raftcoord.machine.transactions.views import AttemptView, TransactionView
-from tests.machine.helpers import Driver, check_indexes
-
-URL = "http://service.example/"
-NAMES = ("a", "b", "c")
-UNAVAILABLE = c.AttemptReport(503, "try later")
-
-
-class Sagas(Driver):
-    """Machine at the newest feature level that checks its indexes after each command."""
-
-    def __init__(self, level: int = c.LEVELS.highest) -> None:
-        super().__init__()
-        self.send(RaiseLevel(level))
-
-    def send(self, command: c.AnyCommand) -> Applied:
-        seq, version = self.machine.applied + 1, c.LEVELS.version(command, self.machine.level)
-        applied = self.apply(c.encode(c.Envelope("n1", 1, seq, seq, "", command, version)))
-        assert not self.machine.alarms, applied
-        check_indexes(self.machine)
-        return applied
-
-    def begin(self, called: tuple[str, ...] = NAMES, ask: Any = "in_order", **options: Any) -> Any:
-        urls, chosen = dict.fromkeys(called, URL), c.CallbackOptions(**options)
-        return self.do(
-            c.BeginTransaction(NAMES, 60_000, "auto", callbacks=urls, ask=ask, options=chosen)
-        )
-
-    def vote(self, name: str, vote: c.Vote = "commit", **fields: Any) -> Any:
-        return self.do(c.VoteTransaction(1, {name: vote}, **fields))
-
-    def fail(self, name: str, attempts: int, *, voting: bool) -> None:
-        note = c.CallbackNote(1, name, attempts, 1_000, "failed", voting, (UNAVAILABLE,))
-        self.do(c.NoteCallbacks((note,)))
-
-    def view(self, number: int = 1) -> TransactionView:
-        return self.machine.transactions.get(number)
-
-    def active(self) -> list[str]:
-        return self.machine.transactions.active(1)
+from raftcoord.machine.transactions.views import AttemptView
+from tests.machine.resources.helpers import NAMES, UNAVAILABLE, Sagas
 
 
 def test_reads_show_options_without_headers_and_trace() -> None:

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from raftcoord import commands as c
 from raftcoord.machine import Machine
-from tests.machine.resources.test_finished import DTM, OK, ORDER, Fast, run
-from tests.machine.resources.test_step_details import UNAVAILABLE, URL
+from tests.machine.resources.finished_helpers import DTM, OK, ORDER, Fast, run
+from tests.machine.resources.helpers import UNAVAILABLE, URL
 
 CART = {"cart": [{"sku": f"sku-{line:06}", "price": 1_000 + line} for line in range(2_500)]}
 BRANCHES = tuple(c.DtmBranch(f"0{step}", URL, URL, b'{"amount":30}') for step in (1, 2, 3))

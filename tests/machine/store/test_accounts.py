@@ -13,7 +13,7 @@ from raftcoord.machine import Machine
 from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.feed import Feed
 from raftcoord.machine.store.tables import Store, Table
-from tests.machine.resources.test_budget import HOUR, Cluster
+from tests.machine.resources.helpers import HOUR, Cluster
 
 RECORDS = 1_200
 META = {"host": "web-17.example", "pid": 4711, "tags": ["eu-west", "blue"]}

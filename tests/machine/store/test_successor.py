@@ -11,17 +11,7 @@ from raftcoord.machine import Machine
 from raftcoord.machine.successor import LEAP, Successor
 from tests.machine.helpers import check_indexes, counters_of, packed
 from tests.machine.logs import LogMaker
-
-
-def successor_of(
-    machine: Machine, name: str = "former", *, certain: Machine | None = None
-) -> Machine:
-    successor, before, made = Successor(), Successor(), Machine()
-    successor.restore(machine.pack())
-    before.restore((certain or machine).pack())
-    made.restore(successor.found_cluster(name, None if certain is None else before))
-    assert made.applied == successor.applied
-    return made
+from tests.machine.store.helpers import successor_of
 
 
 def run_random(random: Random, length: int, machine: Machine) -> Machine:

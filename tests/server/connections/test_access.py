@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from raftcoord.commands.access import PutIdentity
-from tests.server.handling.test_access import ApiClient, identity, locked_down
-from tests.server.handling.test_access_revocation import apply_at_next_barrier
+from tests.server.handling.access_helpers import ApiClient, identity, locked_down
+from tests.server.handling.helpers import apply_at_next_barrier
 from tests.server.harness import Harness, in_loop
 
 Row = list[Any]

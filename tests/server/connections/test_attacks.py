@@ -19,7 +19,7 @@ import pytest
 from raftcoord.local.data.layout import free_port
 from tests.cluster.own_nodes import NodeProcess, request
 from tests.platforms import require_linux
-from tests.server.process.test_process import PROCESS_TIMEOUT
+from tests.server.process.helpers import PROCESS_TIMEOUT
 
 GROWTH = 48 << 20
 """Bytes that the node may grow by. Retaining a test's input would take several times as much,

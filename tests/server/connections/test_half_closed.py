@@ -1,13 +1,12 @@
 """Clients that close their sending side after a request (RFC 9112 §9.6)."""
 
 import asyncio
-import json
 import re
-from typing import Any
 
 import pytest
 
 from tests.server import harness
+from tests.server.connections.helpers import LIVE, PUT, message
 from tests.server.harness import TIMEOUT, Harness, in_loop, served, until
 
 
@@ -15,12 +14,6 @@ from tests.server.harness import TIMEOUT, Harness, in_loop, served, until
 def parser(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(harness, "FAST_PATH", request.param)
     monkeypatch.setattr("raftcoord.server.handling.request.BODY_TIMEOUT", 10 * TIMEOUT)
-
-
-def message(method: str, target: str, body: Any = None) -> bytes:
-    data = b"" if body is None else json.dumps(body).encode()
-    head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(data)}\r\n\r\n"
-    return head.encode() + data
 
 
 async def statuses(server: Harness, *chunks: bytes, when_active: bool = False) -> list[int]:
@@ -36,10 +29,6 @@ async def statuses(server: Harness, *chunks: bytes, when_active: bool = False) -
     connection.close()
     await until(lambda: server.open_connections == server.active_requests == 0)
     return [int(status) for status in re.findall(rb"HTTP/1.1 (\d+)", received)]
-
-
-LIVE = message("GET", "/livez")
-PUT = message("PUT", "/v1/keys/a", {"value": 1})
 
 
 @pytest.mark.parametrize(

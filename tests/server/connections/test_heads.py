@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftcoord.server.connections import heads
 from raftcoord.server.connections.heads import END, REQUEST_LINE, BoundaryTracker, Head, HeadReader
 from tests.memory import kept_bytes
-from tests.server.connections.test_parsers_agree import (
+from tests.server.connections.parsers_agree_helpers import (
     ACQUIRE,
     LINES,
     RELEASE,

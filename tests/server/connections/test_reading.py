@@ -18,7 +18,8 @@ import pytest
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
 from raftcoord.server.connections import reading
 from raftcoord.server.operations.metrics import render
-from tests.server.connections.test_parsers_agree import (
+from tests.server.connections.helpers import handled, wired
+from tests.server.connections.parsers_agree_helpers import (
     ACQUIRE,
     LINES,
     RELEASE,
@@ -47,19 +48,8 @@ BODY = b'{"owner":"w","ttl":30}'
 METRICS, OTHER = STATUS.replace(b"livez", b"metrics"), UNUSUAL["our page"]
 
 
-def handled(server: Harness) -> int:
-    assert server.http_server.heads is not None
-    return server.http_server.heads.served
-
-
 def cancels(server: Harness) -> int:
     return sum(isinstance(one.command, CancelAcquire) for one in sent(server.node.entries))
-
-
-def wired(**options: Any) -> tuple[Harness, Wire]:
-    server = seeded_server()
-    opened(server, fast_path=True, **options)
-    return server, Wire(server)
 
 
 # Which requests it reads.

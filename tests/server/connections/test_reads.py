@@ -4,8 +4,8 @@ import pytest
 
 from raftcoord.commands import Envelope, encode
 from raftcoord.commands.access import BeginAccess
-from tests.server.connections.test_parsers_agree import ACQUIRE, find_leader, get, lose_leader
-from tests.server.connections.test_reading import handled, wired
+from tests.server.connections.helpers import handled, wired
+from tests.server.connections.parsers_agree_helpers import ACQUIRE, find_leader, get, lose_leader
 from tests.server.connections.wire import Wire, run_until_idle, seeded_server
 from tests.server.harness import Harness, in_loop, opened
 

@@ -6,7 +6,7 @@ import socket
 import msgspec
 import pytest
 
-from tests.server.handling.test_bad_input import assert_problem
+from tests.server.handling.bad_input_helpers import assert_problem
 from tests.server.harness import TIMEOUT, Connection, in_loop, served, until
 
 MSGPACK = {"Content-Type": "application/msgpack"}

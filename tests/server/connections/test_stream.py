@@ -1,8 +1,6 @@
 """GET /v1/stream: concurrent requests on one WebSocket, with the same results as over HTTP."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import msgspec
@@ -12,8 +10,9 @@ from bench.stream_client import Reply, StreamClient
 from raftcoord.server.connections import stream
 from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.routes import sessions
+from tests.server.connections.helpers import streaming
 from tests.server.connections.wire import Wire
-from tests.server.harness import TIMEOUT, Harness, in_loop, sent, served, until
+from tests.server.harness import Harness, in_loop, sent, served, until
 
 pytestmark = pytest.mark.usefixtures("each_level")
 
@@ -22,16 +21,6 @@ TTL = {"ttl": 60}
 
 def open_stream(server: Harness, transport: asyncio.Transport) -> stream.Stream:
     return stream.Stream(server.http_server.app, TurnQueue(512), transport)
-
-
-@asynccontextmanager
-async def streaming(server: Harness) -> AsyncIterator[StreamClient]:
-    client = await StreamClient.connect(f"127.0.0.1:{server.port}")
-    try:
-        async with asyncio.timeout(TIMEOUT * 2):
-            yield client
-    finally:
-        await client.close()
 
 
 def held(server: Harness, name: str) -> bool:

@@ -11,7 +11,7 @@ from raftcoord.server.connections.listener import ACCEPTS_PER_TURN, Listener, bi
 from raftcoord.server.flow.start_queue import CAPACITY, STARTS_PER_TURN
 from raftcoord.server.operations.metrics import render
 from tests.server import harness
-from tests.server.connections.test_half_closed import message
+from tests.server.connections.helpers import message
 from tests.server.flow.wires import RELEASE, UPGRADE, close, connect, frame
 from tests.server.grpc.harness import serving
 from tests.server.harness import in_loop, served, until

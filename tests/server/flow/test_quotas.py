@@ -11,8 +11,8 @@ from raftcoord.server.flow import quotas
 from raftcoord.server.flow.quotas import Quotas, network
 from tests.memory import kept_entries
 from tests.platforms import require_linux
-from tests.server.connections.test_stream import streaming
-from tests.server.handling.test_access import ApiClient, identity, locked_down
+from tests.server.connections.helpers import streaming
+from tests.server.handling.access_helpers import ApiClient, identity, locked_down
 from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
 
 ACQUIRE = ("POST", "/v1/locks/a/acquire", {"owner": "w", "ttl": 9})

@@ -9,7 +9,7 @@ import pytest
 from raftcoord.server.connections import server as http_server
 from raftcoord.server.connections.connection import MAX_DEFERRED
 from tests.server import harness
-from tests.server.connections.test_half_closed import LIVE, PUT, message
+from tests.server.connections.helpers import LIVE, PUT, message
 from tests.server.connections.wire import Wire, run_until_idle
 from tests.server.flow.wires import RELEASE, close, connect, frame
 from tests.server.harness import Harness, in_loop, served

@@ -6,26 +6,13 @@ import pytest
 
 from raftcoord.commands import KeepAlive, OpenSession
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
-from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.pending_commands import WINDOW, PendingCommands
-from raftcoord.testing.node import Fault, LocalNode
-from tests.server import harness
+from raftcoord.testing.node import Fault
+from tests.server.gateway.helpers import opened
 from tests.server.harness import in_loop, sent, served, until
 
 pytestmark = pytest.mark.usefixtures("each_path")
-
-
-def opened(**bounds: int) -> tuple[Gateway, LocalNode]:
-    """Return an open gateway and its node, without an HTTP server."""
-    machine = Machine()
-    harness.start_at(machine, harness.LEVEL)
-    node = LocalNode(machine)
-    gateway = Gateway(machine, **bounds)
-    node.on_applied = gateway.on_applied
-    gateway.open(node, "n1", 1)
-    return gateway, node
 
 
 FAULTS: list[list[Fault]] = [

@@ -1,44 +1,20 @@
 """When a gateway proposes its batches. Time is virtual, and a commit takes a fixed time."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from functools import partial, wraps
 from random import Random
 from statistics import mean
-from typing import Any
 
 import pytest
 
-from chaos.simulation.runtime.loop import VirtualLoop
 from raftcoord.commands import AcquireLock, KeepAlive, OpenSession, ReleaseLock
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.group_commit import BUSY, MAX_LINGER, MAX_WAIT, GroupCommit
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
 from raftcoord.server.gateway.pending_commands import BATCH
-from raftcoord.testing.node import LocalNode
-from tests.server.gateway.test_gateway import opened
+from tests.server.gateway.group_commit_helpers import COMMIT, committing_in, in_virtual_time
+from tests.server.gateway.helpers import opened
 from tests.server.harness import sent, until
-
-COMMIT = 0.001
-
-
-def in_virtual_time(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    @wraps(test)
-    def run() -> None:
-        loop = VirtualLoop(1)
-        try:
-            loop.run_until_complete(test())
-        finally:
-            loop.close()
-
-    return run
-
-
-def committing_in(seconds: float) -> tuple[Gateway, LocalNode]:
-    gateway, node = opened()
-    node._process = partial(asyncio.get_running_loop().call_later, seconds, node._process)
-    return gateway, node
 
 
 async def latency(gateway: Gateway, after: float) -> float:

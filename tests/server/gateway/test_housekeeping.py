@@ -11,11 +11,11 @@ from raftcoord.server.gateway import key_watches, publishers, read_batcher
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.routes import watch
 from tests.server.harness import in_loop, served, until
-from tests.server.routes.test_etcd import Etcd
-from tests.server.routes.test_keys import changed_keys, put
-from tests.server.routes.test_keys import watching as watching_keys
-from tests.server.routes.test_ring_watches import watching as watching_ring
-from tests.server.routes.test_watch import watching
+from tests.server.routes.etcd_helpers import Etcd
+from tests.server.routes.keys_helpers import changed_keys, put
+from tests.server.routes.keys_helpers import watching as watching_keys
+from tests.server.routes.ring_watches_helpers import watching as watching_ring
+from tests.server.routes.watch_helpers import watching
 
 
 @pytest.fixture(autouse=True)

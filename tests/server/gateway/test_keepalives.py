@@ -9,7 +9,7 @@ from raftcoord.commands import KeepAlive, KeptAlive, OpenSession
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.keepalives import DELAY
-from tests.server.gateway.test_group_commit import COMMIT, committing_in, in_virtual_time
+from tests.server.gateway.group_commit_helpers import COMMIT, committing_in, in_virtual_time
 
 
 async def latency(gateway: Gateway, after: float = 0.0) -> float:

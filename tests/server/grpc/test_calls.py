@@ -18,19 +18,10 @@ from raftcoord.server.grpc.messages import decode, encode
 from raftcoord.server.grpc.services import METHODS
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.routes.etcd.wire import Code
+from tests.server.grpc.calls_helpers import LARGE, token_for
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count
-from tests.server.handling.test_access import ApiClient, identity
 from tests.server.harness import in_loop, served, until
-from tests.server.routes.test_etcd import Etcd
-
-LARGE = bytes(200_000)
-
-
-async def token_for(server, *rules):
-    """Enable access control. Return the administrator, and the credential of the identity `app`."""
-    begun = await server.post("/v1/access:begin", {"identity": "root"})
-    admin = ApiClient(server, begun.json()["credential"])
-    return admin, (await identity(admin, "app", *rules)).headers["Authorization"].split()[1]
+from tests.server.routes.etcd_helpers import Etcd
 
 
 @in_loop

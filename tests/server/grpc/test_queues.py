@@ -8,19 +8,9 @@ from raftcoord.server.gateway import key_watches
 from raftcoord.server.routes.etcd import queues
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import serving, status, watch_count
+from tests.server.grpc.helpers import leases, waiter
 from tests.server.harness import in_loop, served, until
-from tests.server.routes.test_etcd import Etcd, encode
-
-
-async def leases(client, count):
-    return [(await client("LeaseGrant", TTL=60))["ID"] for _ in range(count)]
-
-
-async def waiter(server, client, lease):
-    before = watch_count(server)
-    call = await client.start("Lock", {"name": b"a", "lease": lease})
-    await until(lambda: watch_count(server) > before)
-    return call
+from tests.server.routes.etcd_helpers import Etcd, encode
 
 
 async def queued(server, waiting_calls):

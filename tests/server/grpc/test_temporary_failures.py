@@ -11,7 +11,7 @@ from raftcoord.server.gateway import key_watches, read_batcher
 from raftcoord.server.grpc import limits, watches
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import create, put, serving, status, watch_count
-from tests.server.grpc.test_queues import leases, waiter
+from tests.server.grpc.helpers import leases, waiter
 from tests.server.harness import in_loop, served, until
 
 NO_LEADER = Code.UNAVAILABLE, "etcdserver: no leader"

@@ -9,10 +9,10 @@ from raftcoord.commands import Span
 from raftcoord.server.flow.pacing import WOKEN_PER_TURN
 from raftcoord.server.routes.etcd import watch
 from raftcoord.server.routes.etcd.wire import Code
+from tests.server.grpc.calls_helpers import LARGE, token_for
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count
-from tests.server.grpc.test_calls import LARGE, token_for
 from tests.server.harness import in_loop, served, until
-from tests.server.routes.test_etcd import Etcd
+from tests.server.routes.etcd_helpers import Etcd
 
 
 def revisions(message):

@@ -1,7 +1,6 @@
 """A node leaks nothing if it learns of a revocation only while it handles a request."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from types import SimpleNamespace as Namespace
 from typing import Any
@@ -9,29 +8,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from raftcoord.commands import AcquireLock, AnyCommand, Envelope, encode
-from raftcoord.commands.access import OPERATOR, BeginAccess, DeleteCredential, PutIdentity
+from raftcoord.commands import AcquireLock
+from raftcoord.commands.access import BeginAccess, DeleteCredential, PutIdentity
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.handling.auth import Auth, operator_credential
-from tests.server.handling.test_access import SECRET, ApiClient, identity, locked_down
+from tests.server.handling.access_helpers import SECRET, ApiClient, identity, locked_down
+from tests.server.handling.helpers import apply_at_next_barrier, apply_remotely
 from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
-
-
-def apply_remotely(server: Harness, command: AnyCommand) -> None:
-    """Apply a command as if another node had submitted it."""
-    server.node.append(encode(Envelope("test", 1, 0, 0, OPERATOR, command)))
-
-
-def apply_at_next_barrier(server: Harness, command: AnyCommand) -> None:
-    """Make the node lag by one command, which it applies at the next read barrier."""
-    barrier = server.node.read_barrier
-
-    def catching_up(done: Callable[[int | None], None]) -> None:
-        server.node.read_barrier = barrier  # type: ignore[method-assign]
-        apply_remotely(server, command)
-        barrier(done)
-
-    server.node.read_barrier = catching_up  # type: ignore[method-assign]
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from raftcoord.commands import LEVELS
 from raftcoord.commands.access import PutRole, Rule
-from tests.server.handling.test_access import identity, locked_down
+from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import in_loop
 
 

@@ -21,12 +21,12 @@ from raftcoord.server.connections.listener import Listener
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.client_certificates import identity_in
 from raftcoord.server.operations.certificates import Certificates
-from tests.server.handling.test_access import SECRET
+from tests.server.handling.access_helpers import SECRET
 from tests.server.harness import TIMEOUT, Harness, in_loop, opened
 
 pytest.importorskip("cryptography")
 
-from tests.cli.test_certs import init
+from tests.cli.helpers import init
 
 
 class Secure:

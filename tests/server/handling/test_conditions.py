@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.server.handling.test_bad_input import assert_problem
+from tests.server.handling.bad_input_helpers import assert_problem
 from tests.server.harness import Harness, Reply, in_loop, served
 
 PACKED = {"Accept": "application/msgpack"}

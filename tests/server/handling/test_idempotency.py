@@ -11,7 +11,7 @@ from raftcoord.errors import OutcomeUnknown
 from raftcoord.machine.machine import Applied
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.testing.node import Fault
-from tests.server.handling.test_bad_input import assert_problem
+from tests.server.handling.bad_input_helpers import assert_problem
 from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
 
 ACQUIRE = "/v1/locks/a/acquire"

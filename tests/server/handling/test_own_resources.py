@@ -3,7 +3,7 @@
 import pytest
 
 from raftcoord.server.routes import sessions
-from tests.server.handling.test_access import identity, locked_down
+from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import in_loop
 
 

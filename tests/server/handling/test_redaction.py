@@ -9,11 +9,10 @@ from raftcoord.client import Client
 from raftcoord.errors import Malformed, redacted
 from raftcoord.server.config import logs
 from raftcoord.server.handling.auth import new_credential, operator_credential
-from tests.server.handling.test_access import identity
+from tests.server.handling.access_helpers import identity
 from tests.server.harness import in_loop, served
-from tests.server.operations.test_audit import audited
-from tests.server.operations.test_request_log import PARENT, logged_fields
-from tests.server.operations.test_traces import traced
+from tests.server.operations.audit_helpers import audited
+from tests.server.operations.helpers import PARENT, logged_fields, traced
 
 each_credential = pytest.mark.parametrize(
     "credential", [new_credential().text, operator_credential(b"s")], ids=["issued", "operator"]

@@ -18,12 +18,12 @@ from raftcoord.commands import (
 from raftcoord.commands.access import BeginAccess, PutIdentity, PutRole, Rule
 from raftcoord.machine.successor import Successor
 from raftcoord.server.handling.auth import new_credential
-from tests.server.handling.test_access import BODIES, ApiClient, identity, locked_down
-from tests.server.handling.test_access_revocation import apply_at_next_barrier, apply_remotely
+from tests.server.handling.access_helpers import BODIES, ApiClient, identity, locked_down
+from tests.server.handling.helpers import apply_at_next_barrier, apply_remotely
 from tests.server.harness import TIMEOUT, in_loop, raise_level, served
-from tests.server.routes.test_watch import Watcher
+from tests.server.routes.watch_helpers import Watcher
+from tests.server.saga_callbacks.dtm_helpers import Dtm
 from tests.server.saga_callbacks.leader import in_skipped_time
-from tests.server.saga_callbacks.test_dtm import Dtm
 
 ALL = "/v1/transactions"
 BEGIN: dict[str, Any] = {"participants": ["a"], "timeout": 600}

@@ -5,8 +5,7 @@ import json
 import os
 import socket
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace as Namespace
 from typing import Any
@@ -15,56 +14,21 @@ import pytest
 
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
-from raftcoord.machine.machine import Applied
 from raftcoord.server.app import ALL
 from raftcoord.server.operations import line_writer
-from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
 from tests.memory import kept_bytes
-from tests.server.handling.test_access import (
+from tests.server.handling.access_helpers import (
     OPEN,
     QUERIES,
     ApiClient,
     body_of,
     identity,
-    locked_down,
     named,
 )
-from tests.server.handling.test_access_revocation import apply_at_next_barrier
-from tests.server.harness import TIMEOUT, Harness, in_loop
-
-
-class AuditLog:
-    """Audit log in a file that the test can read back."""
-
-    def __init__(self, path: Path, *, reads: bool = False) -> None:
-        self.path = path
-        self.audit = Audit(AuditFile(str(path)), reads=reads)
-        self.audit.gateway, self.audit.boot = "n1", 1
-
-    def lines(self) -> list[dict[str, Any]]:
-        """Close the log and return its parsed lines."""
-        self.audit.file.close()
-        return [json.loads(line) for line in self.path.read_text().splitlines()]
-
-
-@asynccontextmanager
-async def audited(
-    path: Path, *, host: str = "127.0.0.1", **how: bool
-) -> AsyncIterator[tuple[Harness, ApiClient, AuditLog]]:
-    async with locked_down(simple="scripts", host=host) as (server, admin):
-        log = AuditLog(path, **how)
-        log.audit.client_request_id = server.gateway.client_request_id
-        on_applied = server.node.on_applied
-
-        def applied(revision: int, what: Applied) -> None:
-            for one in what.each():
-                log.audit.applied(one.revision, one)
-            on_applied(revision, what)
-
-        server.node.on_applied = applied
-        object.__setattr__(server.context, "audit", log.audit)
-        yield server, admin, log
+from tests.server.handling.helpers import apply_at_next_barrier
+from tests.server.harness import TIMEOUT, in_loop
+from tests.server.operations.audit_helpers import audited
 
 
 @in_loop

@@ -1,51 +1,23 @@
 """Estimates, problems, log lines and metrics about the memory budget."""
 
 import asyncio
-from collections.abc import Callable
 from math import inf
 
 import pytest
 
 from raftcoord.commands import BudgetBounds, SetBudget
-from raftcoord.machine.budget import Share
-from raftcoord.machine.store.accounts import Account
 from raftcoord.server.operations import capacity
-from raftcoord.server.operations.capacity import INTERVAL, QUIET, Outlook
-from tests.server.harness import Harness, in_loop, raise_level, served, until
+from raftcoord.server.operations.capacity import QUIET
+from tests.server.harness import in_loop, raise_level, served, until
+from tests.server.operations.helpers import (
+    LIMIT,
+    MIB,
+    Slots,
+    problems,
+    samples,
+    value,
+)
 from tests.server.operations.stuck_sagas import apply, stuck_sagas
-from tests.server.operations.test_metrics import samples, value
-
-MIB = 1 << 20
-LIMIT = 900 * MIB
-"""Limit for slots in these tests. A single owner is rejected at 800 MiB."""
-
-
-class Slots:
-    """Use of the account "slots" over time, without the records."""
-
-    def __init__(self, server: Harness) -> None:
-        apply(server, SetBudget({"memory": 0, "slots": LIMIT}))
-        self.server = server
-        self.account: Account = server.machine.once.table.account
-        self.now = 0
-
-    def run(self, seconds: int, mebibytes: Callable[[int], float]) -> list[Outlook]:
-        """Take samples of a use that is a function of the seconds from now. Return the outlooks."""
-        found = []
-        for passed in range(0, seconds + 1, INTERVAL):
-            self.account.bytes = int(mebibytes(passed) * MIB)
-            self.server.context.capacity.sample(self.server.machine, self.now + passed)
-            found.append(self.outlook())
-        self.now += seconds + INTERVAL
-        return found
-
-    def outlook(self) -> Outlook:
-        outlooks = self.server.context.capacity.outlooks(self.server.machine)
-        return next(it for it in outlooks if it.usage.name == "slots")
-
-
-async def problems(server: Harness) -> list[str]:
-    return (await server.get("/v1/cluster")).json()["problems"]
 
 
 @in_loop
@@ -183,15 +155,3 @@ async def test_many_owners_are_scanned_in_slices_and_the_result_is_reused(
         owners["new"] = 9
         assert (await scan)["slots"] == ("777", 2)
         assert await server.context.capacity.largest_owners(server.machine) == await scan
-
-
-async def every_memory_problem() -> list[str]:
-    """Return one message of each kind about the memory budget."""
-    async with served() as server:
-        server.machine._store.bytes = 2 << 30
-        view = (await server.get("/v1/cluster")).json()
-        found, slots = view["problems"] + view["warnings"], Slots(server)
-        for use in (lambda seconds: 730, lambda seconds: 610 + seconds, lambda seconds: 800):
-            slots.run(120, use)
-            found += await problems(server)
-        return [*found, capacity.describe_share(Share("shop", "locks", 8, 1)).text]

@@ -23,7 +23,7 @@ from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, CertificateFolder
 from tests.cluster.own_nodes import NodeProcess
-from tests.server.process.test_process import PROCESS_TIMEOUT
+from tests.server.process.helpers import PROCESS_TIMEOUT
 
 MESSAGES = {kind: f"n1.pem): the certificate {message}" for kind, message in WRONG.items()}
 

@@ -1,35 +1,22 @@
 """Reports of the certificates that expire in a node's chain and CA files."""
 
 from dataclasses import replace
-from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
-from raftcoord.cli.authority import Authority
 from raftcoord.server.config.config import Config
 from raftcoord.server.config.sections import CallbacksConfig
 from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
-from raftcoord.server.operations.expiry import expiries_in, expiry_problems
-from raftcoord.server.operations.health_problems import HealthProblem
-from tests.certificates import DAY, CertificateFolder
+from raftcoord.server.operations.expiry import expiries_in
+from tests.certificates import CertificateFolder
 from tests.server.harness import in_loop, served
-from tests.server.operations.test_health import configure, metric
+from tests.server.operations.health_helpers import configure, metric
+from tests.server.operations.helpers import append, authority
 
 NODE = Config("n1", "data", "test", {})
-
-
-def authority(days: float) -> Authority:
-    """Return a CA that expires this many days from now."""
-    now = datetime.now(UTC)
-    return Authority.make(now - 30 * DAY, now + days * DAY)
-
-
-def append(path: str | Path, data: bytes) -> None:
-    with open(path, "ab") as file:
-        file.write(data)
 
 
 @pytest.mark.parametrize(("days", "verb"), [(2, "expires"), (-2, "expired")])
@@ -78,16 +65,3 @@ def test_dates_match_those_of_cryptography_and_damage_is_skipped(tmp_path: Path)
     found = expiries_in("tls.ca_file", str(tmp_path / "ca.pem"))
     ends = [x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp() for pem in pems]
     assert [(expiry.position, expiry.at) for expiry in found] == list(enumerate(ends, 2))
-
-
-def every_certificate_problem(folder: Path) -> list[HealthProblem]:
-    """Return one problem of each kind about certificates."""
-    files = CertificateFolder(folder).files("n1")
-    append(files.ca, authority(2).files()[0])
-    certificates = Certificates(files, "n1")
-    Path(files.cert).write_text("damaged")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Certificates, "watch", lambda self: None)
-        certificates._poll()
-    expired = [expiry._replace(at=0) for expiry in certificates.expiries]
-    return [*certificates.problems(), *expiry_problems("n1", expired)]

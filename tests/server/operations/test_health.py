@@ -1,7 +1,6 @@
 """Problems and metrics about work that needs an operator."""
 
 import time
-from dataclasses import replace
 from math import inf
 from typing import Any
 
@@ -13,54 +12,24 @@ from raftcoord.commands import (
     CallbackNote,
     NoteCallbacks,
     RecordBackup,
-    TransactionBounds,
 )
 from raftcoord.machine.machine import Machine
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
-from raftcoord.server.gateway.gateway import TransactionAges
 from raftcoord.server.operations.backlog import LISTED_HANDOFFS
 from tests.memory import kept_entries
 from tests.server.harness import Harness, in_loop, served
+from tests.server.operations.health_helpers import (
+    DOWN,
+    Clock,
+    configure,
+    join,
+    metric,
+    owe_handoff,
+    problems,
+)
+from tests.server.operations.members_helpers import member, status
 from tests.server.operations.stuck_sagas import ERROR, OPEN, UNDOING, apply, stuck_sagas
-from tests.server.operations.test_members import member, status
-from tests.server.operations.test_metrics import samples, value
-
-
-class Clock:
-    """Clock from which a server measures the ages of handoffs and transactions."""
-
-    def __init__(self, server: Harness) -> None:
-        self.now = 0.0
-        server.gateway.handoff_ages = handoff_ages.HandoffAges(server.machine, lambda: self.now)
-        server.gateway.ages = TransactionAges(server.machine, lambda: self.now)
-
-
-def configure(server: Harness, **fields: Any) -> None:
-    for name, setting in fields.items():
-        object.__setattr__(server.context, name, setting)
-
-
-async def problems(server: Harness, headers: dict[str, str] | None = None) -> list[str]:
-    return (await server.get("/v1/cluster", headers)).json()["problems"]
-
-
-async def metric(server: Harness, name: str, **labels: str) -> float:
-    return value(await samples(server), f"raftcoord_{name}", **labels)
-
-
-async def join(server: Harness, ring: str, name: str) -> dict[str, int]:
-    """Add a member to a handoff ring, and return the body that acknowledges this version."""
-    await server.put(f"/v1/rings/{ring}", {"handoff": True, "virtual_nodes": 8})
-    session = (await server.post("/v1/sessions", {"ttl": 600})).json()["id"]
-    joined = await server.put(f"/v1/rings/{ring}/members/{name}", {"session": session})
-    return {"session": session, "version": joined.json()["version"]}
-
-
-async def owe_handoff(server: Harness, ring: str) -> dict[str, int]:
-    """Let member a lose keys to b, and return the body with which it would acknowledge."""
-    first, second = await join(server, ring, "a"), await join(server, ring, "b")
-    return second | {"session": first["session"]}
 
 
 async def acknowledge(server: Harness, ring: str, body: dict[str, int]) -> None:
@@ -223,9 +192,6 @@ async def test_backups_are_neither_recorded_nor_missed_below_level_4() -> None:
         assert await problems(server) == []
 
 
-DOWN = member(connected=False)
-
-
 @pytest.mark.parametrize(
     ("peers", "tolerated", "reported"),
     [
@@ -245,26 +211,3 @@ async def test_tolerated_failures(peers: list[Any], tolerated: int, reported: bo
         view = (await server.get("/v1/cluster")).json()
         assert view["tolerated_failures"] == await metric(server, "tolerated_failures") == tolerated
         assert ("tolerates no further failure" in str(view["problems"])) == reported
-
-
-async def every_state_problem() -> list[str]:
-    """Return one message of each kind about the replicated state and the tolerated failures."""
-    async with served() as server:
-        stuck_sagas(server)
-        clock = Clock(server)
-        for number in range(LISTED_HANDOFFS + 1):
-            await owe_handoff(server, f"r{number}")
-        begin = {"participants": ["db"], "timeout": 9, "votes": {"db": "commit"}, "decide": "auto"}
-        await server.post("/v1/transactions", begin)
-        clock.now += 3_600
-        degraded = replace(status(), peers={"n2": member(), "n3": DOWN})
-        configure(server, health=HealthConfig(max_backup_age=1), status=lambda: degraded)
-        found = await problems(server)
-        apply(server, RecordBackup(0))
-        found += await problems(server)
-    async with served(level=3) as server:  # where transactions have a fixed limit
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(
-                type(server.machine.transactions.progress), "bytes", TransactionBounds.TRACKED_BYTES
-            )
-            return found + await problems(server)

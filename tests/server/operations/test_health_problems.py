@@ -19,15 +19,14 @@ from raftcoord.server.operations.health import problems
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.shares import FullShare
 from raftcoord.testing.node import LocalNode
-from tests.server.handling.test_credential_lifetimes import every_credential_problem
+from tests.server.handling.credential_lifetimes_helpers import every_credential_problem
 from tests.server.harness import in_loop, served
+from tests.server.operations.health_helpers import configure, every_state_problem, metric
+from tests.server.operations.helpers import every_certificate_problem, every_memory_problem
+from tests.server.operations.members_helpers import member, status
+from tests.server.operations.memory_limit_helpers import checked
+from tests.server.operations.slow_disks_helpers import sampled, with_syncs
 from tests.server.operations.stuck_sagas import apply
-from tests.server.operations.test_capacity import every_memory_problem
-from tests.server.operations.test_expiry import every_certificate_problem
-from tests.server.operations.test_health import configure, every_state_problem, metric
-from tests.server.operations.test_members import member, status
-from tests.server.operations.test_memory_limit import checked
-from tests.server.operations.test_slow_disks import sampled, with_syncs
 
 
 @in_loop

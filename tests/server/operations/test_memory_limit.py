@@ -13,12 +13,12 @@ from raftcoord.local.data.layout import free_port
 from raftcoord.server.operations.memory_limit import (
     MIB,
     Limit,
-    MemoryLimit,
     memory_needed,
     read_limit,
 )
 from tests.cluster.own_nodes import request
-from tests.server.harness import Harness, in_loop, served
+from tests.server.harness import in_loop, served
+from tests.server.operations.memory_limit_helpers import checked
 from tests.server.operations.stuck_sagas import apply
 
 V1 = "memory/{}memory.limit_in_bytes"
@@ -72,15 +72,6 @@ def limit_in(root: Path, files: dict[str, str]) -> Limit | None:
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
     return read_limit(root)
-
-
-def checked(server: Harness, limit: int, budget: int, used: int) -> MemoryLimit:
-    """Return the result of a check. Sizes are in MiB; a budget of 0 is none."""
-    apply(server, SetBudget({"memory": budget * MIB}))
-    server.machine._store.bytes = used * MIB
-    memory = MemoryLimit("n1", server.machine)
-    memory.check(Limit(limit * MIB, "cgroup"))
-    return memory
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ import re
 from pathlib import Path
 
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 
 from raftcoord.commands import BeginTransaction, KeyBounds
 from raftcoord.server.config.aliases import METRIC_ALIASES
@@ -16,29 +15,12 @@ from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from raftcoord.server.operations import backlog, metrics
 from tests.machine.helpers import Driver
 from tests.memory import kept_entries
-from tests.server.harness import Harness, in_loop, served, until
+from tests.server.harness import in_loop, served, until
+from tests.server.operations.helpers import samples, value
 from tests.server.operations.stuck_sagas import UNDOING, stuck_sagas
 
 PAGES = Path(__file__).parents[3] / "docs"
 OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
-
-Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
-
-
-async def samples(server: Harness) -> Samples:
-    """Scrape /metrics and return the values by name and labels."""
-    reply = await server.get("/metrics")
-    assert reply.headers["content-type"].startswith("text/plain; version=")
-    found = text_string_to_metric_families(reply.body.decode())
-    return {
-        (sample.name, frozenset(sample.labels.items())): sample.value
-        for family in found
-        for sample in family.samples
-    }
-
-
-def value(found: Samples, name: str, **labels: str) -> float:
-    return found[name, frozenset(labels.items())]
 
 
 @in_loop

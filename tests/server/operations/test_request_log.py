@@ -12,14 +12,7 @@ from raftcoord.consensus.slowness import LINES, RateLimitedLogger, Slowness
 from raftcoord.server.config import logs
 from raftcoord.server.gateway.request_ids import given_id
 from tests.server.harness import Harness, in_loop, served, until
-
-TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
-PARENT = f"00-{TRACE}-00f067aa0ba902b7-01"
-
-
-def logged_fields(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
-    """Return the structured fields of the captured log records."""
-    return [vars(record)["about"] for record in caplog.records if hasattr(record, "about")]
+from tests.server.operations.helpers import PARENT, TRACE, logged_fields
 
 
 def slow_from(server: Harness, seconds: float) -> None:

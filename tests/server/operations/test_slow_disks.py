@@ -4,30 +4,12 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.status import NodeStatus
 from raftcoord.server.operations.disk_monitor import SUSTAINED, DiskMonitor
 from raftcoord.server.operations.health import problems
 from tests.server.harness import in_loop, served
-from tests.server.operations.test_health import configure
-from tests.server.operations.test_members import FakeNode, fake_cluster, member, status
-
-DOWN = 99
-"""The last sync time of a member that is no longer connected."""
-
-
-def with_syncs(own: float, *others: float | None, **changes: Any) -> NodeStatus:
-    """Return the status of n1, given the sync times of n1, n2, and so on."""
-    peers = {
-        f"n{at}": member(sync_seconds=sync, connected=sync != DOWN)
-        for at, sync in enumerate(others, 2)
-    }
-    return status(sync_seconds=own, own=member(sync_seconds=own), peers=peers, **changes)
-
-
-def sampled(monitor: DiskMonitor, times: int = SUSTAINED) -> DiskMonitor:
-    for _ in range(times):
-        monitor.sample()
-    return monitor
+from tests.server.operations.health_helpers import configure
+from tests.server.operations.members_helpers import FakeNode, fake_cluster
+from tests.server.operations.slow_disks_helpers import DOWN, sampled, with_syncs
 
 
 def test_only_a_disk_that_stays_slow_is_a_problem() -> None:

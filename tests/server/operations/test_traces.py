@@ -15,8 +15,6 @@ from typing import Any
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
 from raftcoord.client import Client
@@ -24,23 +22,13 @@ from raftcoord.errors import ConfigInvalid
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.server.config.config import load
 from raftcoord.server.operations import traces
-from raftcoord.server.operations.traces import Traces, open_traces
+from raftcoord.server.operations.traces import open_traces
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.server.harness import Harness, in_loop, served, until
-from tests.server.operations.test_request_log import PARENT, TRACE
-from tests.server.process.test_config import GOOD
+from tests.server.operations.helpers import PARENT, TRACE, traced
+from tests.server.process.helpers import GOOD
 
 ACQUIRE = {"owner": "a", "ttl": 9}
-
-
-def traced(server: Harness) -> tuple[Traces, InMemorySpanExporter]:
-    """Enable tracing with an in-memory exporter."""
-    exporter = InMemorySpanExporter()
-    provider = TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    made = Traces(provider)
-    object.__setattr__(server.context, "traces", made)
-    return made, exporter
 
 
 @in_loop

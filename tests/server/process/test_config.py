@@ -17,25 +17,7 @@ from raftcoord.server.config.sections import KEYS, AuditConfig, HttpConfig, Limi
 from raftcoord.server.connections.listener import bind
 from raftcoord.server.process import Process
 from tests.server.harness import until
-
-GOOD = """
-[node]
-id = "n1"
-data = "n1"
-[http]
-port = 8080
-[peers]
-port = 18080
-secret_file = "secret"
-[cluster]
-name = "local"
-[cluster.members.n1]
-peer = "127.0.0.1:18080"
-http = "127.0.0.1:8080"
-[cluster.members.n2]
-peer = "127.0.0.1:18081"
-http = "127.0.0.1:8081"
-"""
+from tests.server.process.helpers import GOOD
 
 
 @pytest.fixture

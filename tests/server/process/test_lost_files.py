@@ -8,7 +8,8 @@ from typing import Any
 
 from raftcoord.consensus.storage import records
 from raftcoord.local.data.layout import free_port
-from tests.server.process.test_process import PROCESS_TIMEOUT, request, started
+from tests.cluster.own_nodes import request
+from tests.server.process.helpers import PROCESS_TIMEOUT, started
 
 __all__ = ["started"]
 NODE = """\

@@ -12,7 +12,6 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any, ClassVar
@@ -25,26 +24,11 @@ from raftcoord.server import process
 from raftcoord.server.collector import loading
 from raftcoord.server.config.config import development
 from raftcoord.server.connections.listener import bind
-from tests.cluster.own_nodes import NodeProcess, request
+from tests.cluster.own_nodes import request
 from tests.project.runner import ROOT
+from tests.server.process.helpers import PROCESS_TIMEOUT, started
 
-PROCESS_TIMEOUT = 60.0
-
-
-@pytest.fixture
-def started(tmp_path: Path) -> Iterator[Any]:
-    running: list[NodeProcess] = []
-
-    def start(*arguments: str) -> NodeProcess:
-        serving = NodeProcess(tmp_path, *arguments)
-        running.append(serving)
-        return serving
-
-    yield start
-    for serving in running:
-        if serving.process.poll() is None:
-            serving.process.kill()
-        serving.process.wait()
+__all__ = ["started"]
 
 
 def test_a_single_node_keeps_its_state_across_restarts(started: Any, tmp_path: Path) -> None:

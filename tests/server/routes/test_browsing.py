@@ -13,7 +13,7 @@ from raftcoord.machine.locks import once
 from raftcoord.machine.store import sorted_keys
 from raftcoord.machine.transactions import listing
 from raftcoord.server.routes.keys import folders
-from tests.server.handling.test_access import identity, locked_down
+from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import Harness, in_loop, served
 
 

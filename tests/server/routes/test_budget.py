@@ -6,28 +6,13 @@ from typing import Any
 
 import pytest
 
-from raftcoord.commands import AcquireLock, BudgetBounds, SetBudget
+from raftcoord.commands import BudgetBounds
 from raftcoord.machine.budget import NAMES
-from raftcoord.testing.server import InMemoryServer
-from tests.server.handling.test_access import identity, locked_down
+from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import in_loop, served
-from tests.server.operations.stuck_sagas import apply
-from tests.server.operations.test_audit import audited
-from tests.server.saga_callbacks.test_dtm import Dtm, with_dtm
-
-MIB = 1 << 20
-
-
-def overfill(server: InMemoryServer) -> None:
-    """Hold more than 1 MiB of locks, then lower the budget and the limit for keys to that."""
-    for number in range(400):
-        apply(server, AcquireLock(f"fill/{number}", "filler", ttl=600_000, meta={"a": "x" * 3_000}))
-    apply(server, SetBudget({"memory": MIB, "idempotency": MIB}))
-    assert server.machine.budget.free("locks") == 0
-
-
-def feature(view: dict[str, Any], name: str) -> dict[str, Any]:
-    return next(one for one in view["features"] if one["name"] == name)
+from tests.server.operations.audit_helpers import audited
+from tests.server.routes.helpers import MIB, feature, overfill
+from tests.server.saga_callbacks.dtm_helpers import Dtm, with_dtm
 
 
 @in_loop

@@ -9,7 +9,7 @@ from aiohttp.http_writer import StreamWriter
 
 from raftcoord.commands import CancelAcquire, refusals
 from tests.server.harness import Harness, Reply, in_loop, sent, served, until
-from tests.server.routes.test_watch import watching
+from tests.server.routes.watch_helpers import watching
 
 PATH = "/v1/elections/jobs%2Fnightly"
 

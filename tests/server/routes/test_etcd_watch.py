@@ -8,7 +8,7 @@ import pytest
 from raftcoord.commands import CommitKeys, PutKey
 from raftcoord.server.gateway import key_watches, read_batcher
 from tests.server.harness import TIMEOUT, in_loop, served
-from tests.server.routes.test_etcd import ALL, Etcd, encode
+from tests.server.routes.etcd_helpers import ALL, Etcd, encode
 
 
 async def lines(server, **create):

@@ -3,7 +3,7 @@
 import asyncio
 
 from raftcoord.commands import CommitKeys, PutKey
-from tests.server.handling.test_access import ApiClient, identity, locked_down
+from tests.server.handling.access_helpers import ApiClient, identity, locked_down
 from tests.server.harness import in_loop, served, until
 
 HOLDINGS = "/v1/sessions/1/holdings"

@@ -8,8 +8,8 @@ from raftcoord import commands as c
 from raftcoord.machine.keys.history import MAX_AHEAD
 from raftcoord.server.operations.leader_duties import founding_payload
 from tests.server.harness import in_loop, raise_level, served
-from tests.server.routes.test_etcd import Etcd
-from tests.server.routes.test_keys import changed_keys, watching
+from tests.server.routes.etcd_helpers import Etcd
+from tests.server.routes.keys_helpers import changed_keys, watching
 
 MIB = 1 << 20
 

@@ -11,15 +11,11 @@ from raftcoord import commands as c
 from raftcoord.commands import KeyBounds
 from raftcoord.server.gateway import key_watches, read_batcher
 from tests.machine.helpers import copy_of
-from tests.server.handling.test_access import identity, locked_down
+from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served
-from tests.server.routes.test_watch import Watcher
+from tests.server.routes.keys_helpers import changed_keys, next_event, put, watching
 
 MSGPACK = {"Content-Type": "application/msgpack"}
-
-
-async def put(server, key, value=0, headers=None, **fields):
-    return await server.request("PUT", f"/v1/keys/{key}", {"value": value, **fields}, headers)
 
 
 async def commit(server, *operations, **fields):
@@ -28,25 +24,6 @@ async def commit(server, *operations, **fields):
 
 async def listed(server, query=""):
     return [entry["key"] for entry in (await server.get(f"/v1/keys?{query}")).json()["keys"]]
-
-
-async def watching(server, query="", **headers):
-    connection = await server.connect()
-    connection.send("GET", f"/v1/keys:watch?{query}", None, headers)
-    async with asyncio.timeout(TIMEOUT):
-        assert (await connection.reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
-    return Watcher(connection)
-
-
-async def next_event(watcher):
-    """Return the next message that is not a heartbeat."""
-    while (message := await watcher.next()).kind == "current":
-        pass
-    return message
-
-
-async def changed_keys(watcher):
-    return [change["key"] for change in (await next_event(watcher)).data["changes"]]
 
 
 DEEPEST = json.loads('[0, {"a": ' * 8 + '"\\\\"' + '}, "\\"[[{"]' * 8)

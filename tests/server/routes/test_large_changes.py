@@ -13,8 +13,8 @@ from raftcoord.server.handling import streaming
 from raftcoord.server.routes.etcd import watch as etcd_watch
 from raftcoord.server.routes.keys import watch as native_watch
 from tests.server.harness import TIMEOUT, Connection, in_loop, served, until
-from tests.server.routes.test_etcd import ALL, Etcd, encode, put
-from tests.server.routes.test_keys import next_event, watching
+from tests.server.routes.etcd_helpers import ALL, Etcd, encode, put
+from tests.server.routes.keys_helpers import next_event, watching
 
 VALUE = b"\xff" * 20_000
 LARGEST = b"\xff" * KeyBounds.VALUE_BYTES

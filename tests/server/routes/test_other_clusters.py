@@ -8,7 +8,7 @@ from raftcoord.machine.founding import NEW_BASES, RESTORED_BASES
 from raftcoord.machine.successor import LEAP, Successor
 from raftcoord.server.operations.leader_duties import founding_payload
 from tests.server.harness import Harness, in_loop, served
-from tests.server.routes.test_watch import Watcher, cycle, watching
+from tests.server.routes.watch_helpers import Watcher, cycle, watching
 
 RANDOM = 5 * 10**11
 BASE = NEW_BASES[RANDOM]

@@ -10,18 +10,10 @@ import pytest
 from raftcoord.server.gateway import publishers, read_batcher, watches
 from raftcoord.server.routes import ring_watches
 from tests.server.harness import TIMEOUT, Harness, in_loop, served, until
-from tests.server.routes.test_watch import Watcher
+from tests.server.routes.ring_watches_helpers import RING, watching
+from tests.server.routes.watch_helpers import Watcher
 
-RING = "/v1/rings/r"
 Bounds = tuple[int, int, int | None]
-
-
-async def watching(server: Harness, member: str | None = None) -> Watcher:
-    connection = await server.connect()
-    connection.send("GET", f"{RING}/members/{member}/watch" if member else f"{RING}/watch")
-    async with asyncio.timeout(TIMEOUT):
-        assert (await connection.reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
-    return Watcher(connection)
 
 
 async def update(watcher: Watcher) -> Any:

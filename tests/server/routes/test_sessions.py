@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.server.handling.test_access import locked_down
+from tests.server.handling.access_helpers import locked_down
 from tests.server.harness import in_loop, served
 
 

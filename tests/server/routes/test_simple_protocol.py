@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.server.handling.test_bad_input import assert_problem
+from tests.server.handling.bad_input_helpers import assert_problem
 from tests.server.harness import Harness, Reply, in_loop, served
 
 Step = tuple[str, int, dict[str, Any]]

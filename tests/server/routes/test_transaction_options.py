@@ -8,7 +8,7 @@ import pytest
 
 from raftcoord.commands import LEVELS, STEP_DETAILS, TransactionBounds
 from tests.server.harness import in_loop, served
-from tests.server.saga_callbacks.test_saga_api import FIRST, SAGA, begin, upgraded, vote
+from tests.server.saga_callbacks.helpers import FIRST, SAGA, begin, upgraded, vote
 
 URLS = {"callbacks": {"a": "http://r/"}}
 SECRET = "s3cret"

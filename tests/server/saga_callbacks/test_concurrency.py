@@ -14,22 +14,10 @@ from raftcoord.server.saga_callbacks import limits
 from raftcoord.server.saga_callbacks.limits import Health, RequestSlots, Ticket
 from raftcoord.server.saga_callbacks.sender import HttpResponse
 from tests.memory import kept_entries
+from tests.server.saga_callbacks.helpers import begin_many, taking
 from tests.server.saga_callbacks.leader import Handler, SagaLeader, in_skipped_time
 
 HEALTHY = Health(overloaded=False, latency=0.1, timeout=10)
-
-
-def taking(seconds: float, status: int = 200) -> Handler:
-    async def handler(message: dict[str, Any]) -> HttpResponse:
-        await asyncio.sleep(seconds)
-        return HttpResponse(status)
-
-    return handler
-
-
-async def begin_many(leader: SagaLeader, count: int, *arguments: Any, **options: Any) -> None:
-    for _ in range(count):
-        await leader.begin(*arguments, **options)
 
 
 @pytest.mark.parametrize(

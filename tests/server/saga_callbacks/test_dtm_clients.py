@@ -18,7 +18,7 @@ import pytest
 from yarl import URL
 
 from raftcoord.machine.successor import Successor
-from tests.server.saga_callbacks.test_dtm import CHECK, Dtm, with_dtm
+from tests.server.saga_callbacks.dtm_helpers import CHECK, Dtm, with_dtm
 
 A = {"action": "http://r/a", "compensate": "http://r/undo-a"}
 B = {"action": "http://r/b", "compensate": "http://r/undo-b"}

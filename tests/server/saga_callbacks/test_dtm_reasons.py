@@ -5,8 +5,8 @@ import json
 import pytest
 
 from raftcoord.commands import TransactionBounds
+from tests.server.saga_callbacks.dtm_helpers import CHECK, DAY, Dtm, with_dtm
 from tests.server.saga_callbacks.leader import in_skipped_time
-from tests.server.saga_callbacks.test_dtm import CHECK, DAY, Dtm, with_dtm
 
 BALANCE = b'{"message": "Insufficient balance"}'
 REASON = f"branch 02 failed: {BALANCE.decode()}"

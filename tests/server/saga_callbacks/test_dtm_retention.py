@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from tests.server.harness import sent
+from tests.server.saga_callbacks.dtm_helpers import CHECK, DAY, Dtm, with_dtm
 from tests.server.saga_callbacks.leader import in_skipped_time
-from tests.server.saga_callbacks.test_dtm import CHECK, DAY, Dtm, with_dtm
 
 
 @in_skipped_time

@@ -11,8 +11,8 @@ from raftcoord.consensus import slowness
 from raftcoord.machine.transactions.views import TransactionView
 from raftcoord.server.saga_callbacks import notes, outages
 from raftcoord.server.saga_callbacks.sender import HttpResponse
+from tests.server.saga_callbacks.helpers import begin_many, taking
 from tests.server.saga_callbacks.leader import SagaLeader, in_skipped_time
-from tests.server.saga_callbacks.test_concurrency import begin_many, taking
 
 
 def history(view: TransactionView) -> list[tuple[str | None, int, str]]:

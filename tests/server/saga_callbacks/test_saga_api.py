@@ -1,8 +1,6 @@
 """The HTTP API of sagas: defaults, limits, retention, listings and waits."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -17,28 +15,8 @@ from raftcoord.commands import (
     SetBudget,
 )
 from raftcoord.server.saga_callbacks.sender import MAX_BODY, AddressPolicy, HttpRequest, HttpSender
-from tests.machine.helpers import check_indexes
-from tests.server.harness import Harness, Reply, in_loop, served, until
-
-SAGA = {"participants": ["a", "b"], "ask": "in_order", "timeout": 60}
-FIRST = "/v1/transactions/1"
-
-
-@asynccontextmanager
-async def upgraded() -> AsyncIterator[Harness]:
-    async with served() as server:
-        server.allow("http://r/")
-        yield server
-        check_indexes(server.machine)
-        assert server.machine.alarms == []
-
-
-async def begin(server: Harness, **fields: Any) -> Reply:
-    return await server.post("/v1/transactions", SAGA | fields)
-
-
-async def vote(server: Harness, name: str, **fields: Any) -> Reply:
-    return await server.post(f"{FIRST}/votes", {"participant": name, "vote": "commit", **fields})
+from tests.server.harness import Harness, in_loop, until
+from tests.server.saga_callbacks.helpers import FIRST, SAGA, begin, upgraded, vote
 
 
 def pass_a_day(server: Harness) -> None:
