@@ -12,7 +12,7 @@ from urllib.parse import quote
 from playwright.sync_api import Page, expect
 
 from raftcoord.testing import MemoryCluster
-from tests.console.browser import Window
+from tests.console.browser import TIMEOUT, Window
 
 expect.set_options(timeout=TIMEOUT)
 
