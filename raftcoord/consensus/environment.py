@@ -135,6 +135,16 @@ _NOT_SUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPE
 _ZEROS: Final = memoryview(bytes(1 << 20))
 
 
+def _sync(descriptor: int) -> None:
+    """Flush a file's data to the disk itself, past any cache that a power failure would empty."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync(2) stops at the drive's cache
+        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+    elif hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
+
+
 class RealFile:
     """`File` backed by the operating system.
 
@@ -195,7 +205,7 @@ class RealFile:
         view, end = memoryview(data), offset + len(data)
         while view:
             view = view[os.pwrite(self._fd, view, end - len(view)) :]
-        self.sync()
+        _sync(self._fd)
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._fd, size)
@@ -215,13 +225,7 @@ class RealFile:
             offset += os.pwrite(self._fd, _ZEROS[: size - offset], offset)
 
     def sync(self) -> None:
-        """Flush the data to the disk itself, past any cache that a power failure would empty."""
-        if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync(2) stops at the drive's cache
-            fcntl.fcntl(self._fd, fcntl.F_FULLFSYNC)
-        elif hasattr(os, "fdatasync"):
-            os.fdatasync(self._fd)
-        else:
-            os.fsync(self._fd)
+        _sync(self._fd)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size

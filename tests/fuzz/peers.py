@@ -3,6 +3,7 @@
 import asyncio
 import struct
 import zlib
+from collections import Counter
 from typing import Any
 
 import msgspec
@@ -145,6 +146,7 @@ class _Owner:
     def __init__(self) -> None:
         self.reports: list[str] = []
         self.messages = 0
+        self.counters: dict[str, int] = Counter()
 
     def opened(self, connection: PeerConnection) -> bool:
         return True
