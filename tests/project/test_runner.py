@@ -1,6 +1,7 @@
 """`python3 -m tests`: its exit status, its selection of tests, and the rules of its tiers."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -58,6 +59,11 @@ def test_tiers_name_existing_tests(name: str) -> None:
     path, _, function = name.partition("::")
     assert (ROOT / path).exists()
     assert not function or f"def {function}(" in (ROOT / path).read_text()
+
+
+def test_no_module_imports_a_test_file():
+    imports = re.compile(r"^\s*(?:from|import) tests\S*(?:\.| import )test_", re.M)
+    assert [path for path in ROOT.glob("tests/**/*.py") if imports.search(path.read_text())] == []
 
 
 def test_a_quick_test_cannot_use_or_install_other_programs() -> None:

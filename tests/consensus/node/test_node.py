@@ -219,3 +219,20 @@ def test_a_damaged_folder_refuses() -> None:
 def content(disk: SimDisk, name: str) -> bytes:
     """Return the bytes of a journal file."""
     return disk.content(f"data/n1/journal/{name}")
+
+
+def test_a_node_is_behind_until_it_has_applied_a_burst() -> None:
+    async def scenario() -> list[bool]:
+        seen = []
+        environment = LoopEnvironment(SimDisk())
+        node = Node(settings("init"), Log(), environment, lambda *_: seen.append(node.is_behind()))
+        await node.start()
+        try:
+            await leads(node)
+            seen.clear()
+            await proposed(node, *[b"x"] * 10)
+        finally:
+            await node.stop()
+        return seen
+
+    assert asyncio.run(scenario()) == [True] * 5 + [False] * 5
