@@ -8,11 +8,11 @@ skipping the entry would make it diverge. Every build can read the first byte, s
 report the level that it lacks. Values from 0x80 on are reserved for another format.
 """
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import cache, reduce
 from hashlib import blake2b
 from itertools import compress
-from operator import ne, or_
+from operator import attrgetter, ne, or_
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -155,7 +155,7 @@ class EncodedPart(msgspec.Struct, frozen=True, gc=False):
     """A command that is ready for a batch, and the feature level that it needs."""
 
     level: int
-    data: bytes
+    data: msgspec.Raw
 
 
 def _rejected(error: object) -> Rejected:
@@ -167,6 +167,7 @@ def _rejected(error: object) -> Rejected:
 
 _FIRST = [bytes((level,)) for level in range(0x80)]
 _UNENCODABLE = (OverflowError, UnicodeEncodeError, RecursionError, TypeError)
+_level, _data = attrgetter("level"), attrgetter("data")
 _encoder = msgspec.msgpack.Encoder()
 _stable_encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(Envelope)
@@ -226,28 +227,19 @@ def encode_part(part: Part, levels: Levels = LEVELS) -> EncodedPart:
         _part_decoder.decode(data)
     except (msgspec.DecodeError, *_UNENCODABLE) as error:
         raise Malformed(f"the request cannot be stored: {error}", field="body") from error
-    return EncodedPart(levels.since(part.command, part.v), data)
+    return EncodedPart(levels.since(part.command, part.v), msgspec.Raw(data))
 
 
 def encode_batch(
-    gateway: str, boot: int, seq: int, low: int, parts: Iterable[EncodedPart | Part]
+    gateway: str, boot: int, seq: int, low: int, parts: Sequence[EncodedPart]
 ) -> bytes:
     """Return the bytes for the log of the commands of a batch.
 
     Args:
         gateway, boot, seq, low: as in `Envelope`.
-        parts: commands that were encoded one by one, or that are known to be encodable and need no
-            higher feature level than a batch.
     """
-    level = BATCHED
-    stored: list[Any] = []
-    for part in parts:
-        if type(part) is EncodedPart:
-            level = max(level, part.level)
-            stored.append(msgspec.Raw(part.data))
-        else:
-            stored.append(part)
-    batch = Batch(cast(Any, stored))
+    level: int = max(BATCHED, *map(_level, parts))
+    batch = Batch(tuple(map(_data, parts)))
     return _FIRST[level] + _encoder.encode(Envelope(gateway, boot, seq, low, "", batch))
 
 

@@ -185,11 +185,9 @@ class RealFile:
             self._write_and_sync(offset, data)
             return
         # Use one system call, because each return to Python may have to wait for the GIL.
-        view, end = memoryview(data), offset + len(data)
         try:
-            while view:
-                written = os.pwritev(self._fd, [view], end - len(view), RealFile.durable_write)
-                view = view[written:]
+            while (size := os.pwritev(self._fd, [data], offset, self.durable_write)) < len(data):
+                data, offset = data[size:], offset + size
         except OSError as error:
             if error.errno not in _NOT_SUPPORTED:
                 raise
@@ -202,9 +200,8 @@ class RealFile:
             )
 
     def _write_and_sync(self, offset: int, data: bytes) -> None:
-        view, end = memoryview(data), offset + len(data)
-        while view:
-            view = view[os.pwrite(self._fd, view, end - len(view)) :]
+        while (size := os.pwrite(self._fd, data, offset)) < len(data):
+            data, offset = data[size:], offset + size
         _sync(self._fd)
 
     def truncate(self, size: int) -> None:

@@ -428,7 +428,7 @@ class Node:
             self._scheduled = True  # proposals made now need no further turn
             self.before_turn()
             self._scheduled = False
-            raft.core.doTick()
+            raft.tick()
             self._net.flush()
             self._start_sync()
             self._arm(raft)
@@ -436,7 +436,7 @@ class Node:
             self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
 
     def _start_sync(self) -> None:
-        if not self._syncing and self._journal.dirty:
+        if self._journal.dirty and not self._syncing:
             self._run_job(self._journal.next_job())
 
     def _run_job(self, job: Callable[[], None] | None) -> None:

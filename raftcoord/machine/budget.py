@@ -162,9 +162,9 @@ class Budget(Resource):
     def buffer_size(self, most: int) -> int:
         """Return the bytes for a buffer of recent changes: a share of the budget, up to `most`."""
         budget = self._store.counters.get(_BUDGET)
-        if not budget or self._store.level < HISTORY_LIMIT:
+        if not budget or budget >= most * BUFFER_DIVISOR or self._store.level < HISTORY_LIMIT:
             return most
-        return min(most, max(budget // BUFFER_DIVISOR, MIN_BUFFER))
+        return max(budget // BUFFER_DIVISOR, MIN_BUFFER)
 
     def free(self, name: str) -> int | None:
         """Return the bytes that a feature may still take, or None if nothing limits it."""

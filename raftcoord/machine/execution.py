@@ -34,6 +34,7 @@ CHANGES_PER_ENTRY = 4_096
 """Expiries beyond these two limits are deferred to the next entry."""
 
 _Outcome = Reply | RaftcoordError | None
+_Result = tuple[Reply | RaftcoordError, tuple[int, ...]]
 
 
 class LateRefusalError(Exception):
@@ -91,21 +92,19 @@ class Executor:
                 self._deadlines.disarm(entry[2])
             yield
 
-    def execute_single(self, index: int, envelope: Envelope) -> Incremental[Reply | RaftcoordError]:
-        """Execute an entry with a single command."""
+    def execute_single(self, index: int, envelope: Envelope, first: int) -> Incremental[_Result]:
+        """Execute an entry with a single command. Like `execute_batch`, but without counts."""
         if envelope.seq:
             known = self._run_guarded(index, self._dedup.begin, envelope)
             if known is not None:
-                return known
+                return known, ()
         reply: Reply | RaftcoordError
         (reply,), _ = yield from self._run_commands(index, (envelope,), None)
         if envelope.seq and isinstance(reply, InternalError):
             self._run_guarded(index, lambda it: self._dedup.remember(it, reply), envelope)
-        return reply
+        return reply, ()
 
-    def execute_batch(
-        self, index: int, envelope: Envelope, first: int
-    ) -> Incremental[tuple[Reply | RaftcoordError, tuple[int, ...]]]:
+    def execute_batch(self, index: int, envelope: Envelope, first: int) -> Incremental[_Result]:
         """Execute the commands of a batch.
 
         Args:
@@ -167,7 +166,7 @@ class Executor:
                         reply = (
                             handler(command, envelope)
                             if envelope.key is None
-                            else self._keys.once(envelope, handler)
+                            else self._keys.once(envelope, handler, savepoint)
                         )
                         if type(reply) is GeneratorType:
                             reply = yield from reply

@@ -153,14 +153,20 @@ class Machine:
 
     Args:
         levels: the feature levels that this build knows.
+
+    Attributes:
+        applied: log index of the last entry that was applied.
+        revision: revision of the last command or empty entry that was applied.
     """
 
     def __init__(self, levels: Levels = LEVELS) -> None:
         self.levels = levels
-        self.applied = 0
+        self.applied = self.revision = 0
         self._store = store = Store()
         self._deadlines = deadlines = Deadlines(store)
-        self._slices: Slices[Applied] = Slices(store, deadlines)
+        self._slices: Slices[Applied] = Slices(store)
+        # A leader needs this also during a pause, when `Deadlines.first` would drop hidden timers.
+        self._first_timer = deadlines.first()
         self._alarms = Alarms(store)
         self._resources: list[Resource] = []
         self._handlers: dict[type, Handler] = {}
@@ -220,11 +226,6 @@ class Machine:
         return [gauge for resource in self._resources for gauge in resource.gauges()]
 
     @property
-    def revision(self) -> int:
-        """Revision of the last command or empty entry that was applied."""
-        return self.applied + self._store.counters.get(AHEAD, 0)
-
-    @property
     def clock(self) -> int:
         """Cluster time in ms."""
         return self._store.clock
@@ -263,13 +264,14 @@ class Machine:
 
         Until a later call with the same entry completes it, the state is that before the entry.
         """
-        return self._slices.run(index, lambda: self._apply(index, term, time, payload), is_over)
+        return self._slices.run(index, self._apply(index, term, time, payload), is_over)
 
     def _apply(self, index: int, term: int, time: int, payload: bytes) -> Incremental[Applied]:
         if index <= self.applied:
             raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
         envelope = decode(payload, self.levels) if payload else None
-        revision, priority = self.revision + 1, False
+        store, revision, priority = self._store, self.revision + 1, False
+        execute = self._executor.execute_batch
         if envelope is not None:
             command = envelope.command
             if isinstance(command, Batch):
@@ -277,29 +279,23 @@ class Machine:
             elif type(command) not in self._handlers:
                 raise CannotApply("this node does not know the command", index=index)
             elif type(command) is AdvanceClock and command.term != term:
-                self.applied = index
+                self.applied, self.revision = index, index + store.counters.get(AHEAD, 0)
                 return Applied(ClockAdvanced(self.clock), (), envelope, revision)
             else:
-                priority = command.priority
-        store = self._store
-        start = store.savepoint()
-        reply: Reply | RaftcoordError | None = None
-        ends: tuple[int, ...] = ()
+                priority, execute = command.priority, self._executor.execute_single
+        digest, clock = store.digest, store.clock
         try:
-            store.time = max(store.clock, time)
-            store.clock = max(store.clock, store.time - (PRIORITY_GRACE if priority else 0))
+            store.time = time = max(clock, time)
+            store.clock = max(clock, time - PRIORITY_GRACE) if priority else time
             if self._deadlines.not_before <= store.clock:
                 yield from self._executor.run_due(index)
-            if envelope is not None and isinstance(envelope.command, Batch):
-                reply, ends = yield from self._executor.execute_batch(index, envelope, revision)
-            elif envelope is not None:
-                reply = yield from self._executor.execute_single(index, envelope)
+            reply, ends = (
+                (yield from execute(index, envelope, revision)) if envelope else (None, ())
+            )
         except GeneratorExit:
             raise  # a snapshot has replaced the state during a pause
         except BaseException:
-            store.rollback(start)
-            store.time = store.clock
-            store.commit()
+            store.abort(digest, clock)
             self._deadlines.rebuild()
             raise
         events = store.commit()
@@ -307,13 +303,14 @@ class Machine:
             self.feed.add(revision, events, ends)
         self.feed.compact(self.budget.buffer_size(bounds.FEED_BYTES))
         self._deadlines.compact()
+        self._first_timer = self._deadlines.first()
         store.time = store.clock
-        self.applied = index
+        self.applied, self.revision = index, index + store.counters.get(AHEAD, 0)
         return Applied(reply, events, envelope, revision, ends)
 
     def next_deadline(self) -> int | None:
         """Return the earliest deadline in cluster time (ms). It may already have passed."""
-        return self._slices.next_deadline
+        return None if self._first_timer is None else self._first_timer[0]
 
     def digest(self) -> int:
         """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
@@ -386,11 +383,11 @@ class Machine:
         store.clock = store.time = head.clock
         store.digest = head.digest
         store.counters.update(head.counters)
-        self.applied = head.applied
+        self.applied, self.revision = head.applied, head.revision
         for table in self._tables():
             yield from table.load_incrementally(contents.rows[table.name])
         yield from self._deadlines.load_incrementally(contents.armed)
-        self._slices.find_next_deadline()
+        self._first_timer = self._deadlines.first()
         yield from self.feed.load_incrementally(head.forgotten, contents.events)
         try:
             for table in self._tables():

@@ -12,7 +12,6 @@ from typing import Generic, NamedTuple, TypeVar
 from msgspec import Struct
 
 from raftcoord.incremental import Incremental
-from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 
 _T = TypeVar("_T")
@@ -36,53 +35,36 @@ class _Pause(NamedTuple, Generic[_T]):
 
 
 class Slices(Generic[_T]):
-    """Runner of the steps of one entry at a time. `_T` is the result of an entry.
+    """Runner of the steps of one entry at a time. `_T` is the result of an entry."""
 
-    Attributes:
-        next_deadline: the earliest deadline of the visible state. A leader needs it in every turn,
-            also during a pause, when `Deadlines.first` would drop the entry's hidden timers.
-    """
-
-    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._deadlines = deadlines
         self._pause: _Pause[_T] | None = None
-        self._before = _Moment(0, 0, 0)
-        self.next_deadline: int | None = None
 
-    def find_next_deadline(self) -> None:
-        """Update `next_deadline`, after an entry was applied or a snapshot was loaded."""
-        first = self._deadlines.first()
-        self.next_deadline = None if first is None else first[0]
-
-    def run(
-        self, index: int, begin: Callable[[], Incremental[_T]], is_over: Callable[[], bool]
-    ) -> _T | None:
+    def run(self, index: int, work: Incremental[_T], is_over: Callable[[], bool]) -> _T | None:
         """Begin or continue an entry. Return its result, or None if it has paused.
 
         Args:
             index: the entry's log index.
-            begin: returns the steps of the entry.
+            work: the steps of the entry, not yet started. A paused entry continues its own.
             is_over: called after each step; returns whether to pause.
         """
         store = self._store
         if self._pause is None:
-            self._before = _Moment(store.clock, store.time, store.digest)
-            work = begin()
+            before = _Moment(store.clock, store.time, store.digest)
         else:
             assert self._pause.entry == index, f"entry {self._pause.entry} is not complete"
             (_, work, moment, redo), self._pause = self._pause, None
             redo()
-            self._switch_to(moment)
+            before = self._switch_to(moment)
         try:
             next(work)
             while not is_over():
                 next(work)
         except StopIteration as end:
             result: _T = end.value
-            self.find_next_deadline()
             return result
-        self._pause = _Pause(index, work, self._switch_to(self._before), store.hide())
+        self._pause = _Pause(index, work, self._switch_to(before), store.hide())
         return None
 
     def _switch_to(self, moment: _Moment) -> _Moment:

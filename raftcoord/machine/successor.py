@@ -96,6 +96,7 @@ class Successor(Machine):
         store.commit()
         feed = Feed()
         self.applied += LEAP
+        self.revision += LEAP
         feed.forgotten = self.revision
         sources: dict[Survival, Successor] = {"committed": certain, True: self}
         kept = [

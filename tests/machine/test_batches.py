@@ -245,7 +245,7 @@ def test_permissions_are_checked_for_each_command() -> None:
         *((AcquireLock(name, "w", ttl=500), "ann") for name in ("x/1", "x/2", "y/1", "x/3")),
         (AcquireLock("x/4", "w", ttl=500), ""),
     ]
-    parts = [Part(seq, *command) for seq, command in enumerate(commands, 1)]
+    parts = [encode_part(Part(seq, *command)) for seq, command in enumerate(commands, 1)]
     applied = machine.apply(2, 1, 1_000, encode_batch("n1", 1, 99, 1, parts))
     kinds = [type(reply).__name__ for reply in replies(applied)[3:]]
     assert kinds == ["Granted", "Granted", "Forbidden", "Granted", "Unauthenticated"]

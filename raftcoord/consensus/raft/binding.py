@@ -1,10 +1,9 @@
 """The binding to PySyncObj 0.3.17, and the only module that uses the library's private names.
 
 The library holds Raft's variables: term, vote, role, log, and the commit and applied indices. The
-driver runs each turn through the public `doTick()`. The library's rules have the defects that the
-package's docstring lists, and it has no public way to replace them, so this subclass overrides the
-private methods that its constructor, its tick and its transport call. Private names can change in
-any release: the version is pinned.
+library's rules have the defects that the package's docstring lists, and it has no public way to
+replace them, so this subclass overrides the private methods that its constructor, its tick and its
+transport call. Private names can change in any release: the version is pinned.
 
 The library's commands, dump file, compaction and membership changes run only from its own tick,
 which `_onTick` replaces. They need no override.

@@ -53,7 +53,7 @@ def time_of(command: bytes) -> int:
 
     A leader's no-op carries none. It yields 0, which stands for the time of the previous entry.
     """
-    return int.from_bytes(command[1:HEADER]) if len(command) >= HEADER else 0
+    return int.from_bytes(command[1:HEADER])
 
 
 class Core(Binding):
@@ -163,18 +163,18 @@ class Core(Binding):
     def check_positions(self) -> None:
         """Assert the order of the log's indices and of the journal's positions."""
         journal = self.log
-        assert self.entries[0][1] <= self.applied <= self.commit <= journal.last_index
+        assert journal.first_index <= self.applied <= self.commit <= journal.last_index
         assert journal.synced_index <= journal.last_index, "a deleted entry counts as durable"
         assert self.required_sync <= journal.position, "held messages would wait forever"
 
     def entry_at(self, index: int) -> Entry | None:
         """Return the entry at `index`, or None if it is outside the log."""
-        at = index - self.entries[0][1]
+        at = index - self.log.first_index
         return None if at < 0 or index > self.log.last_index else self.entries[at]
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if it is outside the log."""
-        at = index - self.entries[0][1]
+        at = index - self.log.first_index
         return None if at < 0 or index > self.log.last_index else self.entries[at][2]
 
     def add_entry(self, command: bytes, index: int, term: int) -> None:

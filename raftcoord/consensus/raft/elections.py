@@ -74,9 +74,9 @@ class Elections:
         return 0.0 if self._core.leader is not None or since is None else self._core.now() - since
 
     def elect(self) -> None:
-        """Start a campaign if the election deadline has passed."""
+        """Start a campaign if the election deadline has passed. A leader must not call this."""
         core = self._core
-        if core.role == LEADER or core.deadline > core.now():
+        if core.deadline > core.now():
             return
         late = core.now() - core.deadline > core.settings.heartbeat
         if late and not self._forced and not core.deadline_extended:

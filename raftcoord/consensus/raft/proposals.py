@@ -6,6 +6,7 @@ commands.
 """
 
 import logging
+import math
 from functools import partial
 
 from raftcoord.consensus import messages as msg
@@ -76,6 +77,8 @@ class Proposals:
         self.paused = False
         self._tail_time = 0
         self._advance_index = 0
+        self.timer_at = math.inf
+        """Monotonic time at which this leader needs a turn for the machine's next timer."""
         self.raise_to = 0
         """Feature level to raise the log to, because all members support it; otherwise 0."""
         self.raised = (0, 0)
@@ -191,6 +194,7 @@ class Proposals:
         """Append queued proposals on the leader; on other nodes, forward or reject them."""
         core = self._core
         if core.role == LEADER:
+            self.timer_at = math.inf
             if self.writable and not self.paused:
                 self._append_queued()
             elif not self.writable and not self._replication.has_space():
@@ -234,8 +238,8 @@ class Proposals:
 
     def _append_queued(self) -> None:
         core = self._core
-        now = self._clock.read(core.now())
-        due = core.machine.next_deadline()
+        read_at = core.now()
+        now = self._clock.read(read_at)
         if self.queue.count and not self._append_proposals(now):
             return
         if (
@@ -246,8 +250,12 @@ class Proposals:
         ):
             command = features.raising(self.raise_to)
             self.raised, self.raise_to = (self._append_own(now, command), self.raise_to), 0
-        if due is not None and due <= now:
-            self._advance_clock(now)
+        if (due := core.machine.next_deadline()) is None:
+            return
+        if due > now:
+            self.timer_at = read_at + (due - now) / 1000
+        else:
+            self._advance_clock(now)  # if it must wait, a commit or new disk space brings a turn
 
     def _append_proposals(self, now: int) -> bool:
         """Append client proposals. Return False if all must wait for the next journal file."""
@@ -317,20 +325,6 @@ class Proposals:
             return
         self._advance_index = self._append_own(now, core.settings.advance(core.term))
 
-    def wake_for_deadline(self) -> float | None:
-        """Return the seconds until the next timer is due, or None."""
-        core = self._core
-        due = core.machine.next_deadline()
-        if due is None or not self.writable:
-            return None
-        if core.settings.advance is None or self._advance_index > core.applied:
-            return None
-        left = due - self._clock.read(core.now())
-        if left > 0:
-            return left / 1000
-        # New disk space triggers a turn anyway.
-        return 0.001 if self._replication.has_space() and self._fits(0) else None
-
     def _refuse(self, proposal: Proposal, reason: str) -> None:
         core = self._core
         if core.role == LEADER and self._refusals.passes(core.now()):
@@ -397,7 +391,7 @@ class Proposals:
         stop = revision + APPLY_SLICE
         while core.applied < core.commit and revision < stop and core.now() < until:
             index = core.applied + 1
-            command, found, term = core.entries[index - core.entries[0][1]]
+            command, found, term = core.entries[index - core.log.first_index]
             assert found == index, f"entry {index} is committed and not in the log"
             payload = command[HEADER:]
             if command[:1] != REGULAR:

@@ -59,7 +59,7 @@ class _Transfer:
 
 
 class Raft:
-    """One member's Raft. The driver calls `core.doTick`, and so `tick`, whenever there is input.
+    """One member's Raft. The driver calls `tick` whenever there is input.
 
     Each component holds references only to those created before it. Calls in the other direction go
     through `Core.hooks`, which is this object.
@@ -138,7 +138,8 @@ class Raft:
     def tick(self) -> None:
         """Run one turn: elect, commit, apply, append, replicate, snapshot."""
         core = self.core
-        self.elections.elect()
+        if core.role != LEADER:
+            self.elections.elect()
         if core.role == LEADER:
             self._lead()
         if core.applied != core.commit:
@@ -176,11 +177,9 @@ class Raft:
         core = self.core
         if core.role != LEADER:
             return core.deadline
-        due, deadline = core.next_heartbeat_at, self.proposals.wake_for_deadline()
+        due = min(core.next_heartbeat_at, self.proposals.timer_at)
         deferred = self.replication.deferred_appends
-        if deferred.until < due and deferred.is_active():
-            due = deferred.until
-        return due if deadline is None else min(due, core.now() + deadline)
+        return deferred.until if deferred.until < due and deferred.is_active() else due
 
     def receive(self, node: PeerNode, message: msg.Message) -> None:
         """Adopt a higher term (§5.1), then dispatch the message by type."""

@@ -28,17 +28,13 @@ class ReadRounds:
     """Reads awaiting confirmation at the leader. Reads of the same turn share a round."""
 
     def __init__(self) -> None:
-        self._fresh: list[ReadDone] = []
+        self.fresh: list[ReadDone] = []
+        """Reads that wait for a round to begin."""
         self._begun: list[_Round] = []
 
     def add(self, done: ReadDone) -> None:
         """Add a read to the next round."""
-        self._fresh.append(done)
-
-    @property
-    def fresh(self) -> bool:
-        """Whether a round must begin."""
-        return bool(self._fresh)
+        self.fresh.append(done)
 
     @property
     def waiting(self) -> bool:
@@ -47,8 +43,8 @@ class ReadRounds:
 
     def begin(self, number: int, commit: int) -> None:
         """Start round `number` for all reads added so far, with `commit` as their read index."""
-        self._begun.append(_Round(number, commit, self._fresh))
-        self._fresh = []
+        self._begun.append(_Round(number, commit, self.fresh))
+        self.fresh = []
 
     def serve(
         self, echoed: dict[str, int], has_quorum: Callable[[list[str]], bool], me: str
@@ -70,8 +66,8 @@ class ReadRounds:
 
     def drop_all(self) -> list[ReadDone]:
         """Remove and return all pending reads."""
-        dropped = [done for begun in self._begun for done in begun.reads] + self._fresh
-        self._begun, self._fresh = [], []
+        dropped = [done for begun in self._begun for done in begun.reads] + self.fresh
+        self._begun, self.fresh = [], []
         return dropped
 
 

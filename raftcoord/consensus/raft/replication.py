@@ -8,7 +8,7 @@ never retracts an earlier acknowledgement.
 import logging
 from collections.abc import Iterable
 from itertools import takewhile
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER, REGULAR, Core
@@ -27,6 +27,7 @@ _log = logging.getLogger("raftcoord.consensus")
 _is_full = attrgetter("full")
 _is_crowded = attrgetter("crowded")
 _match_index = attrgetter("match_index")
+_command = itemgetter(1)
 
 
 class Replication:
@@ -175,7 +176,7 @@ class Replication:
         """
         core = self._core
         reads = self.reads.fresh and core.noop_index is not None and core.commit >= core.noop_index
-        broadcast = beat or reads
+        broadcast = beat or bool(reads)
         if broadcast:
             self._round += 1
             if reads:
@@ -207,7 +208,7 @@ class Replication:
         core = self._core
         next_index = follower.next_index
         is_withheld = self._first_command.needs_snapshot(follower)
-        if is_withheld or next_index <= core.entries[0][1]:
+        if is_withheld or next_index <= core.log.first_index:
             if broadcast:
                 self._send_heartbeat(follower)
             core.hooks.send_snapshot(follower.node, self._first_command.index if is_withheld else 0)
@@ -224,7 +225,7 @@ class Replication:
 
     def _send_entries(self, follower: Progress, last: int, window: int) -> None:
         core = self._core
-        first = core.entries[0][1]
+        first = core.log.first_index
         while (
             follower.next_index <= last
             and follower.in_flight < window
@@ -291,8 +292,8 @@ class Replication:
         follower.echoed_round = max(m.round, follower.echoed_round)
         if self.reads.waiting:
             self._serve_reads()
-        if m.digest is not None:
-            self._compare_digests(node.id, *m.digest)
+        if m.digest is not None and self.digests.report(node.id, *m.digest):
+            self._compare_digests()
         if m.idle and m.ok and not follower.awaited_index:
             follower.idle = True
         else:
@@ -369,10 +370,8 @@ class Replication:
         for done, index in self.reads.serve(echoed, quorum, core.me):
             done(index)
 
-    def _compare_digests(self, member: str, index: int, digest: int) -> None:
+    def _compare_digests(self) -> None:
         core = self._core
-        if not self.digests.report(member, index, digest):
-            return
         for differs, at in list(self.digests.diverged(core.voters)):
             if differs == core.me:
                 core.stop_process(f"its state differs from the majority's at entry {at}")
@@ -461,7 +460,7 @@ class Replication:
                     f"entry {m.prev_index} is committed in term {mine} and {theirs}"
                 )
         plan = replication.plan_append(
-            first=core.entries[0][1],
+            first=core.log.first_index,
             last=core.log.last_index,
             term_at=core.term_at,
             commit=core.commit,
@@ -498,7 +497,7 @@ class Replication:
         entries: Iterable[tuple[int, bytes]] = m.entries
         if core.crowding == "paused" or (core.log.full and not m.frees):
             entries = takewhile(lambda it: it[0] < m.term or it[1][:1] != REGULAR, entries)
-        return core.log.fitting([len(command) for _, command in entries])
+        return core.log.fitting(map(len, map(_command, entries)))
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
         """Advance the commit index as far as the logs are known to match."""

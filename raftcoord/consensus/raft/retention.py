@@ -102,7 +102,7 @@ class Retention:
         """Return whether entries that the last compaction kept can or must go now."""
         core = self._core
         if core.log.full:
-            return core.entries[0][1] < min(core.last_snapshot[0], core.log.first_in_file)
+            return core.log.first_index < min(core.last_snapshot[0], core.log.first_in_file)
         if not self._is_holding:
             return self._kept_bytes > self.limit // 8
         is_over = self._kept_bytes + self._bytes_since_snapshot() > self.limit
@@ -141,7 +141,7 @@ class Retention:
     def _trailing(self, index: int) -> int:
         """Return the first index to keep for members that are absent."""
         core = self._core
-        first = max(index - core.settings.trailing_entries, core.entries[0][1])
+        first = max(index - core.settings.trailing_entries, core.log.first_index)
         left = min(KEPT_BYTES, self.limit // 8)
         for at in range(index, first, -1):
             entry = core.entry_at(at)
@@ -155,7 +155,7 @@ class Retention:
         core = self._core
         if core.role != LEADER:
             return []
-        first, since = core.entries[0][1], core.now() - SILENCE
+        first, since = core.log.first_index, core.now() - SILENCE
         return [
             (needed, follower)
             for follower in core.followers.values()
@@ -165,7 +165,7 @@ class Retention:
 
     def _bytes(self, first: int, last: int) -> int:
         """Return the size of the entries from `first` to `last`."""
-        start = self._core.entries[0][1]
+        start = self._core.log.first_index
         entries = self._core.entries[first - start : last + 1 - start]
         return sum(map(len, map(itemgetter(0), entries))) + ENTRY_COST * len(entries)
 

@@ -5,6 +5,7 @@ own term), §7 (logs that start after a snapshot).
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import repeat
 
 import msgspec
 
@@ -82,7 +83,7 @@ def committed_index(
     """
     if not voters:
         return commit
-    ranked = sorted([match.get(voter, 0) for voter in voters], reverse=True)
+    ranked = sorted(map(match.get, voters, repeat(0)), reverse=True)
     index = ranked[len(voters) // 2]
     return index if index > commit and term_at(index) == term else commit
 

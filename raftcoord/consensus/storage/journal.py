@@ -175,7 +175,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry. `idx` must follow the last entry's index."""
-        assert idx == self._entries[-1][1] + 1
+        assert idx == self.last_index + 1
         length = len(command) + 16
         size = length + _FRAME
         if self._batch is None or self._offset + size > self._limit:
@@ -275,7 +275,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
     def _write_reset(self, index: int, term: int, keep: bool) -> None:
         self._append(Kind.RESET, records.reset(index, term, keep), guarded=True)
         self._contents.reset(index, term, keep)
-        self.last_index = self._contents.last
+        self.first_index, self.last_index = self._entries[0][1], self._contents.last
         if not keep:
             self._lower_synced_index(0)
 
@@ -296,10 +296,10 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         marker = self._durable_snapshot
         assert marker is not None
         assert marker.index >= index
-        first = self._entries[0][1]
-        if index > first:
-            self._forgotten += self._entries[: index - first]
-            del self._entries[: index - first]
+        if (count := index - self.first_index) > 0:
+            self._forgotten += self._entries[:count]
+            del self._entries[:count]
+            self.first_index = index
         numbers = self._contents.drop_files(index, self._durable_number)
         paths = [f"{self._folder}/{segments.name(number)}" for number in numbers]
         if paths:

@@ -14,7 +14,7 @@ preallocated with zeros, so a complete record is visible in the sectors at both 
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from functools import lru_cache
+from functools import lru_cache, partial
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -110,9 +110,8 @@ def decode(data: bytes, offset: int, start: int) -> tuple[int, bytes] | None:
     return kind, payload
 
 
-def synced(offset: int, start: int) -> bytes:
-    """Encode a sync marker, which proves that all preceding bytes were durable before it."""
-    return encode(Kind.SYNCED, _SYNCED_SIGN, offset, start)
+synced = partial(encode, Kind.SYNCED, _SYNCED_SIGN)
+"""Encodes a sync marker, which proves that all preceding bytes were durable before it."""
 
 
 def last_synced(data: bytes, offset: int, start: int) -> int | None:

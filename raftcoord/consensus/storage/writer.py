@@ -53,6 +53,7 @@ class JournalWriter:
         dirty: whether any record needs a sync and is not part of a job yet.
         synced: position up to which all records are durable.
         synced_index: log index up to which all entries are durable.
+        first_index: index of the log's first entry.
         last_index: index of the log's last entry, durable or not.
     """
 
@@ -75,6 +76,7 @@ class JournalWriter:
         self._preallocator = preallocator
         self._contents = found.contents
         self._entries = found.contents.entries
+        self.first_index = self.last_index + 1 - len(self._entries)
         self._forgotten: list[Entry] = []
         self._durable_snapshot = found.contents.snapshot
         self._durable_number = segment.number

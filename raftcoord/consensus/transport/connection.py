@@ -116,18 +116,19 @@ class PeerConnection(asyncio.BufferedProtocol):
         return self._stage != _CLOSED
 
     def measure(self) -> None:
-        """Update `unsent` with the size of the socket's write buffer."""
+        """Update `unsent` with the size of the socket's write buffer, which only `write` raises."""
         transport = self._transport
         self.unsent = 0 if transport is None else transport.get_write_buffer_size()
 
     def write(self) -> None:
         """Write the buffered messages, unless the connection has closed."""
-        if self.is_linked and self._transport is not None:
+        if self.is_linked and (transport := self._transport) is not None:
             counters = self._owner.counters
             counters["frames_out"] += len(self.writer.bodies)
             data = self.writer.take()
             counters["bytes_out"] += len(data)
-            self._transport.write(data)
+            transport.write(data)
+            self.unsent = transport.get_write_buffer_size()
 
     def close(self) -> None:
         """Abort the connection, dropping unsent and unread data."""

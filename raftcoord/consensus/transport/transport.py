@@ -227,8 +227,8 @@ class PeerTransport(Transport):
         if link is None or not link.is_linked:
             self.counters["dropped_sends"] += 1
             return False
-        if link not in self._unsent:
-            self._unsent[link] = None
+        self._unsent[link] = None
+        if link.unsent:
             link.measure()
         if not link.writer.add(message):
             self.counters["dropped_sends"] += 1
@@ -250,7 +250,7 @@ class PeerTransport(Transport):
         link = self._links.get(node.id)
         if link is None:
             return True
-        if link not in self._unsent:
+        if link.unsent:
             link.measure()
         return link.unsent + link.writer.size < self._write_limit // 2
 

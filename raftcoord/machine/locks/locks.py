@@ -401,8 +401,9 @@ class Locks(Resource):
 
     def holder_of(self, session: int | None, identity: str, owner: str) -> Holder:
         """Return the caller as a holder. Raises SessionGone if its session has ended."""
-        if session is not None:
-            self._sessions.require(session)
+        if session is None:
+            return Holder(None, identity, owner)
+        self._sessions.require(session)
         return holder_of(session, identity, owner)
 
     def _live_waiter(self, name: str, holder: Holder) -> tuple[int, Waiter] | None:

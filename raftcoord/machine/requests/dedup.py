@@ -75,21 +75,26 @@ class RequestDedup(Resource):
         A new request updates the gateway's boot and `low` and drops the replies below, even if it
         is then rejected. Otherwise a gateway with too many stored replies could never recover.
         """
-        gateway = self.gateways.rows.get(envelope.gateway)
-        low = envelope.low
-        if gateway is not None and envelope.boot <= gateway.boot:
-            if envelope.boot < gateway.boot or envelope.seq < gateway.low:
+        name, boot, seq, low = envelope.gateway, envelope.boot, envelope.seq, envelope.low
+        store, gateway = self._store, self.gateways.rows.get(name)
+        if gateway is not None and boot <= gateway.boot:
+            if boot < gateway.boot or seq < gateway.low:
                 return _stale(envelope)
-            stored = self.replies.rows.get((envelope.gateway, envelope.seq))
-            if stored is not None:
+            if stored := self.replies.rows.get((name, seq)):
                 return decode_reply(stored)
             low = max(low, gateway.low)
-        if envelope.seq < low:
+        if seq < low:
             return _stale(envelope)
-        if envelope.seq - low >= bounds.STORED_ANSWERS:
+        if seq - low >= bounds.STORED_ANSWERS:
             return refuse(Overloaded, retry_after=1, reason="requests")
-        self._update_gateway(envelope, gateway)
-        if (self._sizes.get(envelope.gateway) or 0) > bounds.STORED_ANSWER_BYTES:
+        if gateway is None:
+            self._deadlines.arm(("gateway", name), store.time + bounds.GATEWAY_MEMORY)
+        elif boot > gateway.boot:
+            self._drop(name, gateway.low, gateway.low + bounds.STORED_ANSWERS)
+        else:
+            self._drop(name, gateway.low, low)
+        store.put(self.gateways, name, Gateway(boot, low, store.time))
+        if (self._sizes.get(name) or 0) > bounds.STORED_ANSWER_BYTES:
             return refuse(Overloaded, retry_after=1, reason="answers")
         return None
 
@@ -124,30 +129,22 @@ class RequestDedup(Resource):
                 replies.append(reply)
         return BatchDone(known.first, tuple(replies))
 
-    def _update_gateway(self, envelope: Envelope, gateway: Gateway | None) -> None:
-        name, now = envelope.gateway, self._store.time
-        if gateway is None:
-            self._deadlines.arm(("gateway", name), now + bounds.GATEWAY_MEMORY)
-            low = envelope.low
-        elif envelope.boot > gateway.boot:
-            self._drop(name, gateway.low, gateway.low + bounds.STORED_ANSWERS)
-            low = envelope.low
-        else:
-            low = max(gateway.low, envelope.low)
-            if low > gateway.low:
-                self._drop(name, gateway.low, low)
-        self._store.put(self.gateways, name, Gateway(envelope.boot, low, now))
-
-    def remember(self, envelope: Envelope, reply: Reply | RaftcoordError) -> None:
+    def remember(self, request: Envelope | RequestId, reply: Reply | RaftcoordError) -> None:
         """Store the reply to a request."""
-        self._put_reply(envelope.gateway, envelope.seq, reply)
+        store, gateway = self._store, request.gateway
+        key, encoded = (gateway, request.seq), encode_reply(reply, store.level)
+        size = (self._sizes.get(gateway) or 0) + len(encoded)
+        if replaced := self.replies.rows.get(key):
+            size -= len(replaced)
+        store.put(self.replies, key, encoded)
+        store.set(self._sizes, gateway, size)
 
     def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
         """Replace the stored `Queued` of these requests with their final reply."""
         self.on_settle(requests, reply)
         for request in requests:
             if request.seq and self._stored(request):
-                self._put_reply(request.gateway, request.seq, reply)
+                self.remember(request, reply)
 
     def forbid(self, request: RequestId, error: RaftcoordError) -> None:
         """Store an error as the reply to a request that has not arrived yet."""
@@ -155,7 +152,7 @@ class RequestDedup(Resource):
         if gateway is None or gateway.boot != request.boot or self._stored(request):
             return
         if gateway.low <= request.seq < gateway.low + bounds.STORED_ANSWERS:
-            self._put_reply(request.gateway, request.seq, error)
+            self.remember(request, error)
 
     def expire(self, name: str) -> None:
         """Drop a gateway that has been silent for a day, such as a removed member."""
@@ -180,26 +177,21 @@ class RequestDedup(Resource):
             return False
         return self.replies.get((request.gateway, request.seq)) is not None
 
-    def _put_reply(self, gateway: str, seq: int, reply: Reply | RaftcoordError) -> None:
-        key, encoded = (gateway, seq), encode_reply(reply, self._store.level)
-        before = self.replies.rows.get(key)
-        grown = len(encoded) - (len(before) if before is not None else 0)
-        self._store.put(self.replies, key, encoded)
-        self._store.set(self._sizes, gateway, (self._sizes.get(gateway) or 0) + grown)
-
     def _drop(self, gateway: str, low: int, end: int) -> None:
+        """Drop the stored replies with numbers from `low` up to, but not including, `end`."""
         # All stored numbers lie in the window, so the loop is bounded even if `low` jumps. It stops
         # early once nothing is left; otherwise each gateway restart would cost a millisecond.
-        freed, stored = 0, self._sizes.get(gateway) or 0
-        rows = self.replies.rows
-        numbers = range(low, min(end, low + bounds.STORED_ANSWERS)) if stored else ()
-        for key in filter(rows.get, zip(repeat(gateway), numbers)):
-            freed += len(rows[key])
+        if not (stored := self._sizes.get(gateway)):
+            return
+        rows, left = self.replies.rows, stored
+        keys = zip(repeat(gateway, bounds.STORED_ANSWERS), range(low, end), strict=False)
+        for key in filter(rows.get, keys):
+            left -= len(rows[key])
             self._store.delete(self.replies, key)
-            if freed == stored:
+            if not left:
                 break
-        if freed:
-            self._store.set(self._sizes, gateway, stored - freed)
+        if left < stored:
+            self._store.set(self._sizes, gateway, left)
 
 
 def _ignore(requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:

@@ -134,8 +134,10 @@ class IdempotencyKeys(Resource):
         record = self.table[number]
         return record if record.ends > self._store.clock else None
 
-    def once(self, envelope: Envelope, execute: Handler) -> Reply | Incremental[Reply]:
-        """Execute the command, or replay the reply stored under its key.
+    def once(
+        self, envelope: Envelope, execute: Handler, savepoint: Savepoint
+    ) -> Reply | Incremental[Reply]:
+        """Execute the command that began at the savepoint, or replay the reply under its key.
 
         Raises KeyReused, LimitReached, Stale, and errors of the replay (GrantOver) or `execute`.
         """
@@ -149,7 +151,6 @@ class IdempotencyKeys(Resource):
                 self._check_capacity(envelope.identity)
             else:
                 position = self.lanes.locate(envelope.identity, key.name)
-            savepoint = self._store.savepoint()
             reply = execute(envelope.command, envelope)
             if isinstance(reply, Reply):
                 return self._add(name, key, position, envelope, savepoint, reply)

@@ -52,12 +52,12 @@ class Feed:
             revision: the entry's first revision.
             ends: for a batch, the cumulative event count after each command.
         """
-        last, revisions, added = len(ends) - 1 if ends else 0, self._revisions, []
+        added = []
         for number, event in enumerate(events):
             # The condition is that of `path`, without a call for each event.
             if SHOWN.get(event.kind) and event.key >= FIRST_PUBLIC_KEY:
                 added.append(_encode(event))
-                revisions.append(revision + bisect_right(ends, number, 0, last))
+                self._revisions.append(revision + bisect_right(ends, number))
         self._events += added
         self._bytes += sum(map(len, added))
 

@@ -458,6 +458,12 @@ class Store:
                 rows[key] = old
         del self.events[events:]
 
+    def abort(self, digest: int, clock: int) -> None:
+        """Roll back and end the current entry, which began with this digest and clock."""
+        self.rollback((0, 0, digest, clock))
+        self.time = clock
+        self.commit()
+
     def hide(self) -> Callable[[], None]:
         """Undo the current entry's changes to all rows. Return the function that redoes them.
 
@@ -489,19 +495,19 @@ class Store:
         """Make the entry's changes final and return its events."""
         if len(self._undo_log) > FREED:
             self._unfreed += self._undo_log
-        self._undo_log.clear()
+        self._undo_log = []
         if self._unfreed:
             self._free_some()
         for rows, key, _ in self._tombstones:
             if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]
-        self._tombstones.clear()
+        self._tombstones = []
         while self._reordered:
             table, keys = self._reordered.popitem()
             if table.order is not None:
                 table.order.update(keys, table.rows)
-        self.scratch.clear()
+        self.scratch = {}
         events = tuple(self.events)
-        self.events.clear()
+        self.events = []
         self.has_internal_events = False
         return events

@@ -272,7 +272,8 @@ class Gateway:
         """
         if not self._opened:
             return
-        self.first_level.state_changed()
+        if self.first_level.is_expected:
+            self.first_level.state_changed()
         self.reads.reached(revision)
         self.watches.applied(revision, applied)
         ignored = ("lock.released",) if self.acquires else ("lock.released", "lock.granted")

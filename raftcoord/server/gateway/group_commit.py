@@ -96,10 +96,11 @@ class GroupCommit:
             return
         has_waiters = self._timer is not None
         self.reset()
-        if pending >= BUSY and not self._batches_to_skip:
+        if self._batches_to_skip:
+            self._batches_to_skip -= 1
+        elif pending >= BUSY:
             self._linger(pending)
             return
-        self._batches_to_skip = max(self._batches_to_skip - 1, 0)
         if has_waiters:
             self._loop.call_soon(self._wake)
 

@@ -185,9 +185,11 @@ class SentEntry:
     def _settle(self, reply: Reply | RaftcoordError, revision: int) -> None:
         """Complete the commands with the state machine's reply to the entry."""
         submissions, end, failure = self._detach(), self._owner.end, None
-        results: Iterable[tuple[Reply | RaftcoordError, int]] = repeat((reply, revision))
+        results: Iterable[tuple[Reply | RaftcoordError, int]]
         if isinstance(reply, BatchDone):
             results = zip(reply.replies, count(reply.first))
+        else:
+            results = repeat((reply, revision))
         for submission, (own, own_revision) in zip(submissions, results, strict=False):
             try:
                 end(submission, to_outcome(own, own_revision, self.unsure, submission.key))

@@ -94,6 +94,7 @@ class KeyWatches(Watchers):
             NotReady: the node is stopping.
         """
         self.check_open()
+        self.catch_up()  # entries do not call it while no watch is open
         watch = KeyWatch(self, span, since)
         self._add(watch, identity)
         return watch

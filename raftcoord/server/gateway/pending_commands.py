@@ -239,7 +239,7 @@ class PendingCommands:
 
     def attempt_ended(self, entry: SentEntry) -> None:
         """Record that a proposal has its outcome, before its commands get theirs."""
-        self._group_commit.completed(entry, len(self))
+        self._group_commit.completed(entry, len(self._open))
 
     def handed_over(self) -> None:
         """Record that a queued acquire has got its lock; see `group_commit`."""

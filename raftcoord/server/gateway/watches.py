@@ -80,7 +80,7 @@ class Watches(Watchers):
         self.of_keys = KeyWatches(machine, of_keys, now)
 
     def __len__(self) -> int:
-        return super().__len__() + len(self.publishers) + len(self.of_keys)
+        return self.places.used + self.publishers.places.used + self.of_keys.places.used
 
     def open(self, prefix: str, since: int, identity: str) -> Watch:
         """Open a watch for changes under `prefix` after the already applied revision `since`.
@@ -99,14 +99,15 @@ class Watches(Watchers):
 
     def applied(self, revision: int, applied: Applied) -> None:
         """Wake the watches that match the events of an entry, which led to `revision`."""
-        if self._waiting or self.publishers:
+        if self._waiting or self.publishers.places.used:
             for event in applied.events:
                 at = path(event)
                 if at is not None:
                     self.publishers.changed(at)
                     self._changed(at, applied.revision - 1)
         self.revision = revision
-        self.of_keys.catch_up()
+        if self.of_keys.places.used:
+            self.of_keys.catch_up()
 
     def snapshot_installed(self, revision: int) -> None:
         """Wake all watches after a snapshot moved the state to `revision`."""

@@ -67,7 +67,7 @@ class RunningMember:
 
     def turn(self) -> None:
         """Run one turn, as the driver does."""
-        self.raft.core.doTick()
+        self.raft.tick()
         self.sync()
 
     def sync(self) -> None:

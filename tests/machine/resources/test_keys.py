@@ -110,7 +110,7 @@ def test_a_span_has_the_keys_of_its_own_commit_and_batch(keys):
         c.CommitKeys((c.PutKey(b"a/1", b""), c.DeleteKeys(Span.of_key(b"a/9")))),
         c.CommitKeys((c.PutKey(b"a/2", b""), c.PutKey(b"b", b""), delete(b"a/"))),
     ]
-    parts = [c.Part(100 + number, command) for number, command in enumerate(commands)]
+    parts = [c.encode_part(c.Part(seq, command)) for seq, command in enumerate(commands, 100)]
     replies = keys.apply(c.encode_batch("n1", 1, 102, 100, parts)).reply.replies
     assert replies[1].counts == (1, 1, 3)
     assert list(keys.values()) == [b"b"]

@@ -26,6 +26,7 @@ from raftcoord.commands import (
     SimpleUnlock,
     encode,
     encode_batch,
+    encode_part,
 )
 from raftcoord.commands.access import (
     BeginAccess,
@@ -179,7 +180,7 @@ def test_waits_end_with_their_credential(
     else:
         command = DeleteCredential("ann3") if end == "revoke" else DeleteIdentity("ann")
         parts.insert(0, Part(100, command, "root"))
-    teams.apply(encode_batch("n2", 1, 102, 1, parts) if parts else b"")
+    teams.apply(encode_batch("n2", 1, 102, 1, list(map(encode_part, parts))) if parts else b"")
     teams.tick()
     assert teams.ended == [Unauthenticated] * 2
     assert teams.holders("l") == ["next" if is_released_at_once else "first"]
@@ -220,7 +221,9 @@ def test_revocation_applies_within_its_batch_from_level_5(level: int) -> None:
         Part(2, OpenSession(HOUR), "ann", credential="ann1"),
         Part(3, PutCredential("ann", "ann3", b""), "root"),
     ]
-    _, used, added = teams.apply(encode_batch("n2", 1, 4, 1, parts)).reply.replies
+    _, used, added = teams.apply(
+        encode_batch("n2", 1, 4, 1, list(map(encode_part, parts)))
+    ).reply.replies
     assert isinstance(used, Unauthenticated) == (level == 5)
     assert isinstance(added, InternalError) == (level == 4)
 

@@ -142,7 +142,7 @@ def _sizes(member: Any) -> dict[str, int]:
         "reads": (
             len(raft.reads._read_waits)
             + sum(len(begun.reads) for begun in raft.reads.rounds._begun)
-            + len(raft.reads.rounds._fresh)
+            + len(raft.reads.rounds.fresh)
             + sum(map(len, raft.reads.forwarded._requests.values()))
             + len(raft.reads.forwarded._fresh)
             + (0 if reading is None else reading._waiting + reading._in_flight)
