@@ -97,10 +97,6 @@ class Circle:
             return chunk[inside - 1], chunk[inside]
         return lasts[at - 1] if at else b"", chunk[0]
 
-    def before(self, position: bytes) -> bytes | None:
-        """Return the last point before a position, or None. Does not wrap around."""
-        return self.around(position)[0] or None
-
     def turn(self, position: bytes) -> Iterator[bytes]:
         """Yield all points clockwise, starting at a position."""
         if not self._chunks:

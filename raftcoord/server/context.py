@@ -51,7 +51,6 @@ PAGE_BYTES = 1 << 20
 """Bytes of JSON at which a page ends early. A thousand locks can have 400 MB."""
 CONTAINER_BYTES = 16
 """Bytes of a page that a list or object counts for besides its own, since it is slow to build."""
-MAX_REVISION = (1 << 63) - 1
 IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
 LEVEL_WAIT = 1.0

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from cluster.environment import ROOT
+from cluster.environment import ROOT, Environment
 from cluster.harness.waiting import PATIENCE, wait_for
 from cluster.main import main
 from raftcoord.local.commands.up import PROGRAM
@@ -130,7 +130,10 @@ class LocalCluster:
         return self.start_command("up", *arguments)
 
     def start_command(self, *arguments: str) -> Screen:
-        words = ("cluster", *arguments, "--data", str(self.folder))
+        # `cluster` would replace the packages that `uv sync` has installed by the pinned ones.
+        is_pinned = Environment.of_project().locate("runtime") != "missing"
+        module = ("cluster",) if is_pinned else ("raftcoord", "local")
+        words = (*module, *arguments, "--data", str(self.folder))
         self.screens.append(Screen(*words, environment=self.environment))
         return self.screens[-1]
 

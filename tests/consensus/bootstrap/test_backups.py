@@ -58,6 +58,7 @@ def test_a_changed_byte_and_a_missing_one_are_found(backup: Path) -> None:
 
 async def download(path: Path, snapshots: Mock) -> tuple[int, bytes]:
     """Return the size and bytes of a backup that omits the second chunk, in many empty steps."""
+    path.chmod(0o600)  # as a node creates its snapshots
     file = await backups.Download.open(RealEnvironment(), snapshots, str(path), Mock(), 7)
     size = await file.prepare(lambda chunks: [*[b""] * 100, *list(chunks)[:1]])
     data = b""
