@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-THRESHOLDS: Final = (1_000, 7, 2)
+THRESHOLDS: Final = (1_000, 3, 2)
 """Arguments of `gc.set_threshold`. With 2,500 as the first one, a pass over the new chunks of large
 rings takes 60 ms. Full passes are frequent, so that `PassLimit` acts before they are long."""
 SLOW_PASS: Final = 0.01
@@ -76,11 +76,9 @@ class PassLimit:
         self._thaw_at = math.inf
 
     def __call__(self, phase: str, details: dict[str, int]) -> None:
-        if details["generation"] != _OLDEST_GENERATION:
-            return
         if phase == "start":
             self._began = self._clock()
-            if self._now() >= self._thaw_at:
+            if details["generation"] == _OLDEST_GENERATION and self._now() >= self._thaw_at:
                 gc.unfreeze()
                 self._thaw_at = math.inf
         elif self._clock() - self._began > SLOW_PASS:

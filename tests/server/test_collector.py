@@ -52,6 +52,14 @@ def test_survivors_of_a_slow_pass_are_skipped_until_the_thaw() -> None:
     assert alive() is None
 
 
+def test_survivors_of_a_slow_young_pass_are_skipped_too():
+    connection, before = Connection(), gc.get_freeze_count()
+    gc.callbacks.append(PassLimit(count(0, SLOW_PASS * 2).__next__))
+    gc.collect(0)
+    assert gc.get_freeze_count() > before
+    assert not any(one is connection for one in gc.get_objects())
+
+
 @in_loop
 async def test_no_pass_interrupts_a_large_body_or_a_step_of_long_work() -> None:
     def step():

@@ -27,13 +27,14 @@ from raftcoord.errors import RaftcoordError, RateLimited
 from raftcoord.server.connections.http2 import Handover
 from raftcoord.server.context import AppContext
 from raftcoord.server.grpc.limits import CallLimits
-from raftcoord.server.grpc.messages import PROTOBUF, decode, encode
+from raftcoord.server.grpc.messages import PROTOBUF, decode, encode_in_pieces
 from raftcoord.server.grpc.stream import CallFailed, Stream
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import BODY_TIMEOUT
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes.etcd.encoding import Body, GrpcRequest
 from raftcoord.server.routes.etcd.wire import Code, Failure, translate
+from raftcoord.server.routes.keys.values import YieldMeter
 
 NO_LEADER: Final = "etcdserver: no leader"
 _HEADERS: Final = {
@@ -139,7 +140,8 @@ class Call:
 
     async def send(self, value: Body) -> None:
         """Send one message."""
-        await self.stream.send([[encode(self._response_kind, value)]])
+        work = encode_in_pieces(self._response_kind, value, YieldMeter())
+        await self.stream.send([await self.context.pacer.run(work)])
 
 
 def _rate_delay(response: Response) -> float:

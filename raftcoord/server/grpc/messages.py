@@ -14,10 +14,12 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
 from raftcoord.errors import Malformed
+from raftcoord.incremental import Incremental
 from raftcoord.server.handling.response import Pieces
 from raftcoord.server.routes.etcd.encoding import Body, Encoding
 from raftcoord.server.routes.etcd.requests import MAX_PARTS
 from raftcoord.server.routes.etcd.wire import too_many_operations
+from raftcoord.server.routes.keys.values import YieldMeter
 
 _DEFINITIONS: Final = {
     "Empty": "",
@@ -73,6 +75,16 @@ The default type is int, the default number is the field's position, and `*` mar
 has no names of types, so one definition serves all of etcd's messages that begin with its fields.
 A message that `Encoding.part` has encoded ahead is declared as bytes, which has the same form.
 """
+
+_LONG: Final = {
+    "kvs",
+    "prev_kvs",
+    "responses",
+    "response_range",
+    "response_delete_range",
+    "response_txn",
+}
+"""The fields of responses that can contain many keys."""
 
 _Descriptor: Final = descriptor_pb2.FieldDescriptorProto
 _SCALARS: Final[dict[str, tuple[Any, Callable[[Any], Any]]]] = {
@@ -132,6 +144,34 @@ def encode(kind: str, value: Body) -> bytes:
     """Encode a value as a message of `_DEFINITIONS`."""
     data: bytes = _CLASSES[kind](**_arguments(kind, value)).SerializeToString()
     return data
+
+
+def encode_in_pieces(kind: str, value: Body, meter: YieldMeter) -> Incremental[list[bytes]]:
+    """Encode a response in steps. The largest would take 0.1 s at once."""
+    pieces = [encode(kind, {name: value[name] for name in value.keys() - _LONG})]
+    for name in _LONG & value.keys():
+        field, items, start = _FIELDS[kind][name], value[name], 0
+        if field.kind != "bytes":
+            for item in items if field.is_list else [items]:
+                inner = yield from encode_in_pieces(field.kind, item, meter)
+                pieces += (_head(field, sum(map(len, inner))), *inner)
+            continue
+        for end, item in enumerate(items):
+            if meter.is_full_before(len(item)):
+                pieces.append(encode(kind, {name: items[start:end]}))
+                start = end
+                yield
+        pieces.append(encode(kind, {name: items[start:]}))
+    return pieces
+
+
+def _head(field: _Field, size: int) -> bytes:
+    """Return the bytes before a nested message: its tag, and its size as a varint."""
+    head = [field.number << 3 | 2]
+    while size >> 7:
+        head.append(size & 0x7F | 0x80)
+        size >>= 7
+    return bytes([*head, size])
 
 
 def decode(kind: str, data: bytes) -> Body:

@@ -48,6 +48,7 @@ class _WatchStream:
         self._senders: dict[int, asyncio.Task[None]] = {}
         self._unused_ids = (number for number in count() if number not in self._watches)
         self._progress_requests = 0
+        self._reporter: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         """Serve the stream. Raises CallFailed in a group."""
@@ -55,8 +56,10 @@ class _WatchStream:
             try:
                 await self._handle_requests()
             except (asyncio.CancelledError, CallFailed):
-                for cancelled, sender in enumerate(list(self._senders.values()), 1):
-                    sender.cancel()
+                if self._reporter is not None:
+                    self._reporter.cancel()  # it must not overlook a watch that has ended behind
+                for cancelled, number in enumerate(list(self._senders), 1):
+                    self._end(number)
                     if not cancelled % CANCELLED_PER_TURN:
                         await asyncio.sleep(0)
                 raise
@@ -123,16 +126,21 @@ class _WatchStream:
 
     async def _cancel(self, number: int) -> None:
         """End a watch and confirm that. As in etcd, an unknown id gets no response."""
+        if (watch := self._end(number)) is not None:
+            await self._call.stream.send([watch.cancel().value])
+
+    def _end(self, number: int) -> Watch | None:
+        """End and return a watch, if it is open."""
         if (watch := self._watches.pop(number, None)) is not None:
             self._senders.pop(number).cancel()
             watch.close()
-            await self._call.stream.send([watch.cancel().value])
+        return watch
 
     def _request_progress(self) -> None:
         """Respond once all watches have caught up, without delaying other requests."""
         self._progress_requests += 1
         if self._progress_requests == 1:
-            self._tasks.create_task(self._report_progress())
+            self._reporter = self._tasks.create_task(self._report_progress())
 
     async def _report_progress(self) -> None:
         pause = MIN_PAUSE

@@ -135,6 +135,7 @@ async def test_write_is_applied_between_the_close_of_a_watch_and_the_end_of_its_
         await until(lambda: watches.is_waiting(cursor))
         cursor.close()
         revision = await Etcd(server).put(b"b")
+        watches.open(Span.of_key(b"c"), revision, "")
         assert watches.revision == revision
         reader.cancel()
 

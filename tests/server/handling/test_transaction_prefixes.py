@@ -154,6 +154,16 @@ async def test_the_simple_protocols_key_counts_under_v1() -> None:
         assert (await b("GET", f"{ALL}/{number}")).status == 200
 
 
+@pytest.mark.parametrize(("value", "state"), [("v", "committed"), ("0", "aborted")])
+@in_loop
+async def test_another_team_cannot_decide_a_simple_transaction(value, state):
+    async with teams() as (_, a, b):
+        await b("POST", "/transaction", {"key": "b/1", "expire": 600, "value": "v"})
+        decision = {"key": "b/1", "expire": 0, "value": value}
+        assert (await a("POST", "/transaction", decision)).status == 403
+        assert (await b("POST", "/transaction", decision)).json()["state"] == state
+
+
 @in_loop
 async def test_holdings_show_own_transactions() -> None:
     async with teams() as (_, a, _):

@@ -137,7 +137,7 @@ class ValueParser:
     def is_json(self, stored: bytes) -> bool:
         """Return whether bytes from another protocol are a value that `parse` would accept."""
         if stored and stored[0] in _JSON_STARTS:
-            with suppress(ValueError, Malformed):
+            with suppress(ValueError, Malformed), paused():
                 self._decode(stored)
                 return True
         return False
