@@ -76,8 +76,9 @@ def test_below_level_2_no_states_are_compared(name: str) -> None:
         member.machine.level = 1
     apply_wrongly(world, name)
     assert {world[member].replication.digests.last for member in "ABC"} == {None}
-    world["A"].replication._compare_digests("B", 20, 1)  # an older build sends its own
-    world["A"].replication._compare_digests("C", 20, 2)
+    fields = {"term": 1, "round": 0, "ok": True, "index": 0, "counts": True, "full": False}
+    for digest, follower in enumerate("BC", 1):  # an older build sends its own
+        world.inject(follower, "A", msg.AppendAnswer(**fields, matched=False, digest=(20, digest)))
     for member in world.members.values():
         member.machine.level = 2
     with pytest.raises(Stopped, match=f"{name} stops: its state differs"):
