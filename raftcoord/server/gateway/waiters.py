@@ -141,6 +141,8 @@ class AcquireWait:
             overdue = outcome.reply.ends_in / 1000 + GRACE
             self.timer = self._owner.loop.call_later(overdue, self._overdue)
             self._owner.keep_waiting(self)
+        elif self.submission.entry and self.submission.entry.unsure:
+            self._owner.finish_retry(self, outcome)
         else:
             self._owner.finish(self, outcome)
 
@@ -281,6 +283,16 @@ class LockWaiters:
             wait.on_done(error)
         else:
             wait.on_done(outcome)
+
+    def finish_retry(self, wait: AcquireWait, outcome: CommandOutcome) -> None:
+        """Finish an acquire of which an earlier attempt may have been queued.
+
+        A duplicate batch has the revisions of that attempt, but the wait may have ended later.
+        """
+        may_wait = not isinstance(wait.command, SimpleLock) and wait.command.wait > 0
+        if may_wait and isinstance(outcome, CommandResult):
+            outcome = CommandResult(outcome.reply, self._machine.revision, outcome.replayed)
+        self.finish(wait, outcome)
 
     def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:
         """Return an error if the waiter has lost access while it was queued.

@@ -1,4 +1,4 @@
-"""Retry of a batch in which one command has already timed out."""
+"""Retry of a batch in which a command has timed out, or a wait has ended."""
 
 import pytest
 
@@ -35,3 +35,21 @@ async def test_command_reported_as_not_executed_is_left_out_of_the_retry(unsure:
         # A batch that may have been executed must be retried unchanged, to be deduplicated.
         assert (late.entry is entry) == unsure
         assert (server.machine.locks.table.get("early") is not None) == unsure
+
+
+@in_loop
+async def test_a_retried_wait_reports_a_revision_that_includes_its_grant():
+    async with served() as server:
+        await server.acquire("a", "w1", ttl=1)
+
+        def expire_during_a_snapshot(revision, applied):
+            server.node.on_applied = lambda *_: None
+            server.node.advance(1_000)
+            granted_at.append(server.machine.revision)
+
+        granted_at = []
+        server.node.on_applied = expire_during_a_snapshot
+        server.node.faults.append("answer-lost")
+        response = await server.acquire("a", "w2", wait=60)
+        assert response.json()["token"] == 2
+        assert int(response.headers["raftcoord-revision"]) >= granted_at[0]
