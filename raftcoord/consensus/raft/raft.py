@@ -130,6 +130,8 @@ class Raft:
         self._transfer: _Transfer | None = None
         self._next_check_at = 0.0
         self._stuck_since = 0.0
+        self._last_append = (0, 0.0)
+        """The log's last index, and the last time at which this leader was able to append."""
         self._previous_address: dict[str, tuple[Member, float]] = {}
         self._warned_of: dict[str, float] = {}
         self.applying = Timing()
@@ -235,7 +237,7 @@ class Raft:
             _log.warning("%s: followers lack disk space for its entries, stepping down", core.me)
             self.elections.follow(core.term, None)
             core.deadline = now + STUCK_BACKOFF * core.settings.election_max
-        elif self._transfer is None and core.disk_hangs:
+        elif self._transfer is None and (core.disk_hangs or self._waits_for_file(now)):
             self._transfer_for_working_disk()
         elif self._transfer is None and core.log.full:
             self._transfer_for_space()
@@ -251,6 +253,18 @@ class Raft:
         if self.proposals.writable or self.replication.has_space():
             self._stuck_since = now
         return now - self._stuck_since > 2 * self.core.settings.election_max
+
+    def _waits_for_file(self, now: float) -> bool:
+        """Return whether proposals have waited too long for the journal's next file.
+
+        Followers cannot notice that: they get heartbeats, and all their entries have committed.
+        """
+        core, log = self.core, self.core.log
+        index, since = self._last_append
+        if log.is_allocating and self.proposals.queue.count and index == log.last_index:
+            return now - since > core.settings.election_max
+        self._last_append = log.last_index, now
+        return False
 
     def member_left(self, node: PeerNode) -> None:
         """Cancel the snapshot transfer to a removed member. If added again, it starts over."""
@@ -477,7 +491,7 @@ class Raft:
                 return
 
     def _transfer_for_working_disk(self) -> None:
-        """Hand over if the others can elect a leader: this node cannot make a vote durable."""
+        """Hand over to a faster node if it can be elected. A hanging disk cannot store a vote."""
         core = self.core
         working = [
             name
@@ -486,7 +500,8 @@ class Raft:
             if (core.followers[name].sync_seconds or 0.0) * FASTER < core.sync_seconds
         ]
         caught_up = [name for name in working if core.followers[name].match_index >= core.commit]
-        if caught_up and is_quorum(working, core.voters):
+        voting = working if core.disk_hangs else [core.me, *working]
+        if caught_up and is_quorum(voting, core.voters):
             _log.warning("%s: the disk hangs, handing over to %s", core.me, caught_up[0])
             self.transfer(caught_up[0], lambda _: None)
         elif core.disk_is_lost and self.snapshotter.sender.in_use():

@@ -105,6 +105,11 @@ class JournalWriter:
         return self.first_in_file <= self.last_index or not self._segment.ready
 
     @property
+    def is_allocating(self) -> bool:
+        """Whether the next file is missing, although the disk is not known to be full."""
+        return not (self._preallocator.free_bytes or self.full)
+
+    @property
     def first_in_file(self) -> int:
         """Index of the first entry in the current file, which may not have been added yet."""
         return self._contents.starts[self._segment.number]

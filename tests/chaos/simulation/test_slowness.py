@@ -56,9 +56,9 @@ SWEEP = [(*slowness, *case) for row in CASES for slowness, case in zip(SLOWNESS,
 
 
 @contextmanager
-def cluster(seed=1, size=3) -> Iterator[tuple[World, list[str]]]:
+def cluster(seed=1, size=3, **sizes) -> Iterator[tuple[World, list[str]]]:
     """Yield an idle cluster and its members, the leader first."""
-    profile = Profile("slow", members=size, clients=0, sizes=SIZES)
+    profile = Profile("slow", members=size, clients=0, sizes=SIZES | sizes)
     world = World(seed, profile=profile, observers=all_judges())
     with (
         patch.object(members, "HEARTBEAT", DEFAULT.heartbeat),
@@ -160,6 +160,37 @@ def test_followers_replace_a_slow_leader_that_reaches_only_one_of_them(sync):
         slow_disks(world, [leader], sync)
         holder.check(2 * bound)
         assert world.leader() == near
+
+
+@contextmanager
+def leader_without_next_file(syncs):
+    """Yield a cluster whose leader's present file has just filled, while its bulk lane is busy."""
+    with cluster(segment=8192) as (world, names):
+        bound = outage_time(election_timeout=DEFAULT.election_timeout, sync=max(syncs))
+        holder, leader = Holder(world, names[1:], bound), world.members[names[0]]
+        for name, sync in zip(names, syncs, strict=True):
+            slow_disks(world, [name], sync)
+        with world.loop.host(names[0]):
+            for _ in range(2000):
+                leader.env.run(lambda: None, lambda *_: None, lane="bulk")
+        world.until(lambda: not leader.node.core.log.fitting([100]), 60, "the file is full")
+        yield world, names, holder
+
+
+@pytest.mark.parametrize("reaches_both", [True, False])
+def test_slow_leader_hands_over_while_it_waits_for_a_journal_file(reaches_both):
+    with leader_without_next_file([0.05, 0.001, 0.001]) as (world, (leader, near, far), holder):
+        if not reaches_both:
+            world.loop.net.cut(leader, far)
+        holder.check(10)
+        assert world.leader() in (near, far)
+
+
+def test_leader_waits_for_a_journal_file_if_no_disk_is_faster():
+    with leader_without_next_file([0.05] * 3) as (world, (leader, *_), _):
+        world.run(4)
+        assert world.members[leader].node.raft.proposals.queue.count > 0
+        assert world.leader() == leader
 
 
 def test_leader_steps_down_if_the_disks_of_its_followers_never_respond():
