@@ -287,11 +287,13 @@ class LockWaiters:
     def finish_retry(self, wait: AcquireWait, outcome: CommandOutcome) -> None:
         """Finish an acquire of which an earlier attempt may have been queued.
 
-        A duplicate batch has the revisions of that attempt, but the wait may have ended later.
+        A duplicate batch has the revisions of that attempt, but the wait may have ended later. As
+        after any wait, the caller must still have access.
         """
         may_wait = not isinstance(wait.command, SimpleLock) and wait.command.wait > 0
         if may_wait and isinstance(outcome, CommandResult):
             outcome = CommandResult(outcome.reply, self._machine.revision, outcome.replayed)
+            wait.queued, wait.since = True, self.loop.time()
         self.finish(wait, outcome)
 
     def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:

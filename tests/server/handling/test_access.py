@@ -254,6 +254,26 @@ async def test_a_credential_that_is_revoked_gets_no_lock_that_it_waited_for() ->
 
 
 @in_loop
+async def test_a_retried_wait_gives_no_lock_to_a_credential_that_has_ended() -> None:
+    async with locked_down() as (server, admin):
+        await identity(admin, "ann", "write locks")
+        issued = await admin("POST", "/v1/identities/ann/credentials", {"ttl": 3_600})
+        ann = ApiClient(server, issued.json()["credential"])
+        await admin.acquire("a", ttl=1)
+
+        def grant_and_expire_during_a_snapshot(revision, applied):
+            server.node.on_applied = lambda *_: None
+            server.node.advance(1_000)
+            server.node.advance(3_600_000)
+            assert server.machine.locks.get("a").holders
+
+        server.node.on_applied = grant_and_expire_during_a_snapshot
+        server.node.faults.append("answer-lost")
+        assert (await ann.acquire("a", wait=60, ttl=86_400)).status == 401
+        await until(lambda: not server.machine.locks.get("a").holders)
+
+
+@in_loop
 async def test_the_state_machine_rejects_unauthorized_commands() -> None:
     """The state machine checks permissions itself, even if the submitting node did not."""
     async with locked_down() as (server, admin):
