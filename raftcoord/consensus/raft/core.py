@@ -128,6 +128,8 @@ class Core(Binding):
         """Whether this election deadline was already extended once, after a late wake-up."""
         self._peers: list[PeerNode] | None = None
         self.entries = journal.entries
+        self.applied_time = 0
+        """Latest cluster time of an applied entry. The machine's clock may lag behind it."""
         self._load()
         self.reset_election_timer()
         self.required_sync = journal.position
@@ -141,6 +143,7 @@ class Core(Binding):
                 self.machine.restore(chunks)
             self.history.reset(marker.index, decode_configuration(meta.configuration))
             self.applied = marker.index
+            self.applied_time = meta.clock
             self.last_snapshot = (marker.index, self.machine.revision)
             self.commit = max(self.commit, marker.index)
         for command, index, _ in self.log[:]:

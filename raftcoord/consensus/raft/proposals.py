@@ -84,7 +84,6 @@ class Proposals:
         self.raised = (0, 0)
         """(index, level) of the last entry by which this leader raised the feature level."""
         self._applied_term = 0
-        self._applied_time = 0
         self._inherited = 0
         self._forwarded = ForwardedProposals(core.run_id, core.settings.forward_timeout)
         self.marked: dict[int, tuple[Mark, float]] = {}
@@ -135,7 +134,7 @@ class Proposals:
         if core.role == LEADER and self.writable:
             return max(core.machine.clock, self._clock.read(core.now()))
         term, time = self._replication.heard_time
-        known = max(core.machine.clock, self._applied_time)
+        known = max(core.machine.clock, core.applied_time)
         if term != core.term or not time or core.leader is None:
             return known
         return max(known, time + int((core.now() - self._elections.leader_heard_at) * 1000))
@@ -409,8 +408,7 @@ class Proposals:
                 break
             core.applied = index
             before, revision = revision, machine.revision
-            # The machine's clock may lag behind the entry's time.
-            self._applied_time = max(self._applied_time, time)
+            core.applied_time = max(core.applied_time, time)
             if before // CHECKPOINT < revision // CHECKPOINT:
                 digest = machine.digest() if machine.level >= COMPARED else None
                 self._replication.digests.mark(core.me, index, digest)
@@ -451,7 +449,7 @@ class Proposals:
     def _noop_applied(self, term: int) -> None:
         core = self._core
         if core.role == LEADER and term == core.term:
-            start = max(core.machine.clock, self._inherited, self._applied_time)
+            start = max(core.machine.clock, self._inherited, core.applied_time)
             self._clock.start(start, core.now())
             self._tail_time = start
             self.writable = True

@@ -213,7 +213,7 @@ class Snapshotter:
             index=core.applied,
             term=term,
             configuration=encode_configuration(core.history.at(core.applied)),
-            clock=core.machine.clock,
+            clock=core.applied_time,
         )
         name = Snapshots.name(meta.index, meta.term)
 
@@ -368,6 +368,7 @@ class Snapshotter:
         core.required_sync = core.log.position
         self._marked = (core.log.position, marker)
         core.applied = marker.index
+        core.applied_time = max(core.applied_time, meta.clock)
         core.last_snapshot = (marker.index, core.machine.revision)
         core.set_commit(marker.index)
         core.bytes_since_snapshot, self.apply_time = 0, 0.0

@@ -39,6 +39,31 @@ def test_section_7_a_follower_that_misses_the_logs_front_gets_a_snapshot() -> No
     assert world.members["C"].host.installs == 1
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_snapshot_keeps_the_time_of_its_last_entry(restarts: bool) -> None:
+    world = World(trailing_entries=0)
+    world.elect("A")
+    world.pump(rounds=2)
+    world.isolate("C")
+    world.pump("AB", rounds=40)
+    world.propose("A", *VALUES)
+    world.pump("AB", rounds=4)
+    written = world.members["A"].machine.clock
+    world.members["A"].machine.clock -= 1_000  # as after a priority command
+    world["A"].snapshotter.take_snapshot()
+    world.pump("AB", rounds=2)
+    world.heal("C")
+    world.pump(rounds=20)
+    assert world.members["C"].host.installs == 1
+    world.kill("A")
+    if restarts:
+        world.restart("C")
+    assert world["C"].proposals.cluster_time() == written
+    world.elect("C", "BC")
+    world.pump("BC", rounds=2)
+    assert world["C"].proposals.leader_time() >= written
+
+
 @pytest.mark.parametrize("at", [0, 1, 2, 5, 6, 9])
 def test_a_connection_lost_in_the_middle_starts_it_again(at: int) -> None:
     world = behind()
