@@ -176,6 +176,30 @@ def test_recovery_finishes_parts_after_an_unknown_outcome(
     hasty.close()
 
 
+def test_recovery_commits_in_a_database_that_died_after_the_decision(
+    bank: Bank, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    east, _ = bank.servers
+    commit = branches.commit
+
+    def commit_after_crash(connection: Connection, gid: str) -> None:
+        if connection is bank.east:
+            east.kill()
+            east.start()
+        commit(connection, gid)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(branches, "commit", commit_after_crash)
+        with transaction(bank.client, bank.databases) as done:
+            bank.move(30)
+    assert (done.left, bank.amounts()) == (["east"], [100, 130])
+    with pytest.raises(Misused, match="open a new one"), transaction(bank.client, bank.databases):
+        bank.move(1)
+    bank.east = east.connect()
+    assert bank.recover() == ["committed"]
+    assert (bank.amounts(), bank.prepared()) == ([70, 130], [])
+
+
 @pytest.mark.parametrize(("vote", "outcome"), [("commit", "committed"), ("abort", "rolled back")])
 def test_recovery_applies_the_decision_of_a_shrunk_transaction(
     bank: Bank, vote: str, outcome: str

@@ -37,7 +37,8 @@ class Begun:
     Attributes:
         id: id assigned by the cluster.
         left: participants that could not commit right after the decision. `recover` commits them;
-            until then, reads in those databases return the old rows.
+            until then, reads in those databases return the old rows. If the connection to such a
+            database was lost, it is closed now.
     """
 
     def __init__(self) -> None:

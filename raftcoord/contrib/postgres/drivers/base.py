@@ -20,7 +20,7 @@ SERIALIZATION_FAILURE, INSUFFICIENT_PRIVILEGE = "40001", "42501"
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
 """The server function that warns of a cancelled wait for a standby, in any language of messages."""
 PROBLEMS: Final = {
-    "closed": "the connection is closed",
+    "closed": "the connection is closed, or was lost during its last use: open a new one",
     "read-only": "the connection is read-only: set read_only to False",
     "pipeline": "the connection is in a pipeline, which delays errors: use it after the pipeline",
     "in-transaction": (
