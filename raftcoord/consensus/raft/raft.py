@@ -502,7 +502,8 @@ class Raft:
         caught_up = [name for name in working if core.followers[name].match_index >= core.commit]
         voting = working if core.disk_hangs else [core.me, *working]
         if caught_up and is_quorum(voting, core.voters):
-            _log.warning("%s: the disk hangs, handing over to %s", core.me, caught_up[0])
+            cause = "the disk hangs" if core.disk_hangs else "writes wait for a new journal file"
+            _log.warning("%s: %s, handing over to %s", core.me, cause, caught_up[0])
             self.transfer(caught_up[0], lambda _: None)
         elif core.disk_is_lost and self.snapshotter.sender.in_use():
             # The follower that waits for this snapshot would reject the others' pre-votes for ever.

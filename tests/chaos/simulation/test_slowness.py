@@ -1,5 +1,6 @@
 """Sweep of slow disks and links against the bounds of `rules.liveness`, with default settings."""
 
+import logging
 from asyncio import Protocol
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -164,7 +165,7 @@ def test_followers_replace_a_slow_leader_that_reaches_only_one_of_them(sync):
 
 @contextmanager
 def leader_without_next_file(syncs):
-    """Yield a cluster whose leader's present file has just filled, while its bulk lane is busy."""
+    """Yield a cluster in which the leader has a full journal file and a busy bulk lane."""
     with cluster(segment=8192) as (world, names):
         bound = outage_time(election_timeout=DEFAULT.election_timeout, sync=max(syncs))
         holder, leader = Holder(world, names[1:], bound), world.members[names[0]]
@@ -178,12 +179,14 @@ def leader_without_next_file(syncs):
 
 
 @pytest.mark.parametrize("reaches_both", [True, False])
-def test_slow_leader_hands_over_while_it_waits_for_a_journal_file(reaches_both):
+def test_slow_leader_hands_over_while_it_waits_for_a_journal_file(reaches_both, caplog):
     with leader_without_next_file([0.05, 0.001, 0.001]) as (world, (leader, near, far), holder):
+        logging.disable(logging.NOTSET)
         if not reaches_both:
             world.loop.net.cut(leader, far)
         holder.check(10)
         assert world.leader() in (near, far)
+    assert f"{leader}: writes wait for a new journal file, handing over" in caplog.text
 
 
 def test_leader_waits_for_a_journal_file_if_no_disk_is_faster():
