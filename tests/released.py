@@ -28,8 +28,9 @@ RELEASES = (
     Release("44adf4c", 3),
     Release("8c0635a", 4),
     Release("70c1061", 5),
+    Release("ed51046b", 5),
 )
-FIRST, V0_1_0B, V0_2_0, V0_3_0 = RELEASES
+FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0 = RELEASES
 LATEST = RELEASES[-1]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 
