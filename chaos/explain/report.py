@@ -16,7 +16,8 @@ from chaos.explain.shrinking import Echo, Trial, shrink
 from chaos.simulation import schedule
 from chaos.simulation.observer import Observer
 from chaos.simulation.outcome import Outcome
-from chaos.simulation.profiles import Profile, command_for
+from chaos.simulation.profiles import Profile
+from chaos.simulation.runner.campaign import command_for
 from chaos.simulation.simulate import simulate
 
 
@@ -54,8 +55,8 @@ def explain(seed: int, profile: Profile, out: Path, echo: Echo) -> int:
         sections: dict[str, Sequence[str]] = {
             "Verdict": _verdict(outcome, recording),
             "Reproduce": [
-                f"{command_for(trial.profile)} --seeds {seed} --schedule {schedule_name}",
-                f"{command_for(profile)} --explain {seed}",
+                f"{command_for(seed, trial.profile)} --seeds {seed} --schedule {schedule_name}",
+                f"{command_for(seed, profile)} --explain {seed}",
             ],
             "Schedule": [f"{step.at:11.6f}  {step.fault}" for step in trial.steps] or ["no faults"],
             "Shrinking": reductions,

@@ -9,6 +9,8 @@ from msgspec import Struct
 
 from chaos.workloads import WORKLOADS
 
+MIXED = "mixed"
+"""Name of the profiles that `swarm` draws."""
 SAGAS = "chaos.workloads.sagas:Sagas"
 SLOWEST_SYNC = 0.001
 ClientMode = Literal["direct", "http", "stream"]
@@ -105,16 +107,3 @@ PROFILES = {
 }
 
 replace = msgspec.structs.replace
-
-
-def command_for(profile: Profile) -> str:
-    """Return the `simulate` command that selects this profile, without its seeds."""
-    usual = PROFILES.get(profile.name, profile)
-    words = ["python3 -m chaos simulate --profile", profile.name]
-    if profile.seconds != usual.seconds:
-        words.append(f"--seconds {profile.seconds}")
-    if profile.clients != usual.clients:
-        words.append(f"--clients {profile.clients}")
-    if profile.workloads != usual.workloads:
-        words.append(f"--workloads {','.join(profile.workloads)}")
-    return " ".join(words)

@@ -15,6 +15,7 @@ from chaos.simulation.faults import (
     membership,
     operations,
     processes,
+    snapshots,
 )
 from chaos.simulation.faults.context import Fault, FaultContext, FaultRegistry
 
@@ -29,6 +30,7 @@ FAULTS: dict[str, Fault] = {
     **clocks.FAULTS,
     **operations.FAULTS,
     **membership.FAULTS,
+    **snapshots.FAULTS,
 }
 """All faults. Reordering them changes the schedule of every seed."""
 

@@ -84,7 +84,8 @@ class Fault:
 
     Args:
         do: injects the fault; returns False if it does not apply right now.
-        weight: relative frequency; with 0, the fault occurs only in profiles that name it.
+        weight: relative frequency. With 0, only `mixed` and the profiles that name the fault have
+            it, so adding it leaves the seeds of the recorded mutations as they are.
         rare: leave it out of most schedules, because it forces the judges to skip checks.
     """
 

@@ -19,14 +19,20 @@ FAULTS = FaultRegistry()
 @FAULTS.register(3)
 def snapshot(ctx: FaultContext) -> bool:
     """Make one member take a snapshot."""
-    world, name = ctx.world, ctx.running()
-    node = None if name is None else world.hosts[name].node
-    if name is None or node is None:
+    name = ctx.running()
+    if name is None:
         return False
-    with world.loop.host(name):
-        world.loop.call_soon(node.raft.snapshotter.take_snapshot)
+    take_snapshot(ctx, name)
     ctx.note(name)
     return True
+
+
+def take_snapshot(ctx: FaultContext, name: str) -> None:
+    """Make a running member take a snapshot."""
+    loop, node = ctx.world.loop, ctx.world.hosts[name].node
+    assert node is not None
+    with loop.host(name):
+        loop.call_soon(node.raft.snapshotter.take_snapshot)
 
 
 @FAULTS.register(3)

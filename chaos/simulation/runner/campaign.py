@@ -10,22 +10,14 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from chaos.simulation.outcome import Outcome, Step
-from chaos.simulation.profiles import PROFILES, Profile
+from chaos.simulation.profiles import MIXED, PROFILES, Profile
 from chaos.simulation.runner.pool import Lost, run_each
 from chaos.simulation.runner.results import Results, kind_hash
+from chaos.simulation.swarm import swarm_profile
 
 CPU_LIMIT = 120.0
 """CPU seconds allowed per seed; the slowest seed observed took a tenth of this."""
-FIVE_EVERY = 4
-"""In the `mixed` profile, every Nth seed runs with five members."""
-UPGRADE_EVERY = 20
-"""In the `mixed` profile, every Nth seed runs a rolling upgrade."""
-SAGAS_EVERY = 10
-"""In the `mixed` profile, every Nth seed runs sagas, and as many run with a low budget, half of
-them with access control."""
-KEYS_EVERY = 5
-"""In the `mixed` profile, every Nth seed runs keys."""
-CHOICES = ("mixed", *PROFILES, "both")
+CHOICES = (MIXED, *PROFILES, "both")
 
 
 class Job(Struct, frozen=True):
@@ -73,21 +65,24 @@ def run_campaign(
             yield Run(job, outcome)
 
 
-def profile_of(seed: int, choice: str) -> tuple[str, ...]:
-    """Return the names of the profiles in which a seed runs."""
-    if choice == "both":
-        return ("three", "five")
-    if choice == "mixed" and seed % UPGRADE_EVERY == UPGRADE_EVERY - 1:
-        return ("upgrade",)
-    if choice == "mixed" and seed % SAGAS_EVERY == SAGAS_EVERY // 2:
-        return ("sagas",)
-    if choice == "mixed" and seed % SAGAS_EVERY == 3:
-        return ("shares",) if seed // SAGAS_EVERY % 2 else ("budget",)
-    if choice == "mixed" and seed % KEYS_EVERY == 2:
-        return ("keys",)
-    if choice == "mixed":
-        return ("five",) if seed % FIVE_EVERY == 0 else ("three",)
-    return (choice,)
+def profiles_of(seed: int, choice: str) -> list[Profile]:
+    """Return the profiles in which a seed runs. `choice` is one of `CHOICES`."""
+    if choice == MIXED:
+        return [swarm_profile(seed)]
+    return [PROFILES[name] for name in (("three", "five") if choice == "both" else (choice,))]
+
+
+def command_for(seed: int, profile: Profile) -> str:
+    """Return the `simulate` command that gives a seed this profile, without the seed."""
+    (usual,) = profiles_of(seed, profile.name)
+    words = ["python3 -m chaos simulate --profile", profile.name]
+    if profile.seconds != usual.seconds:
+        words.append(f"--seconds {profile.seconds}")
+    if profile.clients != usual.clients:
+        words.append(f"--clients {profile.clients}")
+    if profile.workloads != usual.workloads:
+        words.append(f"--workloads {','.join(profile.workloads)}")
+    return " ".join(words)
 
 
 @dataclass

@@ -17,8 +17,16 @@ from chaos import exit_status, workloads
 from chaos.inputs import reading
 from chaos.report.live import Live, format_minutes
 from chaos.simulation.outcome import Step
-from chaos.simulation.profiles import PROFILES, Profile, command_for, replace
-from chaos.simulation.runner.campaign import CHOICES, Job, Run, Summary, profile_of, run_campaign
+from chaos.simulation.profiles import MIXED, PROFILES, Profile, replace
+from chaos.simulation.runner.campaign import (
+    CHOICES,
+    Job,
+    Run,
+    Summary,
+    command_for,
+    profiles_of,
+    run_campaign,
+)
 from chaos.simulation.runner.pool import Lost, cores
 from chaos.simulation.runner.results import Results
 
@@ -50,11 +58,12 @@ def register(
     parser.add_argument(
         "--profile",
         choices=CHOICES,
-        default="mixed",
+        default=MIXED,
         help="three: three nodes; five: five nodes with membership changes; upgrade: a rolling"
         " upgrade from feature level 1, 3 or 4; sagas: sagas, TCC and reliable messages; budget:"
         " memory limits that stay close to the use; keys: keys and their watches; access: access"
-        " control; mixed (default): any of these but access, by seed; both: three and five",
+        " control; mixed (default): one of these with a few of its workloads and a few kinds of"
+        " faults, by seed; both: three and five",
     )
     parser.add_argument("--jobs", type=int, help=f"processes (default {cores()})")
     parser.add_argument(
@@ -81,15 +90,15 @@ def _main(options: argparse.Namespace, explain: Explain) -> int:
         seeds = parse_seeds(options.seeds if options.explain is None else options.explain)
         if options.explain is not None and len(seeds) != 1:
             raise ValueError(f"--explain takes one seed, not {options.explain!r}")
-        profiles = {name: _profile(name, options) for name in PROFILES}
+        overrides = _overrides(options)
     except ValueError as error:
         print(f"chaos: {error}", file=sys.stderr)
         return exit_status.USAGE
     steps = _steps(options.schedule)
     jobs = [
-        Job(seed, profiles[name], steps)
+        Job(seed, replace(profile, **overrides), steps)
         for seed in seeds
-        for name in profile_of(seed, options.profile)
+        for profile in profiles_of(seed, options.profile)
     ]
     if options.explain is None:
         return _simulate(options, jobs)
@@ -136,8 +145,8 @@ def parse_seeds(text: str) -> list[int]:
     return list(seeds)
 
 
-def _profile(name: str, options: argparse.Namespace) -> Profile:
-    """Apply the options to a profile. Raises ValueError for an unknown workload."""
+def _overrides(options: argparse.Namespace) -> dict[str, Any]:
+    """Return the fields that the options override. Raises ValueError for an unknown workload."""
     values: dict[str, Any] = {}
     if options.seconds is not None:
         values["seconds"] = options.seconds
@@ -147,7 +156,7 @@ def _profile(name: str, options: argparse.Namespace) -> Profile:
         values["workloads"] = tuple(options.workloads.split(","))
         for workload in values["workloads"]:
             workloads.workload(workload)
-    return replace(PROFILES[name], **values)
+    return values
 
 
 def _steps(file: Path | None) -> tuple[Step, ...] | None:
@@ -206,7 +215,7 @@ def _describe(run: Run, traced: bool, schedule: Path | None) -> Iterator[str]:
             yield f"{name}: {outcome.doubt}"
         else:
             return
-    command = command_for(run.job.profile)
+    command = command_for(seed, run.job.profile)
     if schedule is None:
         yield f"    reproduce: {command} --seeds {seed}"
         yield f"    explain:   {command} --explain {seed}"

@@ -14,6 +14,7 @@ from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis
 from raftcoord.consensus.node import Node
+from raftcoord.machine.machine import Machine
 
 POLL = 0.05
 
@@ -28,6 +29,8 @@ class Cluster(Observer):
         slugs: the errors that clients have received.
         slowest: the longest time in seconds that bytes took to arrive.
         snapshots: number of snapshots since the cluster began to run.
+        restores: number of snapshots that members have loaded.
+        recovered_entries: number of entries that restarted members had after their snapshots.
         tail_was_cut: whether a member has dropped the tail of its journal.
     """
 
@@ -36,7 +39,8 @@ class Cluster(Observer):
         self.notes: list[str] = []
         self.slugs: set[str | None] = set()
         self.slowest = 0.0
-        self.snapshots = 0
+        self.snapshots = self.restores = self.recovered_entries = 0
+        self._restored_index = 0
         self.tail_was_cut = False
         self._nemeses: list[Nemesis] = []
         light = replace(PROFILES[profile], clients=2, load=8.0, workloads=("rings",))
@@ -61,6 +65,16 @@ class Cluster(Observer):
 
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
         self.snapshots += operation == "rename" and path.endswith(".snap")
+
+    def restored(self, time: float, member: str, machine: Machine) -> None:
+        self.restores += 1
+        self._restored_index = machine.applied
+
+    def opened(
+        self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
+    ) -> None:
+        if life > 1:
+            self.recovered_entries += sum(index > self._restored_index for index, _, _ in log)
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
         self.exits.append((member, why))

@@ -43,6 +43,10 @@ def killed_while_starting(cluster: Cluster) -> bool:
     return any(host.life > 2 for host in cluster.hosts.values()) and len(cluster.exits) > 1
 
 
+def restarted_from_snapshots(cluster: Cluster) -> bool:
+    return cluster.restores == 3 and cluster.recovered_entries == 0
+
+
 def moved(cluster: Cluster) -> int:
     """Return the number of members with their new address in all three logs."""
     logs = [node.core.history.current.members for node in cluster.nodes()]
@@ -118,6 +122,8 @@ EFFECTS: dict[str, Effect] = TEMPORARY | {
     "wild_clock": lambda c: c.clock_error() > 0.2,
     "leap": lambda c: c.clock_error() > 0.2,
     "snapshot": lambda c: c.snapshots,
+    "snapshot_for_entries": lambda c: c.restores and not c.exits,
+    "restart_from_snapshots": restarted_from_snapshots,
     "transfer": lambda c: c.world.leader() not in (None, c.leader),
     "add_member": lambda c: len(c.voters()) == 6,
     "remove_member": lambda c: len(c.voters()) == 4,

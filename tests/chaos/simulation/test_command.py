@@ -193,3 +193,11 @@ def test_invalid_file_is_rejected_and_left_unchanged(
     assert status == exit_status.UNREADABLE
     assert f"file, line {line}" in output
     assert Path("file").read_text() == content
+
+
+def test_printed_command_reproduces_a_drawn_profile(simulate: Simulate) -> None:
+    status, output = simulate(
+        f"--seeds 7 --seconds 1 --workloads {planted.__name__}:HopelessSearch"
+    )
+    assert status == exit_status.UNKNOWN
+    assert traces(simulate(printed_commands(output)[0])[1]) == traces(output)

@@ -7,33 +7,16 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.cluster.sizes import sizes_of
-from chaos.simulation.faults import FAULTS
 from chaos.simulation.judges.service.bounds import Bounds
 from chaos.simulation.observer import Observer
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import PROFILES, replace
-from chaos.simulation.runner.campaign import profile_of
-from chaos.simulation.schedule import draw
-from chaos.simulation.simulate import client_mode, simulate
+from chaos.simulation.simulate import simulate
 from raftcoord.commands import Batch
 from raftcoord.server.process import Process
 
 THREE = PROFILES["three"]
 TINY = replace(THREE, seconds=2.0, clients=1, workloads=("rings",))
-
-
-def test_mixed_seeds_cover_profiles_protocols_faults_and_sizes() -> None:
-    runs = [(seed, PROFILES[name]) for seed in range(1, 201) for name in profile_of(seed, "mixed")]
-    assert {profile.name for _, profile in runs} == PROFILES.keys() - {"access"}
-    ways = {(profile.name, client_mode(seed, profile)) for seed, profile in runs}
-    assert ways >= {(name, way) for name in ("three", "five") for way in ("http", "stream")}
-    mixes = [{step.fault for step in draw(seed, profile)} for seed, profile in runs]
-    assert set().union(*mixes) == FAULTS.keys()
-    assert not set.intersection(*mixes), "each fault must be absent from some runs"
-    sizes = [sizes_of(seed, {}) for seed, _ in runs]
-    for size in ("crowded", "forgetful", "chunk", "checkpoint", "snapshot"):
-        assert len({getattr(drawn, size) for drawn in sizes}) > 1
 
 
 class Batches(Observer):

@@ -1,0 +1,77 @@
+"""Faults that let a snapshot replace entries while requests wait. Random timing rarely does."""
+
+from __future__ import annotations
+
+from chaos.simulation.cluster.probe import wrap
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
+from chaos.simulation.faults.links import cut
+from chaos.simulation.faults.operations import take_snapshot
+from chaos.simulation.faults.processes import restart_after
+from raftcoord.consensus.raft.progress import Progress
+
+FAULTS = FaultRegistry()
+
+_TRANSFER_SECONDS = 0.5
+"""Time for a snapshot's transfer, after which the leader sends entries again in any case."""
+_DRAIN_SECONDS = 0.12
+"""Time in which the last requests commit, and a heartbeat tells the followers."""
+_WRITE_SECONDS = 0.25
+"""Time in which all members write a snapshot."""
+
+
+@FAULTS.register(0)
+def snapshot_for_entries(ctx: FaultContext) -> bool:
+    """Let the leader withhold entries from a follower, and then send it a snapshot of them.
+
+    Raft allows that at any time. The follower keeps its leader and its clients, so its pending
+    requests must learn their outcomes from the snapshot.
+    """
+    world, leader = ctx.world, ctx.world.leader()
+    node = None if leader is None else world.hosts[leader].node
+    if node is None or not node.core.followers or "_replicate_to" in vars(node.raft.replication):
+        return False
+    core, replication = node.core, node.raft.replication
+    name, seconds = ctx.rng.choice(sorted(core.followers)), ctx.rng.uniform(0.05, 1.0)
+    replicate, due = replication._replicate_to, world.loop.time() + seconds
+    withheld_index = 0
+
+    def withhold(follower: Progress, last: int, *, beat: bool, broadcast: bool) -> bool:
+        nonlocal withheld_index
+        is_due = world.loop.time() >= due
+        if is_due:
+            withheld_index = withheld_index or core.applied
+        if follower.node.id != name or (is_due and follower.next_index > withheld_index):
+            return replicate(follower, last, beat=beat, broadcast=broadcast)
+        if broadcast:
+            replication._send_heartbeat(follower)
+        if is_due:
+            core.hooks.send_snapshot(follower.node, withheld_index)
+        return False
+
+    wrap(replication, "_replicate_to", withhold)
+    ctx.note(f"{name} for {seconds:.2f} s")
+    # A leader that withholds entries is correct only for a while, so this fault never lasts.
+    world.loop.later(due + _TRANSFER_SECONDS, vars(replication).pop, "_replicate_to")
+    return True
+
+
+@FAULTS.register(0)
+def restart_from_snapshots(ctx: FaultContext) -> bool:
+    """Restart all members when their logs have no entry after their snapshots."""
+    world = ctx.world
+    clients = [f"c{number}" for number in range(1, world.profile.clients + 1)]
+    directions = [(client, name) for client in clients for name in sorted(world.members)]
+    cut(ctx, directions, _DRAIN_SECONDS + _WRITE_SECONDS)
+
+    def take_snapshots() -> None:
+        for name in world.alive():
+            take_snapshot(ctx, name)
+        ctx.after(_WRITE_SECONDS, restart)
+
+    def restart() -> None:
+        for name in world.alive():
+            world.kill(name)
+            restart_after(ctx, name, 0.01)
+
+    ctx.after(_DRAIN_SECONDS, take_snapshots)
+    return True
