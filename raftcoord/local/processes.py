@@ -73,10 +73,10 @@ def birth(pid: int) -> str | None:
         except OSError:
             return None
         return None if fields[0] in ("Z", "X") else f"{boot}:{fields[19]}"
-    shown = subprocess.run(
-        ["ps", "-o", "lstart=", "-p", str(pid)], capture_output=True, text=True, check=False
-    )
-    return shown.stdout.strip() or None
+    command = ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)]
+    shown = subprocess.run(command, capture_output=True, text=True, check=False)
+    state, _, started = shown.stdout.strip().partition(" ")
+    return None if state.startswith("Z") else started.strip() or None
 
 
 def _stat(pid: int) -> list[str]:

@@ -62,6 +62,7 @@ class Supervisor:
         self.stopped = asyncio.Event()
         self._hurry = False
         self._announced = False
+        self._identities: dict[str, Identity] = {}  # of each node's latest process
 
     async def run(self) -> None:
         """Run until stopped. Raise ClusterError if a majority of the nodes cannot start."""
@@ -127,6 +128,8 @@ class Supervisor:
         try:
             child.start()
             member.process = child
+            assert child.pid is not None
+            self._identities[member.id] = Identity.of(child.pid)
         except OSError as error:
             self._try_again(member, f"{member.id} cannot be started: {error}")
         self._note_running()
@@ -148,7 +151,11 @@ class Supervisor:
             await member.until(lambda: not member.running, GRACE)
 
     def _reap(self) -> None:
-        """Reap all children that have exited. One SIGCHLD can stand for several."""
+        """Reap all children that have exited. One SIGCHLD can stand for several.
+
+        This must start no process, whose exit would call it again. Except on Linux, `Identity.of`
+        and `Identity.is_alive` start `ps`.
+        """
         for member in self.members:
             if (child := member.process) is not None and (code := child.exit_code) is not None:
                 member.process = None
@@ -231,7 +238,7 @@ class Supervisor:
 
         Orphans occur on systems without a parent-death signal.
         """
-        ids = {m.id: Identity.of(m.pid).as_json() for m in self.members if m.pid is not None}
+        ids = {m.id: self._identities[m.id].as_json() for m in self.members if m.running}
         with contextlib.suppress(OSError):
             write_whole(self.folder.places.running, json.dumps(ids))
 
