@@ -9,6 +9,7 @@ from chaos.simulation.judges.safety.configurations import Configurations
 from chaos.simulation.judges.safety.durability import Durability
 from chaos.simulation.judges.safety.leaders import Leaders
 from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.order import Order
 from chaos.simulation.judges.safety.reads import Reads
 from chaos.simulation.judges.service.bounds import Bounds
 from chaos.simulation.judges.service.callbacks import Callbacks
@@ -32,7 +33,8 @@ def all_judges() -> tuple[Observer, ...]:
     expiry = Expiry(models.deadlines, liveness)
     callbacks = Callbacks(models.transactions)
     sagas = SagaRequests(models.sagas, models.budget, liveness)
-    models.readers += (callbacks.read, expiry.read, durability.read, sagas.read)
+    order = Order()
+    models.readers += (order.read, callbacks.read, expiry.read, durability.read, sagas.read)
     return (
         Leaders(),
         logs,
@@ -41,6 +43,7 @@ def all_judges() -> tuple[Observer, ...]:
         applied_log,
         ClusterTime(),
         Reads(),
+        order,
         Bounds(),
         Disconnects(),
         liveness,
