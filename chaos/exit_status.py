@@ -5,7 +5,7 @@ from __future__ import annotations
 VALID = 0
 VIOLATION = 1
 UNKNOWN = 2
-"""No violation was found, but a checker reached its limit before it could decide."""
+"""No violation was found, but a checker could not decide, or a required situation never arose."""
 USAGE = 64
 UNREADABLE = 65
 """A history, schedule or results file is missing or invalid."""

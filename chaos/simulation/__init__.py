@@ -4,6 +4,8 @@ The unmodified server runs on a virtual clock, network and disk. One seed determ
 
 - `simulate`: runs one seed; start reading here.
 - `profiles`, `schedule`: the parameters of a run, its fault schedule and the nemesis.
+- `swarm`: the profile that each seed draws by default.
+- `situations`: the rare situations that runs are counted by.
 - `lasting_faults`: the phase in which a majority must make progress while faults last.
 - `observer`, `violation`, `outcome`: the events and the result of a run.
 - `runtime`: virtual event loop, network and disk.

@@ -41,6 +41,7 @@ class Outcome(Struct, frozen=True):
         took: duration in real seconds.
         way: the clients' protocol.
         undecided: checker → number of objects with an unknown verdict.
+        situations: the rare situations that the run has reached.
     """
 
     seed: int
@@ -54,6 +55,7 @@ class Outcome(Struct, frozen=True):
     took: float
     way: str = "direct"
     undecided: dict[str, int] = {}
+    situations: tuple[str, ...] = ()
 
     @property
     def doubt(self) -> str:

@@ -13,6 +13,7 @@ MIXED = "mixed"
 """Name of the profiles that `swarm` draws."""
 SAGAS = "chaos.workloads.sagas:Sagas"
 SLOWEST_SYNC = 0.001
+Beginning = Literal["init", "auto", "restore"]
 ClientMode = Literal["direct", "http", "stream"]
 """The clients' protocol: direct (bypassing HTTP), HTTP, or the client library's stream."""
 
@@ -38,6 +39,7 @@ class Profile(Struct, frozen=True):
             picks.
         auth: enable access control. Clients use HTTP or the stream, and send the operator's
             credential by default.
+        start: how the cluster begins: with `--init`, with `--auto`, or from a backup.
         lasting_syncs: seconds per sync, of which the seed picks one for the majority in
             `lasting_faults`; 0 leaves its disks as they are.
     """
@@ -58,6 +60,7 @@ class Profile(Struct, frozen=True):
     extra_faults: dict[str, int] = {}
     old: tuple[int, ...] = ()
     auth: bool = False
+    start: Beginning = "init"
     lasting_syncs: tuple[float, ...] = (0.0, 0.0, 0.0, 0.0, 0.02, 0.1, 0.3, 0.8)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from chaos.checkers import check_history
 from chaos.simulation.cluster.recovery import settle
+from chaos.simulation.cluster.restore import restore, take_backup
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
 from chaos.simulation.lasting_faults import check_progress
@@ -15,6 +16,7 @@ from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.profiles import ClientMode, Profile
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis, draw
+from chaos.simulation.situations import Situations
 from chaos.simulation.violation import Violation
 
 WHOLE_RUN_CHECKERS = frozenset(("coverage",))
@@ -52,8 +54,11 @@ def _simulate(
     until: float | None,
 ) -> Outcome:
     way = client_mode(seed, profile)
-    trace, started = TraceHash(), time.monotonic()
-    world = World(seed, profile=profile, observers=(trace, *observers, *all_judges()), way=way)
+    trace, situations, started = TraceHash(), Situations(), time.monotonic()
+    observers = (trace, situations, *observers, *all_judges())
+    world = World(seed, profile=profile, observers=observers, way=way)
+    if profile.start == "restore":
+        restore(world, take_backup(seed))
     with deterministic(world.loop.time, seed), world.sizes.in_force():
         world.begin()
         nemesis = Nemesis(world, schedule)
@@ -72,13 +77,14 @@ def _simulate(
         took=time.monotonic() - started,
         way=way,
         undecided=undecided,
+        situations=tuple(sorted(situations.reached)),
     )
 
 
 def client_mode(seed: int, profile: Profile) -> ClientMode:
     """Return the clients' protocol for a seed.
 
-    HTTP and the stream each get even and odd seeds, because campaigns pick profiles by seed number.
+    HTTP and the stream each get even and odd seeds.
     """
     if profile.auth and profile.way is None:
         return "stream" if seed % 3 == 0 else "http"

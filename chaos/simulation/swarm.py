@@ -12,7 +12,15 @@ from random import Random
 
 from msgspec import Struct
 
-from chaos.simulation.profiles import MIXED, PROFILES, SAGAS, ClientMode, Profile, replace
+from chaos.simulation.profiles import (
+    MIXED,
+    PROFILES,
+    SAGAS,
+    Beginning,
+    ClientMode,
+    Profile,
+    replace,
+)
 from chaos.workloads import WORKLOADS
 from chaos.workloads.locks import Native
 
@@ -44,6 +52,7 @@ _MEMBERSHIP = (
     *("add_member", "remove_member", "remove_leader", "replace_member"),
     *("changes_at_once", "changes_at_first"),
 )
+_BEGINNINGS: tuple[Beginning, ...] = ("init", "init", "init", "init", "auto", "auto", "restore")
 THEMES = (
     Theme("three", 5),
     Theme("three", 4, ("locks", "locks", "sharing", "elections", "leaving", "native")),
@@ -76,6 +85,7 @@ def swarm_profile(seed: int) -> Profile:
         faults=_faults(rng, theme),
         extra_faults={},
         sizes=_sizes(rng) | base.sizes,
+        start=rng.choice(_BEGINNINGS),
     )
 
 
@@ -100,9 +110,12 @@ def _faults(rng: Random, theme: Theme) -> dict[str, int]:
 
 
 def _sizes(rng: Random) -> dict[str, int]:
-    """Draw sizes with which a short run compacts its log. `sizes_of` draws the others."""
-    return {
+    """Draw sizes with which a short run compacts logs and fills queues; see also `sizes_of`."""
+    sizes = {
         "segment": rng.choice((2 << 10, 4 << 10, 16 << 10)),
         "snapshot": rng.choice((1 << 10, 3 << 10, 16 << 10)),
         "keep": rng.choice((1, 1, 6, 40)),
     }
+    if rng.random() < 0.25:
+        sizes |= {"starts": rng.randint(1, 2), "start_bytes": rng.choice((8 << 10, 1 << 20))}
+    return sizes

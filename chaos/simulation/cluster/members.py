@@ -45,7 +45,7 @@ elections.
 
 CLUSTER_SECRET = b"known to all members"
 
-Start = Literal["normal", "init", "join"]
+Start = Literal["normal", "init", "join", "auto"]
 
 
 class Listener:

@@ -70,6 +70,8 @@ class MembershipTracker(Observer):
         node = self._hosts[member].node
         if payload or index <= self._index or node is None:
             return
+        if self._newest is None:  # a restored cluster's first configuration is in its snapshot
+            self._index, self._newest = index - 1, node.core.history.at(index - 1)
         entry = node.core.entry_at(index)
         if entry is not None and entry[0][:1] == CONFIGURATION:
             self._index, self._newest = index, decode_configuration(entry[0][HEADER:])

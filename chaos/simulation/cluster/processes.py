@@ -8,7 +8,7 @@ from random import Random
 
 from chaos.history import SECOND, Fault, Line
 from chaos.simulation.cluster.builds import NEW
-from chaos.simulation.cluster.members import Member
+from chaos.simulation.cluster.members import Member, Start
 from chaos.simulation.cluster.membership import MembershipTracker
 from chaos.simulation.cluster.participants import Participants, SimSender
 from chaos.simulation.cluster.probe import Probe
@@ -40,6 +40,7 @@ class Processes:
         hosts: all machines.
         members: the hosts that belong to the cluster or are joining it.
         clocks_honest: whether all clocks stayed within the 1% error that leases tolerate.
+        rejoin_as: start mode of a member whose data was deleted.
         lines: the history so far.
         violation: the violation that ended the run.
         began: virtual time at the start of the run.
@@ -60,6 +61,7 @@ class Processes:
         self.began = self.loop.time()
         self.sync = sync
         self.clocks_honest = True
+        self.rejoin_as: Start = "join"
         self.lines: list[Line] = []
         self.violation: Violation | None = None
         self.hosts = {f"n{n}": Member(f"n{n}", n, seed) for n in range(1, members + spares + 1)}
@@ -115,8 +117,8 @@ class Processes:
             self._end(member, f"{failure.strerror} at the start", kill=True)
             self.loop.later(self.loop.time() + RESTART_DELAY, self.start_again, member.name)
             return
-        if member.start_as == "init":
-            member.start_as = "normal"
+        if member.start_as in ("init", "auto"):
+            member.start_as = "normal" if process.node.core.is_voter() else "join"
 
     def start_again(self, name: str) -> None:
         """Start the member's process unless it is running."""
@@ -174,7 +176,7 @@ class Processes:
         member = self.hosts[name]
         member.disk = SimDisk()
         self._watch_disk(member)
-        member.start_as, member.damaged = "join", False
+        member.start_as, member.damaged = self.rejoin_as, False
 
     def pause(self, name: str) -> None:
         """Send SIGSTOP."""

@@ -6,7 +6,7 @@ Some are process settings. The others are module constants that `in_force` patch
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from random import Random
 from unittest.mock import patch
 
@@ -18,6 +18,7 @@ from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.rules import digests
 from raftcoord.machine.keys import history
 from raftcoord.machine.store import snapshot as snapshot_format
+from raftcoord.server.flow import start_queue
 from raftcoord.server.gateway import pending_commands
 
 
@@ -34,6 +35,8 @@ class Sizes(Struct, frozen=True):
         waiting: waiting acquires per gateway, and separately waiting reads.
         queue: queued proposals per member and priority.
         window: request numbers that a gateway may use above its lowest open one.
+        starts: requests that a node starts per turn.
+        start_bytes: size of the queue in which the others wait.
         retention: milliseconds for which a decided transaction is kept.
         tracked: bytes for all transactions; below level 4, for those with `ask` or callbacks.
         results: bytes for the results of one transaction.
@@ -50,6 +53,8 @@ class Sizes(Struct, frozen=True):
     waiting: int = 16_384
     queue: int = 20_000
     window: int = pending_commands.WINDOW
+    starts: int = start_queue.STARTS_PER_TURN
+    start_bytes: int = start_queue.CAPACITY
     retention: int = TransactionBounds.RETENTION
     tracked: int = BudgetBounds.MEMORY_LIMITS["transactions"]
     results: int = TransactionBounds.STEP_RESULTS_BYTES
@@ -70,34 +75,36 @@ class Sizes(Struct, frozen=True):
     def in_force(self) -> Iterator[None]:
         """Patch the server's constants for the duration of the block."""
         stored = bounds.STORED_ANSWERS - pending_commands.WINDOW + self.window
-        with (
-            patch.object(proposals, "CHECKPOINT", self.checkpoint),
-            patch.object(snapshot_transfer, "CHUNK", self.chunk),
-            patch.object(bounds, "STORED_ANSWERS", stored),
-            patch.object(pending_commands, "WINDOW", self.window),
-            patch.object(TransactionBounds, "RETENTION", self.retention),
-            patch.object(
+        limits = BudgetBounds.MEMORY_LIMITS | {"transactions": self.tracked}
+        constants = (
+            (proposals, "CHECKPOINT", self.checkpoint),
+            (snapshot_transfer, "CHUNK", self.chunk),
+            (bounds, "STORED_ANSWERS", stored),
+            (pending_commands, "WINDOW", self.window),
+            (start_queue, "STARTS_PER_TURN", self.starts),
+            (start_queue, "CAPACITY", self.start_bytes),
+            (TransactionBounds, "RETENTION", self.retention),
+            (
                 TransactionBounds,
                 "TRACKED_BYTES",
                 min(self.tracked, TransactionBounds.TRACKED_BYTES),
             ),
-            patch.object(
+            (
                 TransactionBounds,
                 "RESULTS_BYTES",
                 min(self.results, TransactionBounds.RESULTS_BYTES),
             ),
-            patch.object(TransactionBounds, "STEP_RESULTS_BYTES", self.results),
-            patch.object(
-                BudgetBounds,
-                "MEMORY_LIMITS",
-                BudgetBounds.MEMORY_LIMITS | {"transactions": self.tracked},
-            ),
-            patch.object(KeyBounds, "KEY_HISTORY", self.key_history),
-            patch.object(KeyBounds, "KEY_HISTORY_BYTES", self.key_history_bytes),
-            patch.object(history, "BYTES_PER_CHANGE", 8),  # the workloads' values are small
-            patch.object(BudgetBounds, "MEMORY_LIMIT_MIN", 1),
-            patch.object(snapshot_format, "FRAME_BYTES", self.chunk),
-        ):
+            (TransactionBounds, "STEP_RESULTS_BYTES", self.results),
+            (BudgetBounds, "MEMORY_LIMITS", limits),
+            (KeyBounds, "KEY_HISTORY", self.key_history),
+            (KeyBounds, "KEY_HISTORY_BYTES", self.key_history_bytes),
+            (history, "BYTES_PER_CHANGE", 8),  # the workloads' values are small
+            (BudgetBounds, "MEMORY_LIMIT_MIN", 1),
+            (snapshot_format, "FRAME_BYTES", self.chunk),
+        )
+        with ExitStack() as stack:
+            for owner, name, value in constants:
+                stack.enter_context(patch.object(owner, name, value))
             yield
 
 

@@ -15,6 +15,7 @@ from random import Random
 from chaos.checkers.common.clocks import CLOCKS_HONEST
 from chaos.checkers.common.responses import FORGETFUL
 from chaos.checkers.counters import FRESH
+from chaos.checkers.resources.rings.model import RESTORED
 from chaos.history import FORMAT, Header, History, Invoke, Result, paired
 from chaos.simulation.clients.agents import Clients
 from chaos.simulation.cluster.builds import OLD_BUILDS
@@ -43,6 +44,8 @@ SETUP_HOST = "first"
 """Name of the host and agent that enable access control."""
 SETUP_TIMEOUT = 15.0
 """Virtual seconds allowed for enabling access control."""
+FOUNDING_SECONDS = 3.0
+"""Virtual seconds within which the members of a cluster with `--auto` start."""
 RETRY_DELAY = 1.0
 """Virtual seconds between attempts to remove a member."""
 
@@ -192,14 +195,25 @@ class World(Processes):
 
     def begin(self) -> None:
         """Start all members and the clients."""
-        for name in self.members:
-            self.start(name)
+        if self.profile.start == "auto":
+            self._start_one_by_one()
+        else:
+            for name in self.members:
+                self.start(name)
         if self.profile.auth:
             with self.loop.host(SETUP_HOST):
                 task = self.loop.create_task(self._enable_access())
             self.until(task.done, SETUP_TIMEOUT, "access control is enabled")
         self.clients.begin()
         self.loop.later(self.loop.time() + TICK, self._tick)
+
+    def _start_one_by_one(self) -> None:
+        """Start the members with `--auto`, so slowly that the first faults can hit the founding."""
+        self.rejoin_as = "auto"
+        for name, member in self.members.items():
+            member.start_as = "auto"
+            delay = self.rng.uniform(0.0, FOUNDING_SECONDS)
+            self.loop.later(self.loop.time() + delay, self.start_again, name)
 
     async def _enable_access(self) -> None:
         """Enable access control first: resources acquired earlier would have no owning identity."""
@@ -226,9 +240,12 @@ class World(Processes):
 
     def history(self) -> History:
         """Return the history of client operations and process kills so far."""
+        is_restored = self.profile.start == "restore"
         run = {
             "seed": self.seed,
-            FRESH: self._way != "stream",  # the client library sends unrecorded requests
+            # Over the stream, the client library sends unrecorded requests.
+            FRESH: self._way != "stream" and not is_restored,
+            RESTORED: is_restored,
             CLOCKS_HONEST: self.clocks_honest,
             FORGETFUL: self.sizes.forgetful,
         }

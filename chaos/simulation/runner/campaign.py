@@ -13,6 +13,7 @@ from chaos.simulation.outcome import Outcome, Step
 from chaos.simulation.profiles import MIXED, PROFILES, Profile
 from chaos.simulation.runner.pool import Lost, run_each
 from chaos.simulation.runner.results import Results, kind_hash
+from chaos.simulation.situations import Situation
 from chaos.simulation.swarm import swarm_profile
 
 CPU_LIMIT = 120.0
@@ -100,6 +101,7 @@ class Summary:
     traces: Counter[str] = field(default_factory=Counter)
     ways: Counter[str] = field(default_factory=Counter)
     undecided: Counter[str] = field(default_factory=Counter)
+    situations: Counter[str] = field(default_factory=Counter)
 
     def add(self, run: Run) -> None:
         self.runs += 1
@@ -114,6 +116,7 @@ class Summary:
         self.undecided.update(outcome.undecided)
         self.counts.update(outcome.counts)
         self.faults.update(outcome.done)
+        self.situations.update(outcome.situations)
         self.traces[outcome.trace] += 1
         if outcome.broken is not None:
             self.violations[outcome.broken.judge] += 1
@@ -123,6 +126,11 @@ class Summary:
         """Number of runs that found a violation or produced no result."""
         return self.lost + self.violations.total()
 
+    @property
+    def missed(self) -> list[Situation]:
+        """The situations that no run has reached."""
+        return [situation for situation in Situation if not self.situations[situation]]
+
     def lines(self, wall: float) -> Iterator[str]:
         """Yield the summary for the terminal. `wall` is the elapsed real time in seconds."""
         from_file = f" ({self.known} from the results file)" if self.known else ""
@@ -131,6 +139,8 @@ class Summary:
         yield f"virtual seconds: {self.seconds:.0f}, {self._speed():.1f} per second and core"
         yield f"operations: {_counted(self.counts)}"
         yield f"faults: {_counted(self.faults)}"
+        reached = ", ".join(f"{situation} {self.situations[situation]}" for situation in Situation)
+        yield f"runs by rare situation: {reached}"
         same = self.traces.total() - len(self.traces)
         yield f"traces: {len(self.traces)} distinct" + (f", {same} duplicates" if same else "")
         if self.undecided:

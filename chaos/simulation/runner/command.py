@@ -36,6 +36,7 @@ SEEDS_ONLY_OPTIONS = {
     "results": "shrunk runs differ from their seed and are not recorded; omit it",
     "jobs": "shrinking runs in a single process; omit it",
     "trace": "for the trace hash of one seed give --seeds SEED",
+    "reach-all": "one run cannot reach every situation; give --seeds RANGE",
     "schedule": "it uses the seed's own faults; to replay a file give --seeds SEED",
 }
 """Options that conflict with --explain, each with advice for the user."""
@@ -77,6 +78,11 @@ def register(
     )
     parser.add_argument("--schedule", type=Path, help="read the fault schedule from this file")
     parser.add_argument("--trace", action="store_true", help="print the trace hash of every run")
+    parser.add_argument(
+        "--reach-all",
+        action="store_true",
+        help=f"exit with {exit_status.UNKNOWN} unless the runs reach every rare situation",
+    )
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
     parser.add_argument("--clients", type=int, help="number of client hosts")
     parser.add_argument("--workloads", help="comma-separated workload names")
@@ -112,7 +118,7 @@ def _check(options: argparse.Namespace) -> None:
         raise ValueError("give either --seeds RANGE or --explain SEED")
     if options.explain is not None:
         for name, instead in SEEDS_ONLY_OPTIONS.items():
-            value = getattr(options, name)
+            value = getattr(options, name.replace("-", "_"))
             if value is not None and value is not False:
                 raise ValueError(f"--{name} cannot be combined with --explain: {instead}")
         if options.profile == "both":
@@ -194,8 +200,13 @@ def _simulate(options: argparse.Namespace, jobs: list[Job]) -> int:
         _echo(f"interrupted after {summary.runs} of {len(jobs)} runs")
     for line in summary.lines(time.monotonic() - began):
         _echo(line)
+    missed = summary.missed if options.reach_all else []
+    if missed:
+        _echo(f"NOT REACHED: {', '.join(missed)}; run more seeds, or adjust chaos.simulation.swarm")
     return exit_status.of_checks(
-        violated=summary.bad > 0, undecided=bool(summary.undecided), interrupted=interrupted
+        violated=summary.bad > 0,
+        undecided=bool(summary.undecided or missed),
+        interrupted=interrupted,
     )
 
 

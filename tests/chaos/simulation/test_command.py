@@ -17,6 +17,7 @@ from chaos.main import main
 from chaos.simulation import schedule
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runner.command import parse_seeds
+from chaos.simulation.situations import Situation
 from cluster.environment import ROOT
 from raftcoord.consensus.transport.handshake import Handshake
 from tests.chaos.simulation import planted
@@ -167,7 +168,12 @@ def test_seeds_are_distinct_and_in_order() -> None:
         *(f"--seeds 1 {wrong}" for wrong in ("--explain 1", "--out page", "--workloads sleep")),
         *(f"--seeds 1 {wrong}" for wrong in ("--jobs 0", "--seconds nan", "--clients 0")),
         *(f"--explain 1 {wrong}" for wrong in ("--results a", "--jobs 2", "--schedule a")),
-        *("--explain 1..2", "--explain 1 --trace", "--explain 1 --profile both"),
+        *(
+            "--explain 1..2",
+            "--explain 1 --trace",
+            "--explain 1 --reach-all",
+            "--explain 1 --profile both",
+        ),
     ],
 )
 def test_invalid_options_are_a_usage_error(simulate: Simulate, arguments: str) -> None:
@@ -201,3 +207,13 @@ def test_printed_command_reproduces_a_drawn_profile(simulate: Simulate) -> None:
     )
     assert status == exit_status.UNKNOWN
     assert traces(simulate(printed_commands(output)[0])[1]) == traces(output)
+
+
+def test_missed_situation_fails_only_on_request(simulate: Simulate) -> None:
+    command = f"--seeds 1 --results results {SHORT} locks"
+    status, output = simulate(command)
+    assert status == exit_status.VALID
+    assert f"{Situation.RESTORED} 0" in output
+    status, output = simulate(f"{command} --reach-all")
+    assert status == exit_status.UNKNOWN
+    assert Situation.RESTORED in output.splitlines()[-1]

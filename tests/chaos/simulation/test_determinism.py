@@ -17,13 +17,19 @@ from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from cluster.environment import ROOT
 
-RUNS = (("three", "direct", None), ("three", "stream", 3.0), ("five", "http", 3.0))
-"""Profile, protocol and `until`: the slow recovery phase is needed only once."""
+RUNS = (
+    ("three", "direct", "init", None),
+    ("three", "stream", "restore", 3.0),
+    ("five", "http", "init", 3.0),
+    ("three", "direct", "auto", 3.0),
+)
+"""Profile, protocol, start and `until`: the slow recovery phase is needed only once."""
 PROGRAM = f"""
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
-for name, way, until in reversed({RUNS}):
-    print(simulate(1, replace(PROFILES[name], seconds=3.0, way=way), until=until).trace)
+for name, way, start, until in reversed({RUNS}):
+    profile = replace(PROFILES[name], seconds=3.0, way=way, start=start)
+    print(simulate(1, profile, until=until).trace)
 """
 REAL = (
     *((time, name) for name in ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter")),
@@ -56,8 +62,8 @@ def here() -> tuple[list[str], set[tuple[str, str]]]:
         for module, name in REAL:
             patch.setattr(module, name, watched(name, getattr(module, name)))
         runs = [
-            simulate(1, replace(PROFILES[name], seconds=3.0, way=way), until=until)
-            for name, way, until in RUNS
+            simulate(1, replace(PROFILES[name], seconds=3.0, way=way, start=start), until=until)
+            for name, way, start, until in RUNS
         ]
         gc.collect()
     for outcome in runs:

@@ -37,6 +37,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Deadlock, LockHeld, NotHolder
 from raftcoord.machine.events import LockGranted, LockReleased, RequestId
+from raftcoord.machine.machine import Machine
 
 
 @dataclass
@@ -89,6 +90,9 @@ class LockModel(Model):
         self._queues = Queues(deadlines, sessions, self._holds)
         self._touched: dict[str, None] = {}
         self._token = 0
+
+    def start_from(self, machine: Machine) -> None:
+        self._token = machine._store.counters["token"]
 
     def valid(self, name: str, token: int) -> _Grant | None:
         """Return the grant with this token, unless it has ended or expired."""

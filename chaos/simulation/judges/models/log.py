@@ -76,6 +76,12 @@ class Models:
         self.all.append(model)
         return model
 
+    def start_from(self, machine: Machine) -> None:
+        """Adopt the clock and counters of a restored cluster's state, which has no resources."""
+        self._revision, self.deadlines.clock = machine.revision, machine.clock
+        for model in self.all:
+            model.start_from(machine)
+
     def check(
         self,
         index: int,
@@ -132,8 +138,9 @@ class Models:
             entry = entry._replace(events=entry.events[fired:])
         for model in self.all:
             model.read(entry)
-        for read in self.readers:
-            read(entry)
+        if entry.term:  # no leader replicates the initial configuration: each founder writes it
+            for read in self.readers:
+                read(entry)
 
     def _divide(self, applied: Applied, term: int, now: int) -> Iterator[tuple[Applied, int]]:
         """Yield each command of an entry as if it were a separate entry, with the clock after it.

@@ -44,13 +44,15 @@ class AppliedLog(Judge):
     """The applied log, compared across members and passed to the models once, in order.
 
     Attributes:
-        terms: the term of each applied entry, by index; index 0 is a placeholder.
+        first: index of the state that the cluster begins with; 0 unless that is from a backup.
+        terms: the term of each applied entry from `first` on, whose own term is 0.
     """
 
     def __init__(self, models: Models) -> None:
+        self.first = 0
         self.terms = [0]
         self._models = models
-        self._seen = [_Fingerprint(0, 0, 0, 0, 0)]
+        self._seen = {0: _Fingerprint(0, 0, 0, 0, 0)}
         self._at: dict[str, int] = {}
         self._lives: dict[str, int] = {}
         self._acknowledged = 0
@@ -79,14 +81,14 @@ class AppliedLog(Judge):
             raise Violation(SAFETY, f"{member} applies entry {index} after entry {before}")
         self._at[member] = index
         seen = _Fingerprint(term, stamp, crc32(payload), machine.digest(), machine.clock)
-        if index < len(self._seen):
+        if index in self._seen:
             if seen != self._seen[index]:
                 text = f"{member} applies entry {index} as {seen}"
                 raise Violation(SAFETY, f"{text}, another member as {self._seen[index]}")
             return
         if term < self.terms[-1]:
             raise Violation(SAFETY, f"entry {index} has term {term}, after {self.terms[-1]}")
-        self._seen.append(seen)
+        self._seen[index] = seen
         self.terms.append(term)
         envelope = applied.envelope
         if envelope is not None and envelope.seq:
@@ -99,10 +101,14 @@ class AppliedLog(Judge):
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         index = machine.applied
+        if len(self._seen) == 1 and self.world.profile.start == "restore":
+            self.first = index
+            self._seen[index] = _Fingerprint(0, 0, 0, machine.digest(), machine.clock)
+            self._models.start_from(machine)
         text = f"{member} restores a snapshot of entry {index}"
         if index < self._at.get(member, 0):
             raise Violation(SAFETY, f"{text} after applying entry {self._at[member]}")
-        if index >= len(self._seen):
+        if index not in self._seen:
             raise Violation(SAFETY, f"{text}, which no member applied")
         has = (machine.clock, machine.digest())
         had = (self._seen[index].clock, self._seen[index].digest)

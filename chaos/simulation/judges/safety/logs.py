@@ -136,7 +136,9 @@ class Logs(Judge):
         if self._leads.get(member) == term:
             return
         self._leads[member] = term
-        applied = self._applied_log.terms
+        first, applied = self._applied_log.first, self._applied_log.terms
+        if first and not self.configurations:  # a restored cluster has it only in its snapshot
+            self.configurations[first, 0] = self.world.hosts[member].node.core.history.at(first)
         self._applied_at_election.setdefault(term, len(applied))
         log = self._logs.get(member)
         if log is None:
@@ -144,9 +146,9 @@ class Logs(Judge):
         # Delayed votes can elect a leader when a newer one exists. It need not have the entries
         # that the newer one has committed, even if they are of an earlier term (Raft §5.4.3).
         end = min(count for later, count in self._applied_at_election.items() if later >= term)
-        for index in range(max(log.first, 0), min(end, bisect_left(applied, term))):
-            if log.term_at(index) != applied[index]:
-                text = f"{member} leads term {term} without entry {index} of term {applied[index]},"
+        for place in range(max(log.first - first, 0), min(end, bisect_left(applied, term))):
+            if log.term_at(index := first + place) != applied[place]:
+                text = f"{member} leads term {term} without entry {index} of term {applied[place]},"
                 raise Violation(SAFETY, f"{text} which was applied (leader completeness)")
 
     def last(self, member: str) -> int:
@@ -175,5 +177,5 @@ class Logs(Judge):
 
     def is_applied(self, index: int, term: int) -> bool:
         """Return whether any member has applied this entry."""
-        applied = self._applied_log.terms
-        return 0 <= index < len(applied) and applied[index] == term
+        place, applied = index - self._applied_log.first, self._applied_log.terms
+        return 0 <= place < len(applied) and applied[place] == term

@@ -54,7 +54,6 @@ def test_new_cluster_satisfies_all_invariants(seed: int) -> None:
         begun = StoppedNodeData(env, settings)
         first.disk.crash()
     assert (begun.last, [*begun.members.members]) == (remains.last + LEAP, [first.name])
-    new._membership._index, new._membership._newest = begun.last, begun.members
     run_under_faults(new, seed + 100)
     history = new.history()
     history.run.update({FRESH: False, RESTORED: True})

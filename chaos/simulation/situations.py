@@ -1,0 +1,164 @@
+"""Rare situations that some run must reach, like the code probes of FoundationDB's simulation.
+
+A check passes trivially if its situation never arises, and a change of a workload or a fault can
+cause that unnoticed. `simulate` therefore counts the runs that reach each situation, and with
+`--reach-all` it fails if one has none.
+
+To add a situation, name it in `Situation` and recognize it in `Situations`.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any
+
+from chaos.simulation.observer import Observer, World
+from raftcoord.machine.locks.locks import holder_of
+
+if TYPE_CHECKING:
+    from chaos.history import Result
+    from raftcoord.machine.machine import Applied, Machine
+
+STALL = 1.0
+"""Seconds between an entry's append and its commit from which the cluster has stalled."""
+
+
+class Situation(StrEnum):
+    """A rare situation, with its name in the output."""
+
+    # The beginning of a cluster.
+    FOUNDED = "founding with --auto"
+    FOUNDING_INTERRUPTED = "crash during founding"
+    JOINED = "rejoin with --auto"
+    RESTORED = "restore"
+    # Logs and snapshots.
+    TRUNCATED = "truncated log"
+    TAIL_LOST = "lost journal tail"
+    RESTART_FROM_SNAPSHOT = "restart from a snapshot alone"
+    SNAPSHOT_KEEPS_ENTRIES = "snapshot that keeps later entries"
+    # Requests.
+    START_QUEUED = "queued start"
+    START_REJECTED = "rejected start"
+    DUPLICATE = "duplicate entry"
+    COMMAND_ACROSS_SNAPSHOT = "command across a snapshot"
+    READ_ACROSS_SNAPSHOT = "read across a snapshot"
+    # Waiters.
+    WAITER_ACROSS_SNAPSHOT = "waiter across a snapshot"
+    GRANT_IN_SNAPSHOT = "waiter's grant in a snapshot"
+    WAITER_ACROSS_ELECTION = "waiter across an election"
+    WAITER_AT_SHUTDOWN = "waiter at a shutdown"
+    GRANT_AFTER_EXPIRY = "grant after an expiry"
+    GRANT_DURING_STALL = "grant during a stall"
+
+
+class Situations(Observer):
+    """Observer that recognizes the situations of one run.
+
+    Attributes:
+        reached: those that have arisen so far.
+    """
+
+    def __init__(self) -> None:
+        self.reached: set[Situation] = set()
+        self._world: World = None
+        self._appended_at: dict[tuple[int, int], float] = {}  # by index and term
+        self._applied = 0
+        self._payloads: set[bytes] = set()
+        self._loaded: dict[str, int] = {}  # member → index of the snapshot that it has started from
+
+    def _note(self, situation: Situation, is_reached: object = True) -> None:
+        if is_reached:
+            self.reached.add(situation)
+
+    def began(self, world: World) -> None:
+        self._world = world
+
+    def opened(
+        self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
+    ) -> None:
+        loaded, last = self._loaded.pop(member, None), log[-1][0]
+        if self._world.hosts[member].start_as == "auto":
+            self._note(Situation.FOUNDED if last else Situation.JOINED)
+        self._note(Situation.RESTART_FROM_SNAPSHOT, life > 1 and loaded == last)
+
+    def stopped(self, time: float, member: str, life: int, why: str) -> None:
+        is_founding = self._world.hosts[member].start_as == "auto" and not self._applied
+        self._note(Situation.FOUNDING_INTERRUPTED, is_founding)
+
+    def tick(self, time: float, world: World) -> None:
+        for host in world.members.values():
+            if host.process is not None:
+                starts = host.process.app.context.starts
+                self._note(Situation.START_QUEUED, starts.waits.up_to()[-1])
+                self._note(Situation.START_REJECTED, starts.rejected)
+
+    def role(self, time: float, member: str, role: str, term: int) -> None:
+        if role == "leader":
+            self._note(Situation.WAITER_ACROSS_ELECTION, any(map(self._waiters, self._world.hosts)))
+
+    def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
+        self._appended_at.setdefault((index, term), time)
+        node = self._world.hosts[member].node
+        self._note(Situation.TAIL_LOST, node is not None and node.core.log.tail_cut)
+
+    def cut(self, time: float, member: str, index: int) -> None:
+        self._note(Situation.TRUNCATED)
+
+    def reset(self, time: float, member: str, index: int, term: int, kept: bool) -> None:
+        self._note(Situation.SNAPSHOT_KEEPS_ENTRIES, kept)
+
+    def applied(
+        self,
+        time: float,
+        member: str,
+        index: int,
+        term: int,
+        stamp: int,
+        payload: bytes,
+        applied: Applied,
+        machine: Machine,
+    ) -> None:
+        if index <= self._applied:
+            return
+        self._note(Situation.RESTORED, not self._applied and index > 1)
+        self._applied = index
+        if applied.envelope is not None and applied.envelope.seq:
+            self._note(Situation.DUPLICATE, payload in self._payloads)
+            self._payloads.add(payload)
+        expired = set()
+        for event in applied.events:
+            if event.kind == "lock.released" and event.data.reason == "expired":
+                expired.add(event.key)
+            elif event.kind == "lock.granted":
+                waited = time - self._appended_at.get((index, term), time)
+                self._note(Situation.GRANT_DURING_STALL, waited >= STALL)
+                self._note(Situation.GRANT_AFTER_EXPIRY, event.key in expired)
+
+    def restored(self, time: float, member: str, machine: Machine) -> None:
+        gateway = self._world.hosts[member].gateway
+        if gateway is None or not gateway.is_open:
+            self._loaded[member] = machine.applied
+            return
+        self._note(Situation.COMMAND_ACROSS_SNAPSHOT, len(gateway.submissions))
+        self._note(Situation.READ_ACROSS_SNAPSHOT, gateway.reads._in_flight)
+        for wait in self._waiters(member):
+            self._note(Situation.WAITER_ACROSS_SNAPSHOT)
+            self._note(Situation.GRANT_IN_SNAPSHOT, _holds(machine, wait))
+
+    def completed(self, time: float, line: Result) -> None:
+        is_stopping = line.slug == "not-ready" and "wait" in line.answer.get("detail", "")
+        self._note(Situation.WAITER_AT_SHUTDOWN, is_stopping)
+
+    def _waiters(self, member: str) -> list[Any]:
+        """Return the acquires that wait in a lock's queue for a client of this member."""
+        gateway = self._world.hosts[member].gateway
+        if gateway is None or not gateway.is_open:
+            return []
+        return [wait for wait in gateway.acquires._waits.values() if wait.queued]
+
+
+def _holds(machine: Machine, wait: Any) -> bool:
+    """Return whether a waiter for one lock holds it in this state."""
+    command = wait.command
+    holder = holder_of(command.session, wait.caller.identity, command.owner)
+    return machine.locks.held_by(getattr(command, "name", ""), holder) is not None

@@ -1,0 +1,47 @@
+"""Runs reach the rare situations when their cause is present, and only then."""
+
+from typing import Any
+
+import pytest
+
+from chaos.simulation.profiles import PROFILES, replace
+from chaos.simulation.runner.campaign import Job, Run, Summary
+from chaos.simulation.simulate import simulate
+from chaos.simulation.situations import Situation
+
+CALM = replace(
+    PROFILES["three"],
+    seconds=5.0,
+    load=25.0,
+    pause=0.4,
+    workloads=("locks",),
+    faults={"snapshot": 1},
+    sizes={"in_flight": 4_096, "waiting": 4_096, "queue": 4_096},
+)
+CAUSES: dict[Situation, dict[str, Any]] = {
+    Situation.FOUNDED: {"start": "auto"},
+    Situation.RESTORED: {"start": "restore"},
+    Situation.START_REJECTED: {"sizes": {"starts": 1, "start_bytes": 1}},
+    Situation.WAITER_ACROSS_SNAPSHOT: {"faults": {"snapshot_for_entries": 1}},
+    Situation.RESTART_FROM_SNAPSHOT: {"faults": {"restart_from_snapshots": 1}, "pause": 1.0},
+}
+pytestmark = [  # a run that is cut short leaves coroutines behind
+    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
+]
+
+
+def test_calm_run_reaches_no_situation_that_needs_a_fault() -> None:
+    outcome = simulate(1, CALM, until=CALM.seconds)
+    assert set(outcome.situations) <= {Situation.GRANT_AFTER_EXPIRY}
+
+
+@pytest.mark.parametrize("situation", CAUSES)
+def test_cause_leads_to_its_situation(situation: Situation) -> None:
+    profile, summary = replace(CALM, **CAUSES[situation]), Summary()
+    for seed in range(1, 10):
+        summary.add(Run(Job(seed, profile), simulate(seed, profile, until=profile.seconds)))
+        if situation not in summary.missed:
+            break
+    assert situation not in summary.missed
+    assert not summary.bad
