@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import math
+import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
@@ -27,6 +28,7 @@ from bench.scenarios.stalls.measure import report, stalls
 from bench.smoke import smoke_cost, smoke_stalls
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
+from raftcoord import cluster_name
 from raftcoord.local.errors import ClusterError
 
 ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "slow_disks")
@@ -44,6 +46,7 @@ def main(argv: list[str]) -> int:
     """Run the command. Return 0 on success, 1 on errors or exceeded limits, 130 if interrupted."""
     options = _parser().parse_args(argv)
     signal.signal(signal.SIGTERM, _interrupt)
+    os.environ.pop(cluster_name.VARIABLE, None)  # the clients use the benchmark's own clusters
     try:
         return _go(options)
     except (ClusterError, OSError, ValueError) as error:

@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+"""The name of a node or a cluster."""
 _LOOKALIKES: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
 """Unicode categories of spaces, invisible characters, dashes and curly quotes."""
 _SECONDS: Final = {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
@@ -52,6 +54,14 @@ def decode(data: bytes) -> str:
         line = error.object[: error.start].count(b"\n") + 1
         problem = f"line {line} is not {error.encoding.upper()}"
         raise ValueError(f"{problem}; save the file as UTF-8") from error
+
+
+def unquoted(text: str) -> str:
+    """Strip spaces and surrounding quotes, which `docker run --env-file` leaves in place."""
+    text = text.strip()
+    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
+        return text[1:-1].strip()
+    return text
 
 
 def parse_toml(data: bytes) -> dict[str, Any]:

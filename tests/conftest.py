@@ -31,6 +31,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda *_: None)
 
+os.environ.pop("RAFTCOORD_CLUSTER_NAME", None)  # the tests' clusters have names of their own
+
 
 def _load_authorities_on_demand() -> None:
     """Hide the system's CA bundle if its folder also has a file per CA, as on Debian.

@@ -3,6 +3,7 @@
 #     python3 -c 'import secrets; print(secrets.token_hex(32))' > secret
 #     FIRST=yes docker compose up --build --detach --wait     # once, to initialize the data
 #     docker compose up --detach --wait                       # immediately afterwards, and for every later start
+#     export RAFTCOORD_NODES=localhost:8081,localhost:8082,localhost:8083 RAFTCOORD_CLUSTER_NAME=orders   # for clients
 #
 # Do not leave FIRST=yes set: a node that lost its data would initialize again and forget its votes and writes.
 # Upgrade one node at a time: docker compose up --build --detach --wait --no-deps n1, then n2, then n3.

@@ -35,7 +35,7 @@ COMMANDS = {
     "watch": ("views", "Stream the changes under a path: raftcoord watch locks/orders"),
 }
 """Module and summary of each command."""
-COMMON_OPTIONS = ("--nodes", "--ca", "--cert", "--key", "--client-name")
+COMMON_OPTIONS = ("--nodes", "--cluster", "--ca", "--cert", "--key", "--client-name")
 """Options with a value that may precede the command."""
 WRONG_USAGE = 64
 """sysexits: EX_USAGE."""
@@ -149,9 +149,9 @@ class Commands(click.Group):
 def main() -> None:
     """A coordination server: locks, keys, a consistent hash ring and two-phase commit.
 
-    These options may come before or after a command that has them: --nodes, --ca, --cert, --key,
-    --client-name, --json. If one is repeated, the last applies. With access control, put your
-    credential in RAFTCOORD_CREDENTIAL, or the path of its file in RAFTCOORD_CREDENTIAL_FILE.
+    These options may come before or after a command that has them: --nodes, --cluster, --ca,
+    --cert, --key, --client-name, --json. If one is repeated, the last applies. With access control,
+    put your credential in RAFTCOORD_CREDENTIAL, or its file's path in RAFTCOORD_CREDENTIAL_FILE.
 
     A DURATION is in seconds, or has units: 90, 500ms, 10m, 1h30m, 7d.
 

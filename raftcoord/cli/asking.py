@@ -13,9 +13,11 @@ from typing import Any
 from raftcoord.cli.common import get
 from raftcoord.cli.reports import most_informative
 from raftcoord.client import Client, Unavailable
+from raftcoord.client.errors import require_cluster
 from raftcoord.client.transport.addresses import File, create_tls_context
 from raftcoord.client.transport.stream import HEADERS
-from raftcoord.errors import RaftcoordError
+from raftcoord.cluster_name import ClusterName
+from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
 
 TIMEOUT = 1.0
 """Seconds to wait for one node."""
@@ -63,6 +65,8 @@ class Responses:
         address = url.partition("://")[2]
         if isinstance(view, RaftcoordError):
             self.errors[address] = view
+            if view.fields.get("reason") == "foreign" and "cluster" in view.fields:
+                self.foreign[url] = view.fields["cluster"]
         elif view["cluster"] == next(iter(self.views.values()), view)["cluster"]:
             self.views.setdefault(view["node"], view)
             self.nodes[address] = view["node"]
@@ -83,7 +87,7 @@ def ask_members(
     scheme = core.urls[0].partition("://")[0]
     tls = create_tls_context(core.ca, core.urls)
 
-    def ask(url: str) -> View | RaftcoordError:
+    def ask(url: str, path: str = path) -> View | RaftcoordError:
         try:
             view: View = read_node(url, path, ca=core.ca, tls=tls, credential=core.credential.value)
         except RaftcoordError as error:
@@ -99,6 +103,12 @@ def ask_members(
         listed = [pair for view in responses.views.values() for pair in members(view).items()]
         missing = {f"{scheme}://{http}" for name, http in listed if name not in responses.views}
         urls = sorted(missing - asked)
+    # Another cluster does not know the credential, but shows its status without one.
+    for url in sorted(asked) if responses.views else ():
+        if isinstance(responses.errors.get(url.partition("://")[2]), Unauthenticated | Forbidden):
+            status = ask(url, "/v1/status")
+            if isinstance(status, dict) and status["cluster"] != responses.freshest()["cluster"]:
+                responses._add(url, status)
     return responses
 
 
@@ -110,11 +120,16 @@ def _freshness(view: View) -> tuple[bool, int, bool]:
 def read_node(
     url: str, path: str, *, ca: File, tls: ssl.SSLContext | None, credential: str | None
 ) -> Any:
-    """Return a node's response to a GET request. Raises RaftcoordError.
+    """Return a node's response to /v1/status or /v1/cluster.
 
     The standard library handles a node that is up or down, because importing aiohttp would double
     the command's run time. A `Client` retries and explains all other cases.
+
+    Raises:
+        Misused: the node does not belong to the cluster in RAFTCOORD_CLUSTER_NAME.
+        RaftcoordError: it is unreachable, or rejects the request.
     """
+    expected = ClusterName.of(None)
     scheme, _, address = url.partition("://")
     connect = partial(HTTPSConnection, context=tls) if scheme == "https" else HTTPConnection
     headers = HEADERS | ({"Authorization": f"Bearer {credential}"} if credential else {})
@@ -129,6 +144,8 @@ def read_node(
         connection.request("GET", path, headers=headers)
         response = connection.getresponse()
         if response.status == 200 and "Raftcoord-Revision" in response.headers:
-            return json.load(response)
+            view = json.load(response)
+            require_cluster(expected, url, view)
+            return view
     with Client(url, retry_timeout=TIMEOUT, ca=ca, credential=credential) as client:
         return get(client, path)

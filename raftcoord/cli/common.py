@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 import click
 from rich.cells import cell_len, set_cell_size
 
-from raftcoord import arguments
+from raftcoord import arguments, cluster_name
 from raftcoord.client import Client
 from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
@@ -23,13 +23,6 @@ from raftcoord.client.transport.addresses import DEFAULT
 from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError, printable, printable_json
 from raftcoord.inputs import parse_duration
 
-NODES = click.option(
-    "--nodes",
-    envvar="RAFTCOORD_NODES",
-    default=DEFAULT,
-    show_default=True,
-    help="Cluster addresses as comma-separated host:port; also from $RAFTCOORD_NODES.",
-)
 _FILE = click.Path(dir_okay=False)
 _UNITS = "The units are ms, s, m, h and d, as in 10m or 1h30m."
 
@@ -59,6 +52,31 @@ def _export_as(variable: str) -> Any:
             os.environ[variable] = value
 
     return keep
+
+
+def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that select the cluster: --nodes and --cluster."""
+    for option in (
+        click.option(
+            "--cluster",
+            metavar="NAME",
+            callback=_export_as(cluster_name.VARIABLE),
+            expose_value=False,
+            help="Use only nodes with this cluster.name. Default: $RAFTCOORD_CLUSTER_NAME.",
+        ),
+        click.option(
+            "--nodes",
+            envvar="RAFTCOORD_NODES",
+            default=DEFAULT,
+            show_default=True,
+            help="Cluster addresses as comma-separated host:port; also from $RAFTCOORD_NODES.",
+        ),
+    ):
+        command = option(command)
+    return command
+
+
+NODES = _cluster_options
 
 
 def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:

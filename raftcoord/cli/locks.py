@@ -173,7 +173,8 @@ def run(
     terminated within a third of --ttl. Signals are forwarded; ignored ones stay ignored, so `nohup`
     works.
 
-    A `raftcoord` in COMMAND does not inherit --nodes or --ca; set RAFTCOORD_NODES and RAFTCOORD_CA.
+    A `raftcoord` in COMMAND inherits --cluster, but not --nodes or --ca; set RAFTCOORD_NODES and
+    RAFTCOORD_CA.
 
     Exit status: that of the command; 75 if the lock was not acquired in time, 76 if it was lost,
     126 or 127 if the command cannot be run, 128 + n if signal n terminated it.

@@ -35,15 +35,14 @@ def show_cluster(client: Client, as_json: bool) -> None:
     """Show all members as the leader sees them, and every problem that any of them reports.
 
     Queries all --nodes and the members that they list. Exit status 1 if there is a problem, even
-    one of an application. Before you stop a node, use `cluster can-stop` instead.
+    one of an application, or if an address leads to another cluster. Before you stop a node, use
+    `cluster can-stop` instead.
     """
     responses = ask_members(client, _PATH, _addresses)
     if not responses.views:
         get(client, _PATH)  # retries for longer, and raises the most informative error
         responses = ask_members(client, _PATH, _addresses)
     responses.require_any()
-    for url, name in responses.foreign.items():
-        warn(f"{url} is left out: it belongs to another cluster, {name}")
     found = _combined(responses)
     columns = {
         "member": getter("id"),
@@ -86,6 +85,10 @@ def _combined(responses: Responses) -> View:
     views = [found, *(view for _, view in sorted(responses.views.items()) if view is not found)]
     silent = [member for member in found["members"] if member["id"] not in responses.views]
     noticed = [text for member in silent for text in _unanswered_problems(member, responses)]
+    noticed += [
+        f"{url} is left out: it belongs to another cluster, {name}, not {found['cluster']}"
+        for url, name in responses.foreign.items()
+    ]
     problems = distinct_records([*views, {"problems": noticed}], "problem")
     warnings = distinct_records(views, "warning")
     combined = found | {

@@ -6,6 +6,7 @@ import asyncio
 import os
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from hashlib import blake2b
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -35,7 +36,7 @@ from raftcoord.cli.common import (
 from raftcoord.cli.posix import require_posix
 from raftcoord.cli.reports import most_informative
 from raftcoord.client import Client
-from raftcoord.client.errors import Unavailable
+from raftcoord.client.errors import Unavailable, require_cluster
 from raftcoord.client.transport.addresses import (
     create_tls_context,
     parse_addresses,
@@ -47,6 +48,7 @@ from raftcoord.client.transport.http_connection import (
     parse_node_response,
 )
 from raftcoord.client.transport.stream import error_of
+from raftcoord.cluster_name import VARIABLE, ClusterName
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.bootstrap.backups import Backup
 from raftcoord.consensus.environment import RealEnvironment
@@ -106,14 +108,14 @@ def save(file: Path, max_age: float | None, nodes: str, ca: str | None, as_json:
         fail(ConfigInvalid(f"{file} cannot be written: {error.strerror}", field="file"))
     finally:
         temporary.unlink(missing_ok=True)
-    _record(url, ca)
+    _record(url, ca, found.meta.cluster)
     _show(file, found, revision, {}, as_json)
 
 
-def _record(url: str, ca: str | None) -> None:
+def _record(url: str, ca: str | None, cluster: str) -> None:
     """Tell the cluster that its backup is stored. The backup is valid even if this fails."""
     try:
-        with Client(url, ca=ca) as client:
+        with Client(url, ca=ca, cluster=cluster) as client:
             client._core.request("POST", "/v1/snapshot/saved", key=True)
     except (NotFound, UpgradeUnfinished):
         pass  # below feature level 4, the cluster keeps no record
@@ -170,7 +172,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
         if former == settings.cluster and len(settings.members) > 1:
             raise ConfigInvalid(
                 f"the backup is from {former}, which may still have running members: give the new"
-                " cluster another cluster.name",
+                f" cluster another cluster.name, which {VARIABLE} overrides if it is set",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
@@ -243,12 +245,13 @@ def _from_any(
     """
     revisions: list[int] = []
     errors: list[RaftcoordError] = []
-    tls = create_tls_context(ca, urls)
+    tls, expected = create_tls_context(ca, urls), ClusterName.of(None)
     for url in urls:
         file.unlink(missing_ok=True)  # free the space of a failed download before pruning
         try:
-            asyncio.run(_download(url, tls, file, max_age))
+            asyncio.run(_download(url, tls, expected, file, max_age))
             found = backups.read(str(file), lambda chunks: revisions.append(revision_of(chunks)))
+            require_cluster(expected, url, {"cluster": found.meta.cluster})
             return found, revisions[-1], url
         except RaftcoordError as error:
             errors.append(error)
@@ -258,28 +261,36 @@ def _from_any(
 
 
 async def _download(
-    url: str, tls: ssl.SSLContext | None, file: Path, max_age: float | None
+    url: str, tls: ssl.SSLContext | None, expected: ClusterName, file: Path, max_age: float | None
 ) -> None:
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=CONNECT_TIMEOUT, sock_read=READ_TIMEOUT
     )
     headers = Credential.of(None).headers()
-    async with (
-        aiohttp.ClientSession(timeout=timeout, headers=headers) as http,
-        http.get(f"{url}/v1/snapshot", ssl=tls or True) as answer,
-    ):
-        if answer.content_type != BACKUP:
-            message = parse_node_response(answer.status, answer.headers, await answer.read())
-            if message is None:
-                raise not_from_node(answer.status, answer.headers)
-            raise error_of(message)
-        if max_age is not None:
-            await asyncio.to_thread(pruning.prune, file.parent, max_age, answer.content_length or 0)
-        with _private(file) as out:
-            async for data in answer.content.iter_chunked(1 << 20):
-                out.write(data)
-            out.flush()
-            os.fsync(out.fileno())
+    async with aiohttp.ClientSession(timeout=timeout, headers=headers) as http:
+        get = partial(http.get, ssl=tls or True)
+        if expected.name is not None:
+            async with get(f"{url}/v1/status") as answer:
+                status = parse_node_response(answer.status, answer.headers, await answer.read())
+            if status is not None and "cluster" in status.value:
+                require_cluster(expected, url, status.value)
+        async with get(f"{url}/v1/snapshot", headers=expected.headers()) as answer:
+            await _store(answer, file, max_age)
+
+
+async def _store(answer: aiohttp.ClientResponse, file: Path, max_age: float | None) -> None:
+    if answer.content_type != BACKUP:
+        message = parse_node_response(answer.status, answer.headers, await answer.read())
+        if message is None:
+            raise not_from_node(answer.status, answer.headers)
+        raise error_of(message)
+    if max_age is not None:
+        await asyncio.to_thread(pruning.prune, file.parent, max_age, answer.content_length or 0)
+    with _private(file) as out:
+        async for data in answer.content.iter_chunked(1 << 20):
+            out.write(data)
+        out.flush()
+        os.fsync(out.fileno())
 
 
 def _private(file: Path) -> BinaryIO:

@@ -34,6 +34,7 @@ from raftcoord.client.transport.addresses import (
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.credentials import Credential, CredentialSource
 from raftcoord.client.transport.stream import Response
+from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import RaftcoordError
 
 CLOSE_GRACE: Final = 1.5
@@ -60,6 +61,7 @@ class Core:
         key: str | os.PathLike[str] | None = None,
         name: str | None = None,
         request_timeout: Duration | None = None,
+        cluster: str | ClusterName | None = None,
     ):
         self.urls = parse_addresses(
             os.environ.get(NODES) or DEFAULT if addresses is None else addresses
@@ -69,6 +71,9 @@ class Core:
         self.ca, self.cert, self.key = ca, cert, key
         self._tls = ReloadingTls(ca, self.urls, cert, key)
         self.credential = Credential.of(credential)
+        self.cluster = cluster if isinstance(cluster, ClusterName) else ClusterName.of(cluster)
+        # A child continues with the cluster that its parent has followed, if it was given one.
+        self._cluster_of_child = self.cluster if self.cluster.name else ""
         self.name = parse_client_name(name)
         self.owners = OwnerNames.for_client(self.name)
         self.registry = LockRegistry()
@@ -112,6 +117,7 @@ class Core:
                 self.key,
                 self.name,
                 self.request_timeout,
+                self._cluster_of_child,
             )
             self._in_children.setdefault(process, other)
         return self._in_children[process]
@@ -124,6 +130,7 @@ class Core:
             tls=self._tls,
             credential=self.credential,
             request_timeout=self.request_timeout,
+            expected=self.cluster,
         )
 
     def locker_for(self, connection: ClusterConnection) -> Locker:

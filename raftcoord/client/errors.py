@@ -4,6 +4,10 @@ Each subclasses an error of `raftcoord.errors` and inherits its slug and exit st
 for the base class catches it too.
 """
 
+from collections.abc import Mapping
+from typing import Any
+
+from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import CallerError, LockHeld, NotHolder, NotReady, Unauthenticated
 
 
@@ -37,7 +41,7 @@ class Misused(CallerError):
     | reason | cause |
     |---|---|
     | `closed` | The client or the mirror is closed. |
-    | `foreign` | The address belongs to a server that is not raftcoord. |
+    | `foreign` | The address belongs to another cluster, or to a server that is not raftcoord. |
     | `tls` | The TLS settings of the client do not fit the node. |
     | `forked` | A forked child uses its parent's grant, member, transaction, watch or mirror. |
     | `other-loop` | An `AsyncClient` is used in a second event loop. |
@@ -57,3 +61,9 @@ class InvalidMessage(Unauthenticated):
 
     Fields: reason (unsigned | signature | time | body | identity).
     """
+
+
+def require_cluster(expected: ClusterName, url: str, status: Mapping[str, Any]) -> None:
+    """Raise Misused if a node belongs to another cluster; see `ClusterName.mismatch`."""
+    if text := expected.mismatch(url, status):
+        raise Misused(text, reason="foreign", url=url, cluster=status["cluster"])

@@ -58,9 +58,10 @@ class _Job:
 class Scheduler(beat.Scheduler):
     """Beat scheduler that sends each due task at most once, however many beats are running.
 
-    Select it with `celery beat -S raftcoord`. It reads two settings of the Celery application:
+    Select it with `celery beat -S raftcoord`. It reads these settings of the Celery application:
 
     - `raftcoord_nodes`: addresses of the cluster. Defaults to RAFTCOORD_NODES.
+    - `raftcoord_cluster`: name of the cluster. Defaults to RAFTCOORD_CLUSTER_NAME.
     - `raftcoord_schedule`: name that the beats share. Defaults to the application's name.
 
     The credential and the TLS files come from the environment variables of `Client`.
@@ -80,7 +81,8 @@ class Scheduler(beat.Scheduler):
 
     @cached_property
     def _client(self) -> Client:
-        return Client(self.app.conf.get("raftcoord_nodes"), retry_timeout=RETRY_TIMEOUT)
+        nodes, cluster = map(self.app.conf.get, ("raftcoord_nodes", "raftcoord_cluster"))
+        return Client(nodes, cluster=cluster, retry_timeout=RETRY_TIMEOUT)
 
     @cached_property
     def connection(self) -> Any:

@@ -47,7 +47,14 @@ TIMEOUT: Final = 30.0
 START_STOP_TIMEOUT: Final = 3.0
 """Retry timeout while the coordinator starts or stops, in seconds."""
 TLS_OPTIONS: Final = ("ca", "cert", "key")
-CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "retry_timeout", "patience", "request_timeout")
+CLIENT_OPTIONS: Final = (
+    *TLS_OPTIONS,
+    "cluster",
+    "credential",
+    "retry_timeout",
+    "patience",
+    "request_timeout",
+)
 T = TypeVar("T")
 
 
@@ -61,7 +68,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     - `retry_timeout`: see `Client`. `patience` is an alias.
     - `request_timeout`: see `Client`. Heartbeats, leaving, standing down and `stop` are exempt.
     - `ca`, `cert`, `key`: see `Client`. Each implies TLS.
-    - `credential`: see `Client`.
+    - `cluster`, `credential`: see `Client`.
     - `credential_file`: file that contains the credential, to keep the secret out of the URL. It
       may be replaced while the coordinator runs.
 

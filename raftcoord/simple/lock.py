@@ -5,6 +5,7 @@ from types import TracebackType
 from typing import Self
 
 from raftcoord import arguments
+from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import NotHolder
 from raftcoord.simple.retries import LockRetries
 from raftcoord.simple.server import Server, duration, run
@@ -26,6 +27,9 @@ class DistributedLock:
             or cannot serve requests.
         key: name of the lock; `/v1/locks/{key}` is the same lock.
         expire: seconds after which the lock is lost. It is not renewed.
+        cluster: the nodes' `cluster.name`. A node of another cluster counts as unreachable, unless
+            this instance has reached its cluster and that was restored since. The check costs a
+            round trip per request. Defaults to RAFTCOORD_CLUSTER_NAME; `""` accepts any cluster.
     """
 
     def __init__(
@@ -34,10 +38,11 @@ class DistributedLock:
         timeout: float | timedelta = 5,
         key: str = "lock",
         expire: float | timedelta = 60,
+        cluster: str | None = None,
     ) -> None:
         self.key = arguments.name("key", key)
         self.expire: float | timedelta = duration("expire", expire)
-        server = Server(url, timeout, "/lock")
+        server = Server(url, timeout, "/lock", ClusterName.of(cluster))
         self._retries = LockRetries(server, self.key, server.value(), server.timeout)
 
     def acquire(self) -> bool:

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 from raftcoord import arguments
+from raftcoord.cluster_name import OTHER_CLUSTER, ClusterName, descends_from
 from raftcoord.errors import (
     ERRORS,
     LONGEST_REST,
@@ -25,7 +26,7 @@ from raftcoord.errors import (
     RaftcoordError,
 )
 from raftcoord.network import retry_after
-from raftcoord.simple.backoff import PROXY
+from raftcoord.simple.backoff import PROXY, TRANSIENT
 
 MAX_DURATION: Final = 86_400.0
 """Upper bound of `expire` and `timeout`, in seconds."""
@@ -54,12 +55,16 @@ class Server:
 
     Args:
         path: default for a URL without a path.
+        cluster: the cluster that may execute the requests. If it has a name, each request follows
+            one for the node's status.
 
     Raises:
         Malformed: the URL is not http or https, or the timeout is not a positive number.
     """
 
-    def __init__(self, url: str, timeout: float | timedelta, path: str) -> None:
+    def __init__(
+        self, url: str, timeout: float | timedelta, path: str, cluster: ClusterName | None = None
+    ) -> None:
         url = arguments.name("url", url)
         try:
             parts = urlsplit(url)
@@ -78,7 +83,8 @@ class Server:
         self._port = port
         self._path = path if parts.path in ("", "/") else parts.path
         self.timeout = duration("timeout", timeout)
-        self._args = url, self.timeout, path
+        self._cluster = cluster or ClusterName()
+        self._args = url, self.timeout, path, self._cluster
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle only the constructor arguments: a TLS context cannot be pickled."""
@@ -87,11 +93,16 @@ class Server:
     async def request(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
-        """See `Transport`. A failed connect is NotReady, and a proxy's error page
-        OutcomeUnknown."""
+        """See `Transport`. A proxy's error page is OutcomeUnknown.
+
+        A failed connect is NotReady, and so is a node of another cluster: a load balancer may
+        choose a better one for the retry.
+        """
         connection = self._connection(self._host, self._port, timeout=self.timeout)
         try:
             self._connect(connection)
+            if self._cluster.name is not None:
+                self._check_cluster(connection)
             response, data = self._exchange(connection, method, fields)
         finally:
             connection.close()
@@ -100,7 +111,30 @@ class Server:
             raise self._not_from_node(response)
         if response.status == http.client.OK:
             return body
+        if body.get("reason") == OTHER_CLUSTER:
+            raise NotReady(f"{self._url}: {body.get('detail')}", reason=OTHER_CLUSTER)
         raise _error(response.status, body, conflict)
+
+    def _check_cluster(self, connection: http.client.HTTPConnection) -> None:
+        """Raise an error that is safe to retry if the connection may lead to another cluster."""
+        try:
+            connection.request("GET", f"{self._path.rstrip('/').rpartition('/')[0]}/v1/status")
+            response = connection.getresponse()
+            status = _body_of_node(response, response.read()) or {}
+        except (OSError, http.client.HTTPException) as error:
+            text = f"{self._url} gave no answer: {error!r}"
+            raise NotReady(text, reason="unreachable") from error
+        if "cluster" not in status:
+            if status and isinstance(
+                failure := _error(response.status, status, NotReady), TRANSIENT
+            ):
+                raise failure
+            return  # a proxy may forward only the simple protocol, which leaves the header
+        if self._cluster.was_reached and descends_from(status, self._cluster.name):
+            self._cluster.name = status["cluster"]
+        if mismatch := self._cluster.mismatch(self._url, status):
+            raise NotReady(mismatch, reason=OTHER_CLUSTER)
+        self._cluster.was_reached = True
 
     def _not_from_node(self, response: http.client.HTTPResponse) -> OutcomeUnknown:
         media = response.headers.get_content_type()
@@ -136,11 +170,12 @@ class Server:
     def _exchange(
         self, connection: http.client.HTTPConnection, method: str, fields: dict[str, Any]
     ) -> tuple[http.client.HTTPResponse, bytes]:
+        headers = self._cluster.headers()
         try:
             if method == "GET":
-                connection.request("GET", f"{self._path}?{urlencode(fields)}")
+                connection.request("GET", f"{self._path}?{urlencode(fields)}", headers=headers)
             else:
-                headers = {"Content-Type": "application/json"}
+                headers["Content-Type"] = "application/json"
                 connection.request(method, self._path, json.dumps(fields), headers)
             response = connection.getresponse()
             return response, response.read()

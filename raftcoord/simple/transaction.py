@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from raftcoord import arguments
+from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import NotPrepared
 from raftcoord.simple.retries import TransactionRetries
 from raftcoord.simple.server import Server, duration, run
@@ -23,6 +24,7 @@ class DistributedTransaction:
         key: name of the transaction. Only one transaction per key is open at a time.
         expire: seconds after which an undecided transaction is aborted.
         timeout: seconds allowed for each request, and for retrying; see `DistributedLock`.
+        cluster: the nodes' `cluster.name`; see `DistributedLock`.
     """
 
     def __init__(
@@ -31,10 +33,11 @@ class DistributedTransaction:
         key: str = "transaction",
         expire: float | timedelta = 60,
         timeout: float | timedelta = 5,
+        cluster: str | None = None,
     ) -> None:
         self.key = arguments.name("key", key)
         self.expire: float | timedelta = duration("expire", expire)
-        server = Server(url, timeout, "/transaction")
+        server = Server(url, timeout, "/transaction", ClusterName.of(cluster))
         self._retries = TransactionRetries(server, self.key, server.timeout)
         self._value: str | None = None
 

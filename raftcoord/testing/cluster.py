@@ -100,13 +100,16 @@ class MemoryCluster:
 
         Args:
             **options: keyword arguments of `Client`, such as `retry_timeout` or `name`.
+                RAFTCOORD_CLUSTER_NAME is ignored.
         """
+        options["cluster"] = options.get("cluster") or ""
         client = Client(self.address, **options)
         self._clients.add(client._core)
         return client
 
     def async_client(self, **options: Any) -> AsyncClient:
         """Return an `AsyncClient` of this cluster. The options are as in `client`."""
+        options["cluster"] = options.get("cluster") or ""
         client = AsyncClient(self.address, **options)
         self._clients.add(client._binding.core)
         return client

@@ -43,6 +43,7 @@ for wrong, named in {
     f"raftcoord+https://{url}?{file}.gone": "credential_file",
     f"raftcoord+https://{url}?ca={ca}.gone": "CA file",
     f"raftcoord+https://{url}": "not trusted",
+    f"raftcoord://{url}?{file}&cluster=other": "not other",
     f"raftcoord://{url}?timeout=30s": "timeout is '30s'",
     f"raftcoord://{url}?retry_timeout=soon": "retry_timeout is 'soon'",
     f"raftcoord://{url}?patience=soon": "patience is 'soon'",

@@ -46,6 +46,8 @@ spec:
                 # With TLS: https://raftcoord:8080, and RAFTCOORD_CA with ca.crt of the Secret raftcoord-tls.
                 - name: RAFTCOORD_NODES
                   value: raftcoord:8080
+                - name: RAFTCOORD_CLUSTER_NAME
+                  value: raftcoord # as in the StatefulSet; a restore changes it
                 - name: RAFTCOORD_CREDENTIAL
                   valueFrom:
                     secretKeyRef: {name: raftcoord-backup, key: credential, optional: true}

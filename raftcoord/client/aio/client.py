@@ -77,6 +77,10 @@ class AsyncClient(Handle):
         request_timeout: seconds that a request may take beyond its `wait`, with queueing,
             connecting and retries. It then raises `Unavailable`, or `OutcomeUnknown` if it may have
             been executed. Renewals and releases are exempt. By default, there is no limit.
+        cluster: the nodes' `cluster.name`. The client skips the addresses of other clusters, and
+            raises `Misused` if it has no others. Once it has reached its cluster, it follows a
+            restored one. Defaults to RAFTCOORD_CLUSTER_NAME. Without a name, or with `""`, the
+            first node that responds determines the cluster.
 
     Raises:
         Malformed: an argument is invalid, or a PEM file cannot be used.
@@ -94,10 +98,13 @@ class AsyncClient(Handle):
         key: str | os.PathLike[str] | None = None,
         name: str | None = None,
         request_timeout: Duration | None = None,
+        cluster: str | None = None,
     ) -> None:
         retry_timeout = parse_retry_timeout(retry_timeout, patience)
         self._binding = LoopBinding(
-            Core(addresses, retry_timeout, ca, credential, cert, key, name, request_timeout)
+            Core(
+                addresses, retry_timeout, ca, credential, cert, key, name, request_timeout, cluster
+            )
         )
 
     def _label(self) -> str:

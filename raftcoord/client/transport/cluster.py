@@ -41,6 +41,7 @@ from raftcoord.client.transport.stream import (
     trace_headers,
 )
 from raftcoord.client.transport.window import SLOTS, Slot, Traffic, Window
+from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
     ClusterError,
     Forbidden,
@@ -69,6 +70,7 @@ class ClusterConnection:
         tls: returns the TLS context for https:// addresses.
         credential: sent with each request and each handshake.
         request_timeout: seconds that a call may take beyond its `wait`; see `deadlines`.
+        expected: the cluster that the nodes must belong to; None for the first one that responds.
     """
 
     def __init__(
@@ -79,11 +81,15 @@ class ClusterConnection:
         tls: TlsProvider = lambda: None,
         credential: Credential | None = None,
         request_timeout: float = math.inf,
+        expected: ClusterName | None = None,
     ) -> None:
         self.retry_timeout = retry_timeout
         self.lanes = KeyLanes()
         self._credential = credential or Credential()
-        self.nodes = Nodes(urls, connector, tls, self._credential, self._replace_credential)
+        expected = expected or ClusterName()
+        self.nodes = Nodes(
+            urls, connector, tls, self._credential, self._replace_credential, expected
+        )
         self.unavailable = self.nodes.unavailable
         self.deadlines = Deadlines(request_timeout, self.nodes)
         self._windows = {kind: Window(kind, self.unavailable) for kind in get_args(Traffic)}

@@ -6,12 +6,13 @@ import asyncio
 import os
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 import aiohttp
 
-from raftcoord.client.errors import Misused
+from raftcoord.client.errors import Misused, require_cluster
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import TlsProvider
 from raftcoord.client.transport.credentials import CREDENTIAL_FILE, Credential
@@ -30,6 +31,7 @@ from raftcoord.client.transport.stream import (
     Stream,
     error_of,
 )
+from raftcoord.cluster_name import ClusterName, descends_from
 from raftcoord.errors import (
     Malformed,
     MethodNotAllowed,
@@ -66,6 +68,7 @@ class Dialer:
         connector: factory for the aiohttp connector; None for TCP.
         tls: returns the TLS context for https:// addresses.
         credential: sent with each request and each handshake.
+        expected: the cluster to begin with. The dialers of a client share it, and keep it current.
 
     Attributes:
         cluster: name of the cluster that nodes must belong to; None until a node has responded.
@@ -79,8 +82,10 @@ class Dialer:
         connector: Callable[[], aiohttp.BaseConnector] | None,
         tls: TlsProvider,
         credential: Credential,
+        expected: ClusterName,
     ) -> None:
         self.cluster: str | None = None
+        self._expected = expected
         self._connector = connector or partial(aiohttp.TCPConnector, limit=0)
         self._tls = tls
         self._credential = credential
@@ -102,12 +107,14 @@ class Dialer:
             )
         tls = self._tls() or True
         failure: Exception | None = None
+        plain = HttpConnection(url, self._http, tls, self._credential)
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 stream = await Stream.open(self._http, url, tls, self._credential)
             return await self._identify(stream)
         except UpgradeRefused as rejection:
             if rejection.response and not isinstance(error_of(rejection.response), _NO_STREAM):
+                await self._rule_out_other_cluster(plain, rejection.response)
                 raise self._rejection(url, rejection.response) from rejection
         except aiohttp.ClientSSLError as error:
             raise _tls_error(url, error) from error
@@ -120,15 +127,24 @@ class Dialer:
         except self.UNREACHABLE as error:
             failure = error
         # A proxy may decline WebSockets with an error page, or break the connection.
-        plain = HttpConnection(
-            url, self._http, tls, self._credential, is_fallback=failure is not None
-        )
+        plain.is_fallback = failure is not None
         try:
-            return await self._identify(plain)
+            connected = await self._identify(plain)
         except OtherCluster:
             raise
         except self.UNREACHABLE as error:
             raise failure or error from error
+        plain.cluster = self.cluster  # unlike a stream, it is not tied to the node that responded
+        return connected
+
+    async def _rule_out_other_cluster(self, plain: HttpConnection, rejection: Response) -> None:
+        """Raise Misused if a new client's credential was rejected by another cluster's node."""
+        is_new = self._expected.name is not None and not self._expected.was_reached
+        if is_new and isinstance(error_of(rejection), Unauthenticated):
+            with suppress(NoResponse):
+                status = (await plain.request("GET", "/v1/status")).value
+                if "leader_http" in status:
+                    require_cluster(self._expected, plain.url, status)
 
     async def _identify(self, connection: NodeConnection) -> Connected:
         """Read the status of the node at the other end; close the connection if that fails."""
@@ -142,7 +158,7 @@ class Dialer:
         """Return the status of a node. Raises as `open`."""
         try:
             response = await connection.request("GET", "/v1/status")
-            if response.status == TOO_MANY_REQUESTS and self.cluster is None:
+            if response.status == TOO_MANY_REQUESTS and self._expected.name is None:
                 return _UNKNOWN  # it is a node, and there is no cluster name to compare yet
             delay = STATUS_RETRY_DELAY
             while response.status == TOO_MANY_REQUESTS:  # reconnecting would cost another request
@@ -160,10 +176,18 @@ class Dialer:
         value: dict[str, Any] = response.value
         if "leader_http" not in value:
             raise _not_a_node(connection.url)
-        if self.cluster not in (None, value["cluster"]):
+        if not self._expected.was_reached:
+            require_cluster(self._expected, connection.url, value)
+            self.switch_to(value["cluster"])
+        self.cluster = self.cluster or self._expected.name
+        if self.cluster != value["cluster"]:
             raise self._other_cluster(connection.url, value)
-        self.cluster = value["cluster"]
         return value
+
+    def switch_to(self, cluster: str) -> None:
+        """Accept only the nodes of this cluster from now on."""
+        self.cluster = self._expected.name = cluster
+        self._expected.was_reached = True
 
     def _rejection(self, url: str, response: Response) -> RaftcoordError:
         """Return the error for a rejected connection, with advice on how to fix it."""
@@ -189,7 +213,7 @@ class Dialer:
         it, never the reverse. A node that is not ready may not know its ancestors yet.
         """
         text = f"{url} belongs to cluster {status['cluster']}, not {self.cluster}"
-        if self.cluster in [each["cluster"] for each in status["ancestors"]]:
+        if descends_from(status, self.cluster):
             return OtherCluster(text, status["cluster"])
         if status["ready"]:
             return Misused(f"{text}: create a new client for it", reason="foreign", url=url)

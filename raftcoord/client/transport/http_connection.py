@@ -19,6 +19,7 @@ from yarl import URL
 
 from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.stream import HEADERS, PARTIAL, NoResponse, OnPartial, Response
+from raftcoord.cluster_name import HEADER, OTHER_CLUSTER
 from raftcoord.errors import LONGEST_REST
 from raftcoord.network import retry_after
 
@@ -116,7 +117,11 @@ def not_from_node(status: int, headers: Mapping[str, str]) -> NotFromNode:
 
 
 class HttpConnection:
-    """A `NodeConnection` over plain HTTP."""
+    """A `NodeConnection` over plain HTTP.
+
+    Attributes:
+        cluster: the only cluster that may execute the requests; None for any.
+    """
 
     def __init__(
         self,
@@ -124,13 +129,12 @@ class HttpConnection:
         http: aiohttp.ClientSession,
         tls: ssl.SSLContext | bool,
         credential: Credential,
-        *,
-        is_fallback: bool = False,
     ) -> None:
         self.url = url
         self.is_open = True
-        self.is_fallback = is_fallback
+        self.is_fallback = False
         self.load = 0
+        self.cluster: str | None = None
         self._http = http
         self._tls = tls
         self._credential = credential
@@ -152,6 +156,8 @@ class HttpConnection:
             "Accept": _MSGPACK if on_partial is None else _EVENTS,
             **(headers or {}),
         }
+        if self.cluster is not None:
+            all_headers[HEADER] = self.cluster
         data = None
         if body is not None:
             all_headers["Content-Type"] = _MSGPACK
@@ -194,6 +200,9 @@ class HttpConnection:
             failure = not_from_node(response.status, response.headers)
             self.is_open = failure.retry_after > 0  # reconnecting would cost another request
             raise failure
+        if parsed.status >= 400 and parsed.value.get("reason") == OTHER_CLUSTER:
+            self.is_open = False  # the next connection finds out whether that is a successor
+            raise NoResponse(f"{self.url}: {parsed.value.get('detail')}", sent=False)
         return parsed
 
     async def close(self) -> None:

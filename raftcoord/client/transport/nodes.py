@@ -32,6 +32,7 @@ from raftcoord.client.transport.stream import (
     OtherCluster,
 )
 from raftcoord.client.transport.watch_nodes import WatchNodes
+from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
     Forbidden,
     LimitReached,
@@ -96,6 +97,7 @@ class Nodes:
         tls: TlsProvider,
         credential: Credential,
         replace_credential: Callable[[str | None, float], Awaitable[bool]],
+        expected: ClusterName,
     ) -> None:
         self.process = os.getpid()
         self.urls = urls
@@ -104,7 +106,7 @@ class Nodes:
         self._avoided_until: dict[str, float] = {}  # of nodes that failed when they were last used
         self._left_until: dict[str, float] = {}
         self._credential = credential
-        self._dialer = _load_dialer()(connector, tls, self._credential)
+        self._dialer = _load_dialer()(connector, tls, self._credential, expected)
         self.watches = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
         self._connections: list[NodeConnection] = []
         self._connecting = asyncio.Lock()
@@ -238,7 +240,7 @@ class Nodes:
                 return {}
         if successor is not None:
             _log.warning("cluster %s was replaced by its successor %s", self.cluster, successor)
-            self._dialer.cluster = successor
+            self._dialer.switch_to(successor)
         elif failures and all(map(is_permanent, failures.values())):
             raise max(failures.values(), key=lambda failure: isinstance(failure, _REJECTIONS))
         return failures

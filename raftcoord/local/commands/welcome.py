@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 
 from raftcoord.local.commands.manage import nodes_of
@@ -49,6 +50,7 @@ def next_steps(places: ClusterLayout, *, detached: bool) -> str:
     lines = [
         f"Try this next{where}. Python's Client() reads the same variable:",
         f"  export RAFTCOORD_NODES={urls}",
+        *(["  unset RAFTCOORD_CLUSTER_NAME"] if os.environ.get("RAFTCOORD_CLUSTER_NAME") else []),
         "  raftcoord lock run report -- echo I hold the lock",
         f"  {places.command('kill 1')}",
         f"  {places.command('status')}\n",

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftcoord.inputs import parse_duration, parse_size
+from raftcoord.inputs import NAME, parse_duration, parse_size, unquoted
 from raftcoord.network import split_address
 from raftcoord.server.addresses import normalize
 from raftcoord.server.saga_callbacks import urls
@@ -27,7 +27,6 @@ Kind = Literal[
     "url",
 ]
 
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 
 _ALLOWED: dict[Kind, str] = {
@@ -91,7 +90,7 @@ class Key:
 
         Numbers may have a unit: 500ms, 16MiB.
         """
-        text = _unquoted(text.strip())
+        text = unquoted(text)
         if self.kind in ("port", "count"):
             return int(text) if re.fullmatch("[0-9]{1,30}", text) else text
         if self.kind in ("seconds", "bytes"):
@@ -156,16 +155,9 @@ _SWITCHES: Final = {
 }
 
 
-def _unquoted(text: str) -> str:
-    """Strip surrounding quotes, which `docker run --env-file` leaves in place."""
-    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        return text[1:-1].strip()
-    return text
-
-
 def name_problem(name: str) -> str | None:
     """Return why a node or cluster name is invalid, or None."""
-    return None if _NAME.fullmatch(name) else f"{name!r} is not a valid name"
+    return None if NAME.fullmatch(name) else f"{name!r} is not a valid name"
 
 
 def host_problem(host: str) -> str | None:

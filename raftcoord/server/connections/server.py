@@ -12,7 +12,9 @@ from typing import cast
 
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
-from raftcoord.errors import LimitReached, RaftcoordError
+from raftcoord import arguments
+from raftcoord.cluster_name import HEADER, OTHER_CLUSTER
+from raftcoord.errors import Forbidden, LimitReached, RaftcoordError
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.connections.binding import is_tested
 from raftcoord.server.connections.connection import Connection, FallbackConnection, Shared
@@ -111,17 +113,25 @@ class HttpServer(Server):
             self.app.request_finished()
 
     async def _handle(self, client: Connection, request: Request) -> Response:
-        """Handle a request, unless its origin or the connection limit forbids that."""
+        """Handle a request, unless its origin, its cluster or the connection limit forbids that."""
         app = self.app
         client.begin(request)
         try:
             app.origins.check(request)
+            self._check_cluster(request)
             if client.is_spare and not self.admission.promote(client):
                 self._require_monitoring(request)
         except RaftcoordError as error:
             request.id = given_id(request.headers)
             return app.error_response(error, request)
         return await app.handle(request)
+
+    def _check_cluster(self, request: Request) -> None:
+        """Raise Forbidden if a request is meant for another cluster. Its head is never simple."""
+        wanted = request.headers.get(HEADER)
+        if wanted and wanted != (own := self.app.context.names[0]):
+            text = f"this node belongs to cluster {own}, but {HEADER} is {arguments.shown(wanted)}"
+            raise Forbidden(text, reason=OTHER_CLUSTER)
 
     async def _respond(self, http: BaseRequest) -> StreamResponse:
         app = self.app

@@ -32,6 +32,7 @@ def found_cluster(
     made.restore([backup_of(server)] if backup is None else [backup])
     server.machine.restore(made.found_cluster(ancestor or server.node.cluster))
     server.node.applied, server.node.cluster = server.machine.applied, name
+    vars(server.context).pop("names", None)  # cached, because a real node keeps its name
 
 
 def backup_of(server: InMemoryServer) -> bytes:

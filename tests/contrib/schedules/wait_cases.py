@@ -84,6 +84,12 @@ def test_beat_gives_up_on_a_silent_amqp_broker(world, silent_address, fallback, 
     assert world.runs == runs
 
 
+def test_beat_sends_nothing_through_another_cluster(world, caplog):
+    world.tick(at(60), world.beat(raftcoord_cluster="other"))
+    assert world.runs == []
+    assert "not other" in caplog.text
+
+
 def test_tick_ends_when_the_node_is_silent(silent_address, monkeypatch, caplog):
     monkeypatch.setattr("raftcoord.contrib.celery.RETRY_TIMEOUT", 0.1)
     app = Celery("shop", broker="memory://")

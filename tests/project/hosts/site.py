@@ -90,7 +90,8 @@ class Site:
         """Return a client with the workstation's variables."""
         shell = self.hosts["workstation"].shell
         nodes, ca, credential = (shell[f"RAFTCOORD_{one}"] for one in ("NODES", "CA", "CREDENTIAL"))
-        return Client(nodes, ca=ca, credential=credential, retry_timeout=60)
+        cluster = shell["RAFTCOORD_CLUSTER_NAME"]
+        return Client(nodes, ca=ca, credential=credential, cluster=cluster, retry_timeout=60)
 
     def lose(self, name: str) -> None:
         """Replace a host by a new, empty one with the same address."""

@@ -45,6 +45,18 @@ def test_the_grace_period_covers_the_wait_for_the_quorum() -> None:
     assert DNS_CACHE < wait <= pod["terminationGracePeriodSeconds"] - pre_stop - SHUTDOWN
 
 
+def test_the_cron_job_names_the_cluster_of_the_pods() -> None:
+    _, job = yaml.safe_load_all((MANIFESTS / "backup.yaml").read_text())
+    nodes = yaml.safe_load((MANIFESTS / "base/statefulset.yaml").read_text())
+    job_name, pod_name = (
+        variable["value"]
+        for spec in (job["spec"]["jobTemplate"]["spec"], nodes["spec"])
+        for variable in spec["template"]["spec"]["containers"][0]["env"]
+        if variable["name"] == "RAFTCOORD_CLUSTER_NAME"
+    )
+    assert job_name == pod_name
+
+
 def test_the_reader_fetches_the_newest_backup_of_the_cron_job(tmp_path: Path) -> None:
     _, job = yaml.safe_load_all((MANIFESTS / "backup.yaml").read_text())
     writer = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
