@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 from chaos.checkers import check_history
 from chaos.simulation.cluster.recovery import settle
-from chaos.simulation.cluster.restore import restore, take_backup
+from chaos.simulation.cluster.restore import FORMER, restore, take_backup
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
 from chaos.simulation.lasting_faults import check_progress
 from chaos.simulation.observer import Observer, TraceHash
 from chaos.simulation.outcome import Failure, Outcome, Step
-from chaos.simulation.profiles import ClientMode, Profile
+from chaos.simulation.profiles import ClientMode, Profile, replace
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis, draw
 from chaos.simulation.situations import Situations
@@ -58,7 +58,7 @@ def _simulate(
     observers = (trace, situations, *observers, *all_judges())
     world = World(seed, profile=profile, observers=observers, way=way)
     if profile.start == "restore":
-        restore(world, take_backup(seed))
+        restore(world, take_backup(seed, replace(FORMER, old=profile.old)))
     with deterministic(world.loop.time, seed), world.sizes.in_force():
         world.begin()
         nemesis = Nemesis(world, schedule)

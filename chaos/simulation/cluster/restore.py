@@ -13,7 +13,7 @@ FORMER = Profile("former", seconds=2.0, clients=3, workloads=("locks", "sessions
 """A cluster whose state a restore drops, so that the reference models can begin empty."""
 
 
-def take_backup(seed: int, profile: Profile = FORMER) -> list[bytes]:
+def take_backup(seed: int, profile: Profile) -> list[bytes]:
     """Run a cluster without faults, and return a backup of its state."""
     world = World(seed, profile=profile)
     with deterministic(world.loop.time, seed), world.sizes.in_force():
