@@ -45,6 +45,8 @@ def is_write(kind: str) -> bool:
 
 FORGETFUL = "forgetful"
 """Key in `History.run`; true if decided transactions have a short retention."""
+SHRINKING = "shrinking"
+"""Key in `History.run`; true if an operator has let finished transactions shrink under pressure."""
 
 
 def may_have_held(operation: Operation) -> bool:

@@ -13,7 +13,7 @@ from functools import partial
 from random import Random
 
 from chaos.checkers.common.clocks import CLOCKS_HONEST
-from chaos.checkers.common.responses import FORGETFUL
+from chaos.checkers.common.responses import FORGETFUL, SHRINKING
 from chaos.checkers.counters import FRESH
 from chaos.checkers.resources.rings.model import RESTORED
 from chaos.history import FORMAT, Header, History, Invoke, Result, paired
@@ -59,6 +59,7 @@ class World(Processes):
 
     Attributes:
         leaving: the members that the operator is removing.
+        may_shrink: whether the operator has ever let finished transactions shrink.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class World(Processes):
             host.sizes = self.sizes
             host.levels = self.old_build if profile.old else host.levels
         self.leaving: set[str] = set()
+        self.may_shrink = False
         base = DIRECT_PORT if way == "direct" else HTTP_PORT
         self.clients = Clients(
             self.loop,
@@ -248,6 +250,7 @@ class World(Processes):
             RESTORED: is_restored,
             CLOCKS_HONEST: self.clocks_honest,
             FORGETFUL: self.sizes.forgetful,
+            SHRINKING: self.may_shrink,
         }
         header = Header(FORMAT, tuple(self.members), run)
         return paired([header, *self.lines])

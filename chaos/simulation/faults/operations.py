@@ -123,7 +123,9 @@ def low_budget(ctx: FaultContext) -> bool:
     used = (sizes | {usage.name: usage.used for usage in machine.budget.usage()})[name]
     limit = round(used * rng.uniform(0.7, 1.6)) + 1
     ctx.note(f"{name} to {limit} bytes, of which {used} are used")
-    return world.submit(SetBudget(dict.fromkeys(names) | {name: limit}, rng.random() < 0.5))
+    shrink = rng.random() < 0.5
+    world.may_shrink |= shrink
+    return world.submit(SetBudget(dict.fromkeys(names) | {name: limit}, shrink))
 
 
 _GRACEFUL_SHARE = 0.7

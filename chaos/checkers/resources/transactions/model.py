@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from chaos.checkers.common.cache import per_history
 from chaos.checkers.common.clocks import clocks_of
 from chaos.checkers.common.cluster_time import ROUNDING, ElapsedTime, cluster_time
-from chaos.checkers.common.responses import FORGETFUL, is_stale
+from chaos.checkers.common.responses import FORGETFUL, SHRINKING, is_stale
 from chaos.checkers.linear import Objects
 from chaos.checkers.linear.model import Model, Results
 from chaos.checkers.resources.sessions import session_ends
@@ -131,6 +131,7 @@ class TransactionModel(Model[Transaction]):
         self._timeout = float(arguments["timeout"])
         self._elapsed = cluster_time(history)
         self._kept_until = begin.begin + (0 if history.run.get(FORGETFUL) else RETENTION)
+        self._may_shrink = bool(history.run.get(SHRINKING))
         self._expiries = {"timeout": clocks_of(history).earliest_expiry(begin.begin, self._timeout)}
         if "session" in arguments:
             self._expiries["session-gone"] = session_ends(history).earliest(arguments["session"])
@@ -201,12 +202,16 @@ class TransactionModel(Model[Transaction]):
     def _forget(self, txn: Transaction) -> Results[Transaction]:
         """Give up on a commit that awaits acknowledgements, or shrink any other transaction."""
         bare = txn._replace(acked=self._participants, bare=True)
-        awaited = self._participants - txn.acked if txn.decision == "commit" else frozenset()
+        awaited = self._awaited(txn)
         if awaited:
             yield bare._replace(reason="forgotten"), None
         if awaited <= self._callbacks:  # callbacks may have been acknowledged unobserved
             yield bare, None
             yield txn, None  # below feature level 4, or an abort that was still being undone
+
+    def _awaited(self, txn: Transaction) -> frozenset[str]:
+        """Return the participants whose acknowledgement keeps the transaction from shrinking."""
+        return self._participants - txn.acked if txn.decision == "commit" else frozenset()
 
     def _counted(self, txn: Transaction) -> Transaction:
         """Return the transaction with the decision that its votes imply."""
@@ -259,9 +264,12 @@ class TransactionModel(Model[Transaction]):
         return "committed" if txn.decision == "commit" else "aborted"
 
     def spontaneous(self, state: Transaction) -> Iterable[tuple[int, Transaction]]:
-        if not state.begun or state.decision is not None:
-            return ()
-        return [(earliest, state.aborted(reason)) for reason, earliest in self._expiries.items()]
+        if state.begun and state.decision is None:
+            return [(earliest, state.aborted(why)) for why, earliest in self._expiries.items()]
+        may_shrink = self._may_shrink and state.begun and not state.bare
+        if may_shrink and self._awaited(state) <= self._callbacks:
+            return [(0, state._replace(acked=self._participants, bare=True))]
+        return ()
 
     def describe(self, state: Transaction) -> str:
         return f"{state}, timeout {self._timeout:g} s"

@@ -56,6 +56,7 @@ DONE = {**COMMITTED, "state": "finished"}
 GIVEN_UP = {**DONE, "reason": "forgotten"}
 GUARDED = [acquire(0, 1, "a", 1), begin(1, 2, votes={"p": "commit"}, guards=[GUARD])]
 GUARD_FAILED = ask(4, "commit", aborted("guard", guard=GUARD), slug="transaction-decided")
+SHRUNK_UNASKED = [BEGUN, ask(1, "rollback", aborted("rollback")), ask(3, "rollback", FINISHED)]
 PREPARED = prepare(0, 1, "v", 1)
 
 VALID = {
@@ -72,6 +73,7 @@ VALID = {
         vote(5, FINISHED, slug="transaction-decided"),
         vote(7, FINISHED),
     ],
+    "an abort shrinks under pressure": history(*SHRUNK_UNASKED, shrinking=True),
     "a callback acknowledges": [*CALLED_BACK, ask(3, "read", of_p(FINISHED, None, acked=True))],
     "a short retention ends": history(
         VOTED, ask(1, "commit", COMMITTED), ask(3, "read", {}, slug="forgotten"), forgetful=True
@@ -142,6 +144,10 @@ VALID = {
 
 INVALID = {
     "not linearizable": {
+        "an abort shrinks although no operator allows it": SHRUNK_UNASKED,
+        "a commit shrinks before its acknowledgement": history(
+            *DECIDED, ask(3, "commit", DONE), shrinking=True
+        ),
         "a callback is acknowledged with the decision": [
             CALLED_BACK[0],
             ask(1, "rollback", FINISHED),
