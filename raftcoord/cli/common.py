@@ -120,8 +120,8 @@ SINCE = click.option(
     metavar="CLUSTER",
     multiple=True,
     help="A cluster that an earlier restore or recovery created, from any backup, unless this state"
-    " descends from it. Without this, tokens can go backwards. Repeatable, oldest first; must be"
-    " the same on all members.",
+    " descends from it. Its running clients then follow, and its revisions and ids are skipped."
+    " Repeatable, oldest first; must be the same on all members.",
 )
 LOST_TRANSACTIONS = """\
 The new cluster neither continues nor undoes the transactions that were open.

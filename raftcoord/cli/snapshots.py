@@ -159,8 +159,8 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
 
     Run this once for every member of the new cluster, each with its own configuration, then start
     the members as usual. The new cluster has no lock holders or sessions. Its tokens, versions, ids
-    and revisions are far above any that the old cluster issued. After any earlier restore or
-    recovery, see --after.
+    and revisions are far above any that the old cluster issued. Its first leader also raises
+    tokens and versions by its wall clock, above those of earlier restores; see also --after.
     """
     require_posix("fcntl", "flock")
     try:

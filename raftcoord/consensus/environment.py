@@ -103,6 +103,9 @@ class Environment(Protocol):
     def monotonic(self) -> float:
         """Return the monotonic time in seconds, counted from an arbitrary point."""
 
+    def unix_time(self) -> float:
+        """Return the wall clock in seconds. It may be wrong or jump, so no lease depends on it."""
+
     def random(self) -> float:
         """Return a random number in [0, 1)."""
 
@@ -370,6 +373,7 @@ class RealEnvironment:
     """`Environment` of a real process."""
 
     monotonic = staticmethod(time.monotonic)
+    unix_time = staticmethod(time.time)
 
     def __init__(self) -> None:
         self.disk: Disk = RealDisk()

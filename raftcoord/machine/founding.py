@@ -5,12 +5,15 @@ the same name. Each cluster therefore skips a random range of them with its firs
 and ring versions are not random, because users compare them and keep them in 32-bit columns.
 The versions of keys start at a random number too, but a small one (`Founding.first_version`).
 
-The command changes only counters, so commit 44adf4c can continue from a snapshot of the result.
+Below level 6, the command changes only counters, so commit 44adf4c can continue from a snapshot of
+the result.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftcoord.commands import BATCHED, ClusterFounded, Envelope, FoundCluster
+from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import set_default_budget
 from raftcoord.machine.levels import raise_level
 from raftcoord.machine.resource import Resource, handles
@@ -26,6 +29,9 @@ that a restore with `--after` still starts above this cluster."""
 FIRST_VERSIONS: Final = range(1 << 24, 1 << 30)
 """Versions at which the keys may start. They are above those of most stores that started at 1, and
 leave a billion changes for a signed 32-bit column."""
+RAISED_VERSIONS: Final = 6
+"""From this level on, the first token of a restored cluster is also the lowest version of the rings
+and of the store of keys that it inherits."""
 
 _FIRST_REVISION: Final = "first-revision"
 _SKIPPED_AFTER: Final = "skipped-after:"
@@ -33,9 +39,14 @@ _SKIPPED_AFTER: Final = "skipped-after:"
 
 
 class Founding(Resource):
-    """Handler of a cluster's first command, and record of the numbers that it skipped."""
+    """Handler of a cluster's first command, and record of the numbers that it skipped.
 
-    def __init__(self, store: Store, feed: Feed) -> None:
+    Args:
+        resources: all parts of the state machine, including those that are added later.
+    """
+
+    def __init__(self, store: Store, feed: Feed, resources: Sequence[Resource]) -> None:
+        self._resources = resources
         self._store = store
         self._feed = feed
 
@@ -59,7 +70,7 @@ class Founding(Resource):
         )
 
     @handles(FoundCluster)
-    def found(self, command: FoundCluster, envelope: Envelope) -> ClusterFounded:
+    def found(self, command: FoundCluster, envelope: Envelope) -> Incremental[ClusterFounded]:
         """Skip a random range of ids and revisions, and the tokens below the first one."""
         store, counters = self._store, self._store.counters
         last_transaction = counters.get("transaction", 0)  # never 0 after a restore
@@ -74,6 +85,9 @@ class Founding(Resource):
             store.set(counters, name, max(counters.get(name, 0), command.first_token - 1))
         if not last_transaction:
             set_default_budget(store)
+        elif store.level >= RAISED_VERSIONS:
+            for resource in self._resources:
+                yield from resource.raise_versions(command.first_token) or ()
         # A build of level 1 would take the log index for the revision.
         raise_level(store, BATCHED)
         return ClusterFounded(base)

@@ -175,7 +175,7 @@ class Machine:
         cluster = self.add(ClusterCommands(store))
         self.budget = self.add(Budget(store))
         self.backups = self.add(Backups(store))
-        self.founding = founding = self.add(Founding(store, self.feed))
+        self.founding = founding = self.add(Founding(store, self.feed, self._resources))
         self.dedup = self.add(RequestDedup(store, deadlines))
         self.idempotency_keys = self.add(IdempotencyKeys(store, deadlines, self.budget))
         self.sessions = sessions = self.add(Sessions(store, deadlines))

@@ -8,7 +8,7 @@
 | events, and the permission to read | an `events.Collection` in its module |
 | indexes | `rebuild` |
 | metrics | `gauges` |
-| changes in a restore | `inherit` and `public_counters` |
+| changes in a restore | `inherit`, `raise_versions` and `public_counters` |
 | holdings of a session | `Sessions.on_end` |
 | replies that a replay must update | `IdempotencyKeys.on_replay` |
 """
@@ -71,6 +71,13 @@ class Resource:
             leap: amount by which to raise numbers that clients compare.
             certain: this resource without the log's possibly uncommitted tail.
         """
+
+    def raise_versions(self, lowest: int) -> Iterable[None] | None:
+        """Raise the versions that `inherit` has left below `lowest`; in steps if that takes long.
+
+        A restored cluster's first command calls it, so nothing has changed since `inherit`.
+        """
+        return None
 
 
 def handles(command: type[Command]) -> Callable[[_Method], _Method]:

@@ -2,7 +2,8 @@
 
 The original cluster may have continued after the backup, or may still be running. All numbers that
 clients compare (tokens, versions, ids, revisions) therefore start `LEAP` higher, far above any that
-clients have seen.
+clients have seen. Two restores of one backup would get the same numbers, so the new cluster's first
+leader raises the tokens and versions once more; see `token_floor`.
 
 Each table and timer declares whether it `survives_restore`, and `Resource.inherit` adapts the
 records that survive.
@@ -28,6 +29,29 @@ from raftcoord.machine.store.feed import Feed
 from raftcoord.machine.store.tables import Survival
 
 LEAP: Final = 1 << 32
+MAX_CLOCK: Final = 4 * 10**15
+"""Microseconds, in the year 2096, above which a clock does not raise the floor of tokens.
+
+Tokens then stay below 2^53, and `cluster.first_token`, of up to 2^52, can still exceed them.
+"""
+
+
+def token_floor(unix_time: float, ancestors: int) -> int:
+    """Return the lowest token of a cluster that starts now.
+
+    A restore may know nothing of an earlier one, except that it was earlier. No cluster issues a
+    token per microsecond, so the wall clock in microseconds outruns the tokens of all that started
+    from it. Each ancestor adds `LEAP`, as it does to the backup's tokens: these would otherwise
+    hide the floor for 72 minutes after a restore, and `--after` would have no effect.
+
+    Args:
+        unix_time: seconds on the first leader's wall clock.
+        ancestors: number of clusters that it follows, including those of `--after`. A new cluster
+            has none, and starts at 1.
+    """
+    if not ancestors:
+        return 1
+    return min(max(int(unix_time * 1e6), 0), MAX_CLOCK) + ancestors * LEAP
 
 
 def without_history(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -18,6 +18,7 @@ from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
 from raftcoord.errors import DataDamaged, DataMissing, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.machine.successor import token_floor
 from raftcoord.network import split_address
 from raftcoord.server.app import build
 from raftcoord.server.collector import limit_passes, loading
@@ -133,9 +134,17 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def node_settings(
-    config: Config, start: Start, levels: Levels = LEVELS, traces: Traces | None = None
+    config: Config,
+    start: Start,
+    levels: Levels = LEVELS,
+    traces: Traces | None = None,
+    floor: Callable[[], int] = lambda: 1,
 ) -> NodeSettings:
-    """Translate the configuration into consensus settings."""
+    """Translate the configuration into consensus settings.
+
+    Args:
+        floor: returns the lowest token that is safe if this node founds the cluster now.
+    """
     timeout, heartbeat = config.raft.election_timeout, config.raft.heartbeat
     return NodeSettings(
         id=config.id,
@@ -159,7 +168,7 @@ def node_settings(
             trailing_entries=config.raft.keep_entries,
             advance=advance_payload,
             features=features(levels),
-            founding=partial(founding_payload, first_token=config.first_token),
+            founding=lambda random: founding_payload(random, max(config.first_token, floor())),
             slow=config.log.slow,
             may_free_space=partial(may_free_space, levels=levels),
             name=partial(request_of, levels=levels),
@@ -267,8 +276,12 @@ class Process:
             max_watches=limits.watches if config.has_watch_limit else None,
             now=environment.monotonic,
         )
+
+        def floor() -> int:
+            return token_floor(environment.unix_time(), len(self.machine.transactions.ancestors))
+
         self.node = Node(
-            node_settings(config, start, levels, self.traces),
+            node_settings(config, start, levels, self.traces, floor),
             self.machine,
             environment,
             on_applied=self._applied,

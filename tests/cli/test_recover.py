@@ -12,7 +12,6 @@ from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import RealDisk, RealEnvironment
 from raftcoord.local.data.layout import free_port
 from raftcoord.machine import Machine
-from raftcoord.machine.successor import LEAP
 from raftcoord.server.config.config import load
 from raftcoord.server.process import node_settings
 from tests.cli.helpers import CONFIG
@@ -97,7 +96,7 @@ def test_recover_runs_only_after_all_safety_checks_pass(
     again = [force, "--yes", "--after"]
     assert "orders-2 belongs to an earlier cluster" in recover(config, *again, "orders-2", code=78)
     unconfirmed = recover(config, force, "--after", "tried", code=78)
-    assert f"{2 * LEAP + 1}, after those of orders, tried" in unconfirmed
+    assert "after those of orders, tried" in unconfirmed
     assert "orders-2 begins with orders as of revision 5" in recover(
         config, *again, "tried", code=0
     )

@@ -75,6 +75,18 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     assert held[0]["token"] == token["token"]
 
 
+def test_a_second_restore_of_a_backup_issues_higher_tokens(another: Made, tmp_path: Path) -> None:
+    file, tokens = str(tmp_path / "kept.snap"), []
+    for flags in ((), ("--restore", file), ("--restore", file)):
+        cluster = another()
+        cluster.up("--nodes", "1", *flags)
+        grant = ask(cluster.port, "POST", "/v1/locks/a/acquire", {"owner": "me", "ttl": 60})
+        tokens.append(grant["token"])
+        if not flags:
+            backup("save", file, "--nodes", f"127.0.0.1:{cluster.port}")
+    assert 1 == tokens[0] < tokens[1] < tokens[2] < 2**53
+
+
 def test_a_restore_that_was_interrupted_goes_on_and_never_begins_empty(
     another: Made, tmp_path: Path
 ) -> None:

@@ -12,6 +12,8 @@ from raftcoord.consensus.environment import FAILED, JobDone
 
 _MAX_UPTIME = 1e5
 """Maximum uptime of a host, in seconds, when a process starts on it."""
+_UNIX_START = 1.8e9
+"""Unix time at which a simulation begins."""
 _STALL_POLL = 0.05
 """Seconds between checks whether a stall of the disk has ended."""
 
@@ -58,6 +60,10 @@ class SimEnvironment:
     def monotonic(self) -> float:
         """Return this host's clock reading in seconds."""
         return self._reading + (self._loop.now - self._since) * self.rate
+
+    def unix_time(self) -> float:
+        """Return the wall clock, which is the same on all hosts."""
+        return _UNIX_START + self._loop.now
 
     def run_clock_at(self, rate: float) -> None:
         """Set the speed of the monotonic clock. New timers follow it unless `rate` is 0."""

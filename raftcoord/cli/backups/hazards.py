@@ -8,12 +8,13 @@ import glob
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
-from raftcoord.machine.successor import LEAP, Successor
+from raftcoord.machine.successor import LEAP, Successor, token_floor
 from raftcoord.server.config.config import Config
 from raftcoord.server.operations.health_problems import duration
 
@@ -34,16 +35,23 @@ def hazards(state: Successor, cluster: str, since: Sequence[str], config: Config
     """
     known = [*ancestors(state), cluster]
     leap = LEAP * (1 + len(since))
-    first_token = state.last_token + leap + 1
+    now = time.time()
+    inherited, floor = state.last_token + leap + 1, token_floor(now, len(known) + len(since))
     yield (
-        f"Tokens start at {max(first_token, config.first_token)}, after those of"
-        f" {', '.join([*known, *since])}. Any other cluster that was restored or recovered"
-        " earlier needs --after."
+        f"Tokens start at {max(inherited, floor, config.first_token)} or above, after those of"
+        f" {', '.join([*known, *since])}. The first leader's clock must be right; this host's shows"
+        f" {datetime.fromtimestamp(now, UTC):%Y-%m-%d %H:%M} UTC."
     )
-    if config.first_token > first_token:
+    if config.first_token > max(inherited, floor):
         yield (
             "! cluster.first_token sets that start, and --after does not raise it: if an earlier"
             " cluster had this setting, raise it above that cluster's tokens."
+        )
+    elif inherited > floor:
+        yield (
+            "! TOKENS CAN GO BACKWARDS: those of this state are ahead of this host's clock. Correct"
+            " the clock; if it is right, each earlier restore or recovery that the line above omits"
+            " needs --after."
         )
     for name in since:
         if name in known:
@@ -55,8 +63,9 @@ def hazards(state: Successor, cluster: str, since: Sequence[str], config: Config
         # Log indexes leap with the tokens, so they also reveal a cluster whose name is reused.
         if index > state.applied + leap - LEAP // 2:
             yield (
-                f"! TOKENS CAN GO BACKWARDS: {folder} holds the restored cluster {name}. If that"
-                f" ever ran, start over on all members with a new name and --after {name}."
+                f"! {folder} holds the restored cluster {name}, whose running clients will not"
+                " follow, and whose tokens only the clock can exceed. If it ever ran, start over on"
+                f" all members with a new name and --after {name}."
             )
     yield from _revived_credentials(state)
 

@@ -300,3 +300,9 @@ class History:
         counters[_OLDEST] = self.version - 1
         counters[_DROPPED], counters[_BYTES] = self.end - 1, 0
         counters.pop(_STUB_BYTES, None)
+
+    def skip_to(self, version: int) -> None:
+        """Raise the version of a store whose history is empty, unless it is already as high."""
+        if version > self.version:
+            self._store.set(self._counters, VERSION, version)
+            self._store.set(self._counters, _OLDEST, version - 1)  # as in `inherit`

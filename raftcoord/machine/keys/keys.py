@@ -297,3 +297,7 @@ class KeyStore(Resource):
             self._store.delete(self.table, key)
             self._deadlines.disarm((_TIMER, key.decode("latin-1")))
         self.history.inherit(leap)
+
+    def raise_versions(self, lowest: int) -> None:
+        """See `Resource`. Each key keeps its version until its next write."""
+        self.history.skip_to(lowest)

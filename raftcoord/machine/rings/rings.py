@@ -252,14 +252,25 @@ class Rings(RingReads, Resource):
                     self._member_payers.delete(self.members, (name, member_id))
             for kept in range(ring.first + 1, ring.version + 1):
                 self._change_payers.delete(self.changes, (name, kept))
-            store.put(self.table, name, Ring(settings, version, version, points))
-            if settings.handoff:
-                self.handoff.end(name)
-                self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
+            self._restart(name, Ring(settings, version, version, points))
         for incarnation in list(self.handoff.incarnations.rows):
             store.delete(self.handoff.incarnations, incarnation)
 
+    def raise_versions(self, lowest: int) -> Incremental[None]:
+        """See `Resource`."""
+        for name, ring in list(self.table.rows.items()):
+            if ring.version < lowest:
+                self._restart(name, Ring(ring.settings, lowest, lowest, ring.points))
+            yield
+
     # Helpers.
+
+    def _restart(self, name: str, ring: Ring) -> None:
+        """Store a ring that has no earlier versions, and no owners of handoff ranges."""
+        self._store.put(self.table, name, ring)
+        if ring.settings.handoff:
+            self.handoff.end(name)
+            self.handoff.begin(name, ALGORITHMS[ring.settings.hash].width, ring.version)
 
     def _check_version(self, name: str, ring: Ring | None, version: int | None) -> None:
         """Raise unless the ring is at the expected version."""

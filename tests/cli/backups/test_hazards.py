@@ -1,26 +1,34 @@
 """`snapshot restore` warns of tokens that can go backwards, and of revived credentials."""
 
 import json
-import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from raftcoord.cli.backups import hazards
 from raftcoord.commands import (
     LEVELS,
     AcquireLock,
     BeginAccess,
     Envelope,
+    FoundCluster,
     PutCredential,
     RaiseLevel,
     encode,
 )
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import RealDisk
-from raftcoord.machine import Machine
+from raftcoord.machine.successor import token_floor
 from tests.cli.backups.files import DAY, write_backup
 from tests.cli.helpers import CONFIG, run
 from tests.machine.helpers import Driver, counters_of
+
+NOW = 1_800_000_000
+
+
+def set_clock(monkeypatch: pytest.MonkeyPatch, seconds: int) -> None:
+    monkeypatch.setattr(hazards, "time", SimpleNamespace(time=lambda: seconds))
 
 
 @pytest.fixture(autouse=True)
@@ -28,6 +36,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # A command keeps the folder locked until its process exits.
     monkeypatch.setattr(RealDisk, "lock", lambda *_: True)
     monkeypatch.chdir(tmp_path)
+    set_clock(monkeypatch, NOW)
     Path("secret").write_text("0123456789abcdef0123456789abcdef")
 
 
@@ -47,15 +56,17 @@ def restore(file: Path, name: str, *flags: str) -> list[str]:
     """Restore, check the printed token, and move the data to n1.NAME. Return the warnings."""
     Path("node.toml").write_text(CONFIG.format(ports=range(8081, 8087)).replace("orders", name))
     output = run("snapshot", "restore", str(file), "--config", "node.toml", *flags)
-    state = Machine()
-    backups.read(str(snapshot_in("n1")), state.restore)
-    assert f"start at {counters_of(state)['token'] + 1}," in output
+    new = Driver()
+    backups.read(str(snapshot_in("n1")), new.machine.restore)
+    floor = token_floor(hazards.time.time(), len(new.machine.transactions.ancestors))
+    new.do(FoundCluster(0, floor))
+    assert f"start at {counters_of(new.machine)['token'] + 1} or above" in output
     Path("n1").rename(f"n1.{name}")
     return [line for line in output.splitlines() if line.startswith("!")]
 
 
 @pytest.mark.parametrize("tokens", [1, 5, 9], ids=["older", "same", "newer"])
-def test_a_second_restore_of_any_backup_needs_after(tokens: int) -> None:
+def test_a_second_restore_of_any_backup_suggests_after(tokens: int) -> None:
     assert restore(backup_with(5), "second") == []
     (warning,) = restore(backup_with(tokens), "third")
     assert "--after second" in warning
@@ -77,17 +88,25 @@ def test_damaged_earlier_data_does_not_prevent_a_restore() -> None:
     assert restore(backup_with(5), "third") == []
 
 
+def test_tokens_ahead_of_the_clock_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    driver = Driver()
+    driver.do(FoundCluster(0, first_token=NOW * 10**6))
+    set_clock(monkeypatch, NOW - DAY)
+    (warning,) = restore(write_backup(Path("a.snap"), driver.machine), "second")
+    assert all(part in warning for part in ("clock", "--after"))
+
+
 def test_a_first_token_that_overrides_after_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RAFTCOORD_CLUSTER_FIRST_TOKEN", str(10**12))
+    monkeypatch.setenv("RAFTCOORD_CLUSTER_FIRST_TOKEN", str(2**52))
     Path("node.toml").write_text(CONFIG.format(ports=range(8081, 8087)))
     file = write_backup(Path("a.snap"), cluster="first")
     output = run("snapshot", "restore", str(file), "--config", "node.toml", "--after", "second")
-    assert f"start at {10**12}," in output
+    assert f"start at {2**52} " in output
     assert "! cluster.first_token" in output
 
 
 def test_credentials_that_expired_since_the_backup_are_named() -> None:
-    driver, created = Driver(), int(time.time() - 5 * DAY) * 1000
+    driver, created = Driver(), (NOW - 5 * DAY) * 1000
     driver.do(RaiseLevel(LEVELS.highest))
     driver.do(BeginAccess("ann", "lasting", b"1", created=created))
     for name, days in (("ended", 2), ("current", 9)):
