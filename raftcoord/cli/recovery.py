@@ -63,7 +63,7 @@ _CONSEQUENCES = """\
 def recover(
     new_cluster: bool, config: str | None, yes: bool, force: bool, since: tuple[str, ...]
 ) -> None:
-    """Continue with one member after permanently losing the majority.
+    """Continue with one member after the majority is lost or damaged.
 
     If a majority can be brought back, do that instead: it loses no data. Otherwise stop all
     members, choose the one with the highest last term and log index, and give it a new
@@ -75,13 +75,14 @@ def recover(
         settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
         refuse_as_root(f"{settings.data}/journal")
         data = StoppedNodeData(RealEnvironment(), node_settings(settings, "normal"))
-        if data.cluster == settings.cluster and [*data.members.members] == [settings.id]:
+        is_alone = [*data.members.members] == [settings.id]
+        if data.cluster == settings.cluster and is_alone and not data.cut:
             click.echo(f"{settings.cluster} is a cluster of {settings.id} alone: start it as usual")
             return
         if data.cluster == settings.cluster:
             raise ConfigInvalid(
-                f"{settings.data} belongs to {data.cluster}, which may still have running members:"
-                " give the new cluster another cluster.name",
+                f"{settings.data} belongs to {data.cluster}, which may still have running members"
+                " or clients: give the new cluster another cluster.name",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)

@@ -42,6 +42,7 @@ from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.slowness import RECORD_THRESHOLD
 from raftcoord.consensus.stall_log import LeaderlessLog, StalledCommitLog
 from raftcoord.consensus.status import (
+    TAIL_CUT,
     NodeStatus,
     PeerStatus,
     Role,
@@ -175,6 +176,8 @@ class Node:
         self.boot = journal.boot
         self.incarnation = journal.incarnation
         journal.wake = self.wake
+        if journal.tail_cut:
+            _log.error(TAIL_CUT.format(member=settings.id))
         self._raft = Raft(
             settings.id,
             journal=journal,
@@ -307,13 +310,13 @@ class Node:
             if marker is None:
                 text = "this node cannot write a snapshot now; see its log, or try another node"
                 raise StorageFull(text, reason="snapshot")
-            path = f"{self.settings.data}/snapshots/{marker.name}"
+            path = files.path(marker)
             with suppress(FileNotFoundError):  # a newer snapshot has just replaced it
                 return await Download.open(
                     self._environment, files, path, marker, snapshot_revision
                 )
-        text = f"{path} has been removed; try another node, and let this one rejoin empty"
-        raise DataMissing(text, file=path)
+        self.raft.repair.verifier.verify_now(path)
+        raise DataMissing(f"{path} has been removed; retry, or try another node", file=path)
 
     async def _snapshot_with(self, index: int) -> tuple[SnapshotMarker | None, int]:
         """Return a snapshot that holds the entry, and its revision."""
@@ -504,6 +507,7 @@ class Node:
             self._check_disk()
             self.raft.elections.check_commits()
             self.raft.snapshotter.check_space()
+            self.raft.repair.check()
         self._stalled_commits.check(self.raft)
         self._leaderless.check(self.raft)
         self._addresses.check(self.raft)

@@ -1,7 +1,7 @@
 """Status reports of a member and its peers."""
 
 from dataclasses import dataclass, field, replace
-from typing import Literal
+from typing import Final, Literal
 
 from raftcoord.consensus.environment import UNLIMITED
 from raftcoord.consensus.raft.core import CANDIDATE, LEADER, Core, time_of
@@ -18,6 +18,13 @@ LAGGING = 1_000
 """Lag in entries above which a member is behind. A learner with less is promoted to voter."""
 SLOW = 5
 """Age in seconds of a missing entry above which a member is behind, however few it lacks."""
+TAIL_CUT: Final = (
+    "the last record in the journal of {member} was damaged and may have been acknowledged, so"
+    " {member} votes only after a leader has caught it up; if all voters run and reach each other"
+    " but elect no leader, stop them, set a new cluster.name, and run"
+    " `raftcoord recover --force-new-cluster` on one"
+)
+"""What the log and health say about a member with `Journal.tail_cut`."""
 
 
 @dataclass(frozen=True)
@@ -35,6 +42,7 @@ class PeerStatus:
             or so slow that the leader's "memory" or "disk" could not keep them.
         sync_seconds: its `NodeStatus.sync_seconds`. The leader knows that of another member, and
             so does a node that has just surveyed it, if the member runs 0.4.0 or later.
+        tail_cut: whether it is known to have dropped a damaged record, and therefore does not vote.
     """
 
     connected: bool
@@ -48,6 +56,7 @@ class PeerStatus:
     answers: bool | None = None
     behind: Literal["slow", "memory", "disk"] | None = None
     sync_seconds: float | None = None
+    tail_cut: bool = False
 
 
 @dataclass(frozen=True)
@@ -66,6 +75,8 @@ class NodeStatus:
         disk_hangs: whether a write to its journal has been pending for seconds.
         disk: its disk space; None if that is unknown.
         sync_seconds: duration of the longest of its journal's last two syncs and the pending one.
+        damaged: paths of its damaged files that it has not replaced yet.
+        last_replaced: path of the last damaged file that this process has replaced, if any.
     """
 
     id: str
@@ -90,6 +101,8 @@ class NodeStatus:
     disk_hangs: bool = False
     disk: DiskUse | None = None
     sync_seconds: float = 0.0
+    damaged: tuple[str, ...] = ()
+    last_replaced: str | None = None
 
 
 def available_voters(status: NodeStatus) -> frozenset[str]:
@@ -145,6 +158,8 @@ def node_status(
         disk_hangs=core.disk_hangs,
         disk=disk if disk.free < UNLIMITED // 2 else None,
         sync_seconds=core.sync_seconds,
+        damaged=tuple(raft.repair.damaged),
+        last_replaced=raft.repair.last_replaced,
     )
 
 
@@ -154,7 +169,7 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     status = PeerStatus(True, member.voter, member.peer, member.http)
     if name == core.me:
         lag = 0 if core.role == LEADER else None
-        status = replace(status, sync_seconds=core.sync_seconds)
+        status = replace(status, sync_seconds=core.sync_seconds, tail_cut=core.log.tail_cut)
         return replace(
             status, lag=lag, level=core.settings.supported_level, full=core.log.full, answers=True
         )

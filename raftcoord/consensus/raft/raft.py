@@ -17,6 +17,7 @@ from raftcoord.consensus.raft.interfaces import Host, StateMachine
 from raftcoord.consensus.raft.pending import BAD_MEMBER, NO_LEADER, NOT_NOW, Done, Outcome, refused
 from raftcoord.consensus.raft.proposals import Proposals
 from raftcoord.consensus.raft.reads import Reads
+from raftcoord.consensus.raft.repair import Repair
 from raftcoord.consensus.raft.replication import Replication
 from raftcoord.consensus.raft.snapshotter import Snapshotter
 from raftcoord.consensus.raft.surveys import Surveys
@@ -94,6 +95,7 @@ class Raft:
         self.reads = Reads(core, self.replication.reads, self.replication.push_commit)
         self.proposals = Proposals(core, self.elections, self.replication, self.reads)
         self.snapshotter = Snapshotter(core, self.elections, self.proposals)
+        self.repair = Repair(core, self.snapshotter)
         self.surveys = Surveys(core)
 
         # Hooks that concern one component are bound directly: some run for every append.

@@ -2,9 +2,10 @@
 
 The file is sent unmodified, in bounded chunks with a few in flight. Reads and writes run in the
 bulk lane. The receiver verifies the whole file before it confirms the snapshot, and discards a file
-that fails verification.
+that fails verification. The sender then verifies its own copy.
 """
 
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -13,6 +14,8 @@ from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.errors import UnknownFormat
+
+_log = logging.getLogger("raftcoord.consensus")
 
 CHUNK = 128 << 10
 WINDOW = 4
@@ -35,12 +38,17 @@ class _Transfer:
 
 
 class SnapshotSender:
-    """The leader's side: at most one transfer per member."""
+    """The leader's side: at most one transfer per member.
+
+    Attributes:
+        suspect: called with a snapshot whose file may be the reason why a transfer has failed.
+    """
 
     def __init__(self, environment: Environment, snapshots: Snapshots, send: Send) -> None:
         self._environment = environment
         self._snapshots = snapshots
         self._send = send
+        self.suspect: Callable[[SnapshotMarker], None] = lambda _: None
         self._transfers: dict[str, _Transfer] = {}
         self._not_before: dict[str, float] = {}
 
@@ -78,12 +86,19 @@ class SnapshotSender:
         if done:
             del self._transfers[member]
         elif offset <= transfer.acknowledged:
-            # The follower lost the file or has no space for it: pause before retrying.
-            del self._transfers[member]
-            self._not_before[member] = self._environment.monotonic() + RETRY_DELAY
+            # The follower lost the file, has no space for it, or has found it damaged. It verifies
+            # only a whole file, so a verification here never reads more than the transfer did.
+            self._fail(member, is_suspect=transfer.read >= transfer.marker.size)
         else:
             transfer.acknowledged = offset
             self._advance(member, transfer)
+
+    def _fail(self, member: str, *, is_suspect: bool) -> None:
+        """End a transfer, and pause before the next one."""
+        transfer = self._transfers.pop(member)
+        self._not_before[member] = self._environment.monotonic() + RETRY_DELAY
+        if is_suspect:
+            self.suspect(transfer.marker)
 
     def _advance(self, member: str, transfer: _Transfer) -> None:
         ahead = transfer.read - transfer.acknowledged
@@ -97,7 +112,7 @@ class SnapshotSender:
             if self._transfers.get(member) is not transfer:
                 return
             if error is not None or not data:
-                del self._transfers[member]
+                self._fail(member, is_suspect=True)
                 return
             transfer.read = offset + len(data)
             self._send(member, transfer.marker, offset, data)
@@ -117,6 +132,7 @@ class SnapshotReceiver:
         self._marker: SnapshotMarker | None = None
         self._expected = 0
         self._session = 0
+        self._last_rejection = ""
 
     def chunk(
         self,
@@ -161,6 +177,7 @@ class SnapshotReceiver:
             if isinstance(error, UnknownFormat):
                 on_unknown_format(error)
             elif error is not None:
+                self._log_rejection(f"{marker.name} from the leader is rejected: {error}")
                 self.abandon()
                 answer(0)
             elif last:
@@ -170,6 +187,12 @@ class SnapshotReceiver:
                 answer(offset + len(data))
 
         self._environment.run(work, done, lane="bulk")
+
+    def _log_rejection(self, text: str) -> None:
+        """Log a rejection, but not its repetitions: the leader retries twice a second."""
+        if text != self._last_rejection:
+            self._last_rejection = text
+            _log.warning("%s", text)
 
     def abandon(self) -> None:
         """Discard the transfer in progress."""

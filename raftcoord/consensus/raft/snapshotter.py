@@ -88,12 +88,17 @@ def slice_of(work: Iterator[Any], now: Callable[[], float]) -> Iterator[Any]:
 
 
 class Snapshotter:
-    """Scheduler of one member's snapshot work."""
+    """Scheduler of one member's snapshot work.
+
+    Attributes:
+        damaged: the last snapshot whose file was found to be damaged.
+    """
 
     def __init__(self, core: Core, elections: Elections, proposals: Proposals) -> None:
         self._core = core
         self._elections = elections
         self._proposals = proposals
+        self.damaged: SnapshotMarker | None = None
         self._writing = False
         self._retry_at = 0.0
         self.apply_time = 0.0
@@ -177,7 +182,7 @@ class Snapshotter:
         self._core.host.wake()
 
     def _serve_requests(self, *, failed: bool = False) -> None:
-        marker, requests = self._core.log.snapshot, self._requests
+        marker, requests = self._intact_snapshot(), self._requests
         has = 0 if marker is None else marker.index
         self._requests = [one for one in requests if one[0] > has and not failed]
         for index, done in requests:
@@ -187,6 +192,11 @@ class Snapshotter:
                 done(None)
         if self._requests:
             self.take_snapshot()
+
+    def _intact_snapshot(self) -> SnapshotMarker | None:
+        """Return the marked snapshot, unless it is known to be damaged."""
+        marker = self._core.log.snapshot
+        return None if marker == self.damaged else marker
 
     def _swept(self, _: object, error: BaseException | None) -> None:
         if error is not None:
@@ -198,7 +208,7 @@ class Snapshotter:
         if self._writing:
             return
         core = self._core
-        marker = core.log.snapshot
+        marker = self._intact_snapshot()
         fresh = marker is None or marker.index < core.applied
         if not fresh or core.now() < self._retry_at or core.applied == 0:
             return
@@ -215,7 +225,7 @@ class Snapshotter:
             configuration=encode_configuration(core.history.at(core.applied)),
             clock=core.applied_time,
         )
-        name = Snapshots.name(meta.index, meta.term)
+        name = Snapshots.name(meta.index, meta.term, core.log.snapshot)
 
         def written(status: int) -> None:
             if status != 0:
@@ -241,19 +251,20 @@ class Snapshotter:
             self._write_time = core.now() - began
             core.counters["snapshots"] += 1
             self._mark(marker, revision)
+            self._serve_requests()  # a journal's replacement takes the marker before it is written
 
         try:
-            core.environment.fork(lambda: self._write(meta), written)
+            core.environment.fork(lambda: self._write(meta, name), written)
         except OSError as error:
             described(None, error)
 
-    def _write(self, meta: SnapshotMeta) -> None:
-        self._core.snapshots.write(meta, self._core.machine.pack())
+    def _write(self, meta: SnapshotMeta, name: str) -> None:
+        self._core.snapshots.write(meta, self._core.machine.pack(), name)
 
     def _mark(self, marker: SnapshotMarker, revision: int) -> None:
         core = self._core
         known = core.log.snapshot
-        if known is not None and known.index >= marker.index:
+        if known is not None and known.index > marker.index:
             return  # the leader's snapshot was installed meanwhile
         core.last_snapshot = (marker.index, revision)
         core.log.mark_snapshot(marker)

@@ -3,4 +3,5 @@
 - `journal` is the write-ahead log. `records` and `segments` define its format, `contents` its
   state in memory, `writer` and `preallocation` the write path, `recovery` and `opening` the start.
 - `snapshots` manages the snapshot folder, and `snapshot_file` defines the format.
+- `verification` finds damage while the node runs, and `replacement` writes the journal anew.
 """

@@ -12,17 +12,21 @@ memory, and the driver writes them off the loop:
 
 import errno
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final, overload
 from zlib import crc32
 
+import msgspec
 import pysyncobj.journal
 
-from raftcoord.consensus.environment import Environment
+from raftcoord.consensus.environment import Environment, JobDone
 from raftcoord.consensus.storage import opening, records, segments
-from raftcoord.consensus.storage.preallocation import Preallocator
+from raftcoord.consensus.storage.preallocation import Preallocator, prepare
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
 from raftcoord.consensus.storage.recovery import recover
-from raftcoord.consensus.storage.segments import Owner
+from raftcoord.consensus.storage.replacement import Replacement, written_size
+from raftcoord.consensus.storage.segments import Header, Owner
 from raftcoord.consensus.storage.writer import JournalWriter
 
 SEGMENT_BYTES: Final = 16 << 20
@@ -38,6 +42,11 @@ _END: Final = records.END
 
 class Journal(JournalWriter, pysyncobj.journal.Journal):
     """A node's journal. Use `create` or `open`; see `JournalWriter` for durability."""
+
+    _replacement_bytes = 0
+    """Size for the next replacement, if the entries did not fit into the last one."""
+    _replaced_before = 0
+    """Number of a replacement that is not durable yet; 0 if there is none."""
 
     @property
     def cluster(self) -> str:
@@ -77,6 +86,11 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         commit index.
         """
         return self._contents.tail_cut
+
+    @property
+    def is_replacing(self) -> bool:
+        """Whether the file of `replace_files` has yet to become durable."""
+        return self._replaced_before > 0
 
     @staticmethod
     def exists(environment: Environment, path: str) -> bool:
@@ -293,14 +307,72 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         Returns:
             The paths of the files being removed.
         """
-        marker = self._durable_snapshot
+        marker = self.durable_snapshot
         assert marker is not None
         assert marker.index >= index
         if (count := index - self.first_index) > 0:
             self._forgotten += self._entries[:count]
             del self._entries[:count]
             self.first_index = index
-        numbers = self._contents.drop_files(index, self._durable_number)
+        return self._drop_files(index, self._durable_number)
+
+    def allocate_replacement(self, done: JobDone) -> None:
+        """Allocate a `Replacement` in the bulk lane, and pass it to `done`."""
+        disk, folder = self._environment.disk, self._folder
+        path, size = f"{self._segment.path}.tmp", max(self.segment_bytes, self._replacement_bytes)
+
+        def allocate() -> Replacement:
+            return Replacement(path, prepare(disk, folder, path, None, size), size)
+
+        self._environment.run(allocate, done, lane="bulk")
+
+    def replace_files(self, replacement: Replacement) -> str | None:
+        """Continue in `replacement`, which gets all state from the marked snapshot on.
+
+        The next job writes it. The other files are removed after that job.
+
+        Returns:
+            None, or why this is impossible now. The replacement is then discarded.
+        """
+        assert not self.is_replacing
+        contents, disk = self._contents, self._environment.disk
+        first = self.first_index if contents.snapshot is None else contents.snapshot.index
+        assert self.first_index <= first <= contents.commit
+        entries = self._entries[first - self.first_index :]
+        number = self._preallocator.next_number
+        checkpoint = Header.of(contents, self._owner, (0, 0), replacement.size)
+        header = segments.encode_header(msgspec.structs.replace(checkpoint, next=first), number)
+        end = written_size(header, entries)
+        needed = end + self._reserved + records.SYNCED_SIZE
+        if needed > replacement.size or not self._preallocator.free_bytes:
+            self._replacement_bytes = 2 * needed
+            self._environment.run(partial(replacement.discard, disk), lambda *_: None, lane="bulk")
+            return "it needs another file"
+        # The replacement takes the spare file's number and name, even if that has been deleted.
+        segment = self._preallocator.next(0)
+        assert segment.file is not None
+        segment.file.close()
+        segment.file = replacement.file
+        segment.size = segment.allocated = replacement.size
+        seed = records.seed(self.cluster, self.node, number)
+        publish = partial(replacement.publish, disk, segment.path, header, entries, seed)
+        self._start_over(segment, end, publish)
+        contents.starts[number] = first
+        self._replaced_before, self._replacement_bytes = number, 0
+        return None
+
+    def job_done(self, error: BaseException | None) -> None:
+        """Record the end of the running job, and remove the files that it has replaced."""
+        super().job_done(error)
+        if 0 < self._replaced_before <= self._durable_number:
+            self._drop_files(self.last_index, self._replaced_before)
+            self._replaced_before = 0
+
+    def _drop_files(self, index: int, newest: int) -> list[str]:
+        """Remove the files before `newest` that hold no entry from `index` on."""
+        numbers = self._contents.drop_files(index, newest)
+        for number in numbers:
+            self._stored.pop(number, None)
         paths = [f"{self._folder}/{segments.name(number)}" for number in numbers]
         if paths:
             self._environment.run(lambda: self._remove(paths), self._removed, lane="bulk")
@@ -308,7 +380,8 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
     def _remove(self, paths: list[str]) -> None:
         for path in paths:  # oldest first, so that a crash leaves no gap
-            self._environment.disk.remove(path)
+            with suppress(FileNotFoundError):
+                self._environment.disk.remove(path)
         self._environment.disk.sync_dir(self._folder)
 
     def _removed(self, _: None, error: BaseException | None) -> None:

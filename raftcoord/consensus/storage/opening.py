@@ -1,5 +1,8 @@
 """Creating a journal's first file, and reopening a recovered journal for writing."""
 
+import logging
+from zlib import crc32
+
 from raftcoord.consensus.environment import Disk, File
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.contents import Contents
@@ -8,6 +11,9 @@ from raftcoord.consensus.storage.preallocation import Segment, prepare
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
 from raftcoord.consensus.storage.recovery import Recovered
 from raftcoord.consensus.storage.segments import Owner
+from raftcoord.consensus.storage.verification import StoredFile
+
+_log = logging.getLogger("raftcoord.consensus")
 
 
 def create_first_file(
@@ -55,7 +61,11 @@ def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Seg
     last.allocated = last.size
     last.file = disk.open(last.path)
     _make_durable(last.file, found)
-    if found.cut != "damaged":
+    if found.number > 1 and not found.header.previous:
+        disk.sync_dir(folder)  # a crash may have followed the rename that replaced a journal
+    if found.cut == "damaged":
+        _log.error("%s is damaged from byte %d on: dropping its last records", last.path, found.end)
+    else:
         _remove(disk, found.leftovers)
     if found.cut == "no":
         return last
@@ -75,6 +85,7 @@ def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Seg
     segment = Segment(folder, found.number, size)
     segment.allocated = size
     segment.file = disk.open(segment.path)
+    found.files[found.number] = StoredFile(segment.path, size, len(data), crc32(data))
     return segment
 
 

@@ -13,11 +13,13 @@ A file without a predecessor starts a journal. Files with lower numbers belong t
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Literal
+from zlib import crc32
 
 from raftcoord.consensus.environment import Disk
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.contents import Contents, Inconsistent
 from raftcoord.consensus.storage.segments import Header, Owner
+from raftcoord.consensus.storage.verification import StoredFile
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing
 
 Cut = Literal["no", "unfinished", "damaged"]
@@ -35,6 +37,7 @@ class Recovered:
         cut: whether bytes after `end` were dropped, and why.
         leftovers: paths of obsolete files that can be removed.
         highest: highest number of any file.
+        files: the valid part of each of the journal's files, by number.
     """
 
     header: Header
@@ -44,6 +47,7 @@ class Recovered:
     cut: Cut
     leftovers: list[str]
     highest: int
+    files: dict[int, StoredFile]
 
 
 def recover(disk: Disk, folder: str, cluster: str, node: str) -> Recovered:
@@ -85,6 +89,7 @@ class _Reader:
         self.folder = folder
         self.cluster = cluster
         self.node = node
+        self.files: dict[int, StoredFile] = {}
 
     def recover(self) -> Recovered:
         names = self.disk.list(self.folder)
@@ -122,6 +127,7 @@ class _Reader:
             cut=cut,
             leftovers=[f"{self.folder}/{name}" for name in ours if name not in kept],
             highest=max(ours.values()),
+            files=self.files,
         )
 
     def _path(self, number: int) -> str:
@@ -179,6 +185,8 @@ class _Reader:
             except Inconsistent as error:
                 raise damaged(self._path(number), offset, str(error)) from error
             offset += records.OVERHEAD + len(record[1])
+        crc = crc32(memoryview(data)[:offset])
+        self.files[number] = StoredFile(self._path(number), len(data), offset, crc)
         return offset
 
     def _classify_tail(self, number: int, data: bytes, end: int) -> Cut:

@@ -5,6 +5,7 @@ newest marked one. Files are transferred unmodified, so sender and receiver have
 CRC.
 """
 
+import re
 from collections import Counter
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass, replace
@@ -25,6 +26,7 @@ from raftcoord.errors import ConfigInvalid, DataDamaged, UnknownFormat
 __all__ = ["SnapshotMeta", "Snapshots"]
 
 _TEMPORARY: Final = ".tmp"
+_NAME: Final = re.compile(r"snapshot-([^-]*)(?:-\d+-(\d+))?")
 FREED_AT_ONCE: Final = 8 << 20
 """Bytes of a removed file freed per step. On a file system mounted with `discard`, freeing 107 MB
 at once delayed a journal record by 31 to 40 ms; in steps, by 7 to 19 ms.
@@ -51,17 +53,29 @@ class Snapshots:
         make_folder(self._disk, path)
 
     @staticmethod
-    def name(index: int, term: int) -> str:
-        """Return the file name of the snapshot that ends at (index, term)."""
-        return f"snapshot-{index:020d}-{term}.snap"
+    def name(index: int, term: int, previous: SnapshotMarker | None = None) -> str:
+        """Return the file name of the snapshot that ends at (index, term).
 
-    def write(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> SnapshotMarker:
-        """Write a snapshot atomically and durably.
+        It differs from the name of `previous`, even at the same index: equal states may have
+        different bytes, and a marked file must stay until its successor is marked.
+        """
+        if previous is None or previous.index != index:
+            return f"snapshot-{index:020d}-{term}.snap"
+        return f"snapshot-{index:020d}-{term}-{_sort_key(previous.name)[1] + 1}.snap"
+
+    def path(self, marker: SnapshotMarker) -> str:
+        """Return the path of a snapshot's file."""
+        return f"{self._folder}/{marker.name}"
+
+    def write(
+        self, meta: SnapshotMeta, chunks: Iterable[bytes], name: str | None = None
+    ) -> SnapshotMarker:
+        """Write a snapshot atomically and durably, by default under its usual name.
 
         Raises:
             OSError: the disk is full or has failed. No file is left under the snapshot's name.
         """
-        name = self.name(meta.index, meta.term)
+        name = name or self.name(meta.index, meta.term)
         temporary = f"{self._folder}/{name}{_TEMPORARY}"
         file = self._create(temporary)
         try:
@@ -102,7 +116,7 @@ class Snapshots:
             UnknownFormat: a newer version wrote the file.
             ConfigInvalid: the snapshot belongs to another cluster.
         """
-        path = f"{self._folder}/{marker.name}"
+        path = self.path(marker)
         reader = Reader(self._disk.open, path)
         try:
             meta = reader.meta(self._cluster)
@@ -117,7 +131,7 @@ class Snapshots:
 
     def read(self, marker: SnapshotMarker, offset: int, size: int) -> bytes:
         """Read up to `size` raw bytes from `offset`, for a transfer."""
-        file = self._disk.open(f"{self._folder}/{marker.name}")
+        file = self._disk.open(self.path(marker))
         try:
             return file.read(offset, size)
         finally:
@@ -229,9 +243,10 @@ class Snapshots:
         self._disk.sync_dir(self._folder)
 
 
-def _sort_key(name: str) -> str:
-    # The index in a file's name has a fixed width.
-    return name.split("-")[1] if name.startswith("snapshot-") else ""
+def _sort_key(name: str) -> tuple[str, int]:
+    """Return a file's index, which has a fixed width, and how often it was written again."""
+    found = _NAME.match(name)
+    return ("", 0) if found is None else (found[1], int(found[2] or 0))
 
 
 def _verified(reader: Reader, marker: SnapshotMarker) -> Generator[bytes, None, None]:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
+from zlib import crc32
 
 import msgspec
 
@@ -18,6 +19,7 @@ from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.preallocation import Preallocator, Segment
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
 from raftcoord.consensus.storage.recovery import Recovered
+from raftcoord.consensus.storage.verification import StoredFile
 
 _FREED_AT_ONCE = 4096
 _RESERVED = 16 << 10
@@ -31,7 +33,8 @@ class _Batch(msgspec.Struct, eq=False):
     """Consecutive records of one file that are written together.
 
     `position`, `last` and `snapshot` are the journal's values when the batch was closed. `last` is
-    lowered if entries are truncated before the batch is durable.
+    lowered if entries are truncated before the batch is durable. A batch with `publish` has no
+    chunks: that function writes the start of a `Replacement`. The job sets `written`.
     """
 
     segment: Segment
@@ -42,6 +45,8 @@ class _Batch(msgspec.Struct, eq=False):
     position: int = 0
     last: int = 0
     snapshot: SnapshotMarker | None = None
+    publish: Callable[[], bytes] | None = None
+    written: bytes = b""
 
 
 class JournalWriter:
@@ -55,6 +60,7 @@ class JournalWriter:
         synced_index: log index up to which all entries are durable.
         first_index: index of the log's first entry.
         last_index: index of the log's last entry, durable or not.
+        durable_snapshot: the snapshot that a restart would load.
     """
 
     def __init__(
@@ -78,7 +84,8 @@ class JournalWriter:
         self._entries = found.contents.entries
         self.first_index = self.last_index + 1 - len(self._entries)
         self._forgotten: list[Entry] = []
-        self._durable_snapshot = found.contents.snapshot
+        self.durable_snapshot = found.contents.snapshot
+        self._stored = found.files
         self._durable_number = segment.number
         self._rolled: list[Segment] = []
         self._batches: list[_Batch] = []
@@ -218,6 +225,19 @@ class JournalWriter:
         self._contents.begin(number)
         return header
 
+    def _start_over(self, segment: Segment, end: int, publish: Callable[[], bytes]) -> None:
+        """Continue at `end` of a file that `publish` fills with the journal's whole state.
+
+        That includes the effect of all buffered records, so they are dropped.
+        """
+        self.position += 1
+        self.dirty = True
+        self._rolled.append(self._segment)
+        self._batch = _Batch(segment, 0, [], publish=publish)
+        self._batches = [self._batch]
+        self._close_batch()
+        self._use(segment, end)
+
     def _close_batch(self) -> None:
         if (batch := self._batch) is not None:
             batch.position = self.position
@@ -291,14 +311,29 @@ class JournalWriter:
         if not self._job:  # a probe
             return
         last = self._job[-1]
+        for batch in self._job:
+            self._note_stored(batch)
         self._job = []
         assert self.synced <= last.position <= self.position, "syncs end in the order of writing"
         self.synced = last.position
         self.synced_index = max(self.synced_index, last.last)
         self._durable_number = last.segment.number
-        self._durable_snapshot = last.snapshot
+        self.durable_snapshot = last.snapshot
         if self._rolled:
             self._close_rolled()
+
+    def _note_stored(self, batch: _Batch) -> None:
+        """Extend the part of a file that can be verified."""
+        segment = batch.segment
+        _, size, end, crc = self._stored.get(segment.number) or ("", segment.size, 0, 0)
+        assert end == batch.offset, "a file is written without gaps"
+        end += len(batch.written) + len(batch.closing)
+        crc = crc32(batch.closing, crc32(batch.written, crc))
+        self._stored[segment.number] = StoredFile(segment.path, size, end, crc)
+
+    def stored_files(self) -> list[StoredFile]:
+        """Return the files that a restart would read, as far as they are synced."""
+        return list(self._stored.values())
 
     def _close_rolled(self) -> None:
         waiting = {batch.segment.number for batch in self._batches}
@@ -310,9 +345,12 @@ class JournalWriter:
 
 def _write(job: list[_Batch]) -> None:
     for batch in job:
+        if batch.publish is not None:
+            batch.written = batch.publish()
+            continue
         file = batch.segment.file
         assert file is not None
-        data = b"".join(batch.chunks)
+        data = batch.written = b"".join(batch.chunks)
         # Sync before writing the next file's header, which asserts that earlier data is durable.
         file.write_durable(batch.offset, data)
         if batch.closing:

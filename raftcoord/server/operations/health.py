@@ -85,6 +85,14 @@ def warnings_of(machine: Machine) -> list[HealthProblem]:
     return [HealthProblem("no-budget")]
 
 
+def disk_warnings(status: NodeStatus) -> list[HealthProblem]:
+    """Return advice about a disk that has damaged files, although the node has replaced them."""
+    if status.last_replaced is None:
+        return []
+    count = status.counters["damaged_files"]
+    return [HealthProblem("file-replaced", node=status.id, file=status.last_replaced, count=count)]
+
+
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[HealthProblem]:
     """Return the problems found in a node's status and the state machine's alarms."""
     found = list(_disk_problems(status))
@@ -111,6 +119,8 @@ def _address_problems(status: NodeStatus) -> Iterator[HealthProblem]:
 
 
 def _disk_problems(status: NodeStatus) -> Iterator[HealthProblem]:
+    for file in status.damaged:
+        yield HealthProblem("file-damaged", node=status.id, file=file)
     disk = status.disk
     if status.disk_hangs:
         yield HealthProblem("disk-hangs", node=status.id)
@@ -126,12 +136,16 @@ def _disk_problems(status: NodeStatus) -> Iterator[HealthProblem]:
 def _node_problems(status: NodeStatus) -> Iterator[HealthProblem]:
     if status.own is None:
         yield HealthProblem("not-a-member", node=status.id)
+    damaged = [name for name, member in members_of(status).items() if member.tail_cut]
+    for name in damaged:
+        yield HealthProblem("last-record-damaged", member=name)
     if status.leader is None and (disks := _election_problems(status)):
         yield from disks
     elif is_cut_off(status):
         yield HealthProblem("cut-off", node=status.id)
     elif status.leader is None:
-        yield HealthProblem("no-leader", node=status.id)
+        if not damaged:  # otherwise that is the likely cause, and not an election
+            yield HealthProblem("no-leader", node=status.id)
     elif not status.ready and not status.full:
         yield HealthProblem("catching-up", node=status.id, leader=status.leader)
 

@@ -6,6 +6,7 @@ declare it here, and translate it as `problem.CODE` in `console/zh.js`.
 
 from typing import Final
 
+from raftcoord.consensus.status import TAIL_CUT
 from raftcoord.server.schemas.cluster import HealthRecord, HealthReport
 
 _SET_BUDGET: Final = "`raftcoord budget set --memory SIZE`"
@@ -43,6 +44,7 @@ PROBLEMS: Final = {
         "{node} knows no leader: elections wait for the disk of {member}, where a sync takes"
         " {sync_ms} ms; check the volume, and start any voter that is down"
     ),
+    "last-record-damaged": TAIL_CUT,
     "catching-up": "{node} has not caught up with {leader} yet",
     "member-disconnected": "{member} is not connected to {node}",
     "member-silent": "{member} is connected to {node} and does not answer",
@@ -77,6 +79,10 @@ PROBLEMS: Final = {
     "disk-hangs": (
         "the disk of {node} hangs: the node counts for no majority until its write ends; check the"
         " volume"
+    ),
+    "file-damaged": (
+        "{file} of {node} is damaged, and the node cannot restart until it has replaced the file:"
+        " keep it running; if this lasts, see its log"
     ),
     "memory-nearly-full": (
         "{node} can run out of memory: its limit is {limit_mib} MiB ({source}), and the state has"
@@ -158,6 +164,10 @@ WARNINGS: Final = {
     "no-budget": (
         "the cluster has no memory budget, so its state can outgrow the nodes' memory: set one"
         " with " + _SET_BUDGET
+    ),
+    "file-replaced": (
+        "damaged files that {node} has found since it started: {count}; it has replaced {file};"
+        " check its disk"
     ),
     "memory-below-budget": _BELOW + " needs {needed_mib} MiB: " + _MORE_MEMORY,
     "memory-below-history": (

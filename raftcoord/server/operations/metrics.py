@@ -198,6 +198,7 @@ _COUNTERS: Final = {
     "leader_elections": "Raft elections in which this node was a candidate",
     "snapshots": "Snapshots taken by this node",
     "installs": "Snapshots received because this node was too far behind",
+    "damaged_files": "Damaged files that this node has found while it runs",
     "peer_bytes_in": "Bytes received from other members",
     "peer_bytes_out": "Bytes sent to other members",
 }

@@ -21,6 +21,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.operations.health import (
+    disk_warnings,
     is_cut_off,
     problems_of,
     tolerated_failures,
@@ -73,7 +74,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
         "tolerated_failures": tolerated_failures(status),
         **report(
             problems_of(context, backlog, request.caller.identity),
-            warnings_of(context.machine) + context.extra_warnings(),
+            warnings_of(context.machine) + disk_warnings(status) + context.extra_warnings(),
         ),
     }
     return Response(view, status.revision, headers=NO_STORE)

@@ -15,7 +15,7 @@ from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.operations.disk_monitor import DiskMonitor
-from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.health import disk_warnings, problems
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.shares import FullShare
 from raftcoord.testing.node import LocalNode
@@ -59,6 +59,7 @@ def test_a_check_can_report_each_declared_problem(
     monkeypatch.setattr(HealthProblem, "__init__", note)
     every_problem()
     every_disk_problem()
+    every_damage_problem()
     every_certificate_problem(tmp_path)
     for every in (
         every_state_problem,
@@ -68,6 +69,27 @@ def test_a_check_can_report_each_declared_problem(
     ):
         asyncio.run(every())
     assert reported == TEMPLATES.keys()
+
+
+def test_damage_is_named_instead_of_an_election() -> None:
+    found = [(problem.code, problem.subject) for problem in every_damage_problem()]
+    assert found == [
+        ("file-damaged", {"node": "n1", "file": "second"}),
+        ("last-record-damaged", {"member": "n1"}),
+        ("file-replaced", {"node": "n1", "file": "first"}),
+    ]
+
+
+def every_damage_problem() -> list[HealthProblem]:
+    """Return each problem and warning about damaged files."""
+    known = status(
+        leader=None,
+        own=member(tail_cut=True),
+        damaged=("second",),
+        last_replaced="first",
+        counters={"damaged_files": 2},
+    )
+    return problems(known, []) + disk_warnings(known)
 
 
 def every_disk_problem() -> list[HealthProblem]:

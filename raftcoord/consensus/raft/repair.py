@@ -1,0 +1,109 @@
+"""Replacement of a running node's damaged files from memory, which holds its whole state.
+
+1. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
+2. Write a snapshot, unless an intact one has all applied entries.
+3. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
+
+The journal and the snapshotter delete the old files once the new ones are durable. A failed attempt
+is repeated for as long as a restart would read a damaged file.
+"""
+
+import logging
+from functools import partial
+from typing import Any, Final
+
+from raftcoord.consensus.raft.core import Core
+from raftcoord.consensus.raft.snapshotter import Snapshotter
+from raftcoord.consensus.storage.replacement import Replacement
+from raftcoord.consensus.storage.verification import StoredFile, Verifier
+
+_log = logging.getLogger("raftcoord.consensus")
+
+RETRY_DELAY: Final = 2.0
+"""Seconds between the end of one attempt and the start of the next."""
+
+
+class Repair:
+    """The damaged files of one member, and the attempts to replace them.
+
+    Attributes:
+        damaged: paths of the damaged files that a restart would still read.
+        last_replaced: path of the last damaged file that was replaced; None if there was none.
+    """
+
+    def __init__(self, core: Core, snapshotter: Snapshotter) -> None:
+        self._core = core
+        self._snapshotter = snapshotter
+        self.damaged: list[str] = []
+        self.last_replaced: str | None = None
+        self.verifier = Verifier(core.environment, self._presumed_intact, self._found)
+        self._is_attempting = False
+        self._retry_at = 0.0
+        self._last_failure = ""
+        core.counters["damaged_files"] = 0
+        snapshotter.sender.suspect = lambda it: self.verifier.verify_now(core.snapshots.path(it))
+
+    def check(self) -> None:
+        """Continue verifying and replacing. The driver calls this periodically."""
+        core = self._core
+        for path in [path for path in self.damaged if path not in self._needed()]:
+            _log.warning("%s: the damaged file %s has been replaced", core.me, path)
+            self.damaged.remove(path)
+            self.last_replaced, self._last_failure = path, ""
+        is_busy = self._is_attempting or core.log.is_replacing
+        if self.damaged and not is_busy and core.now() >= self._retry_at:
+            self._attempt()
+        self.verifier.advance()
+
+    def _needed(self) -> dict[str, StoredFile]:
+        """Return the files that a restart would read, by path."""
+        core = self._core
+        files = core.log.stored_files()
+        if (marker := core.log.durable_snapshot) is not None:
+            path = core.snapshots.path(marker)
+            files.append(StoredFile(path, marker.size, marker.size, marker.crc))
+        return {file.path: file for file in files}
+
+    def _presumed_intact(self) -> dict[str, StoredFile]:
+        """Return the needed files that are not known to be damaged."""
+        return {path: file for path, file in self._needed().items() if path not in self.damaged}
+
+    def _found(self, path: str, problem: str) -> None:
+        core = self._core
+        text = "%s: %s is damaged: %s; replacing it from memory, so do not stop this node"
+        _log.error(text, core.me, path, problem)
+        self.damaged.append(path)
+        core.counters["damaged_files"] += 1
+        marker = core.log.snapshot
+        if marker is not None and path == core.snapshots.path(marker):
+            self._snapshotter.damaged = marker
+
+    def _attempt(self) -> None:
+        core = self._core
+        self._is_attempting = True
+        if not any(file.path in self.damaged for file in core.log.stored_files()):
+            self._snapshotter.snapshot_with(core.applied, lambda _: self._end_attempt())
+        elif core.log.full:
+            self._end_attempt("the disk is full")
+        else:
+            core.log.allocate_replacement(self._allocated)
+
+    def _allocated(self, replacement: Any, error: BaseException | None) -> None:
+        if error is not None:
+            self._end_attempt(str(error))
+        else:
+            self._snapshotter.snapshot_with(self._core.applied, partial(self._replace, replacement))
+
+    def _replace(self, replacement: Replacement, _: object) -> None:
+        """Replace the journal. If the snapshot has failed, more entries go into the new file."""
+        core = self._core
+        failure = core.log.replace_files(replacement)
+        self._end_attempt(failure)
+        core.host.wake()
+
+    def _end_attempt(self, failure: str | None = None) -> None:
+        core = self._core
+        self._is_attempting, self._retry_at = False, core.now() + RETRY_DELAY
+        if failure is not None and failure != self._last_failure:
+            self._last_failure = failure
+            _log.warning("%s: the damaged journal cannot be replaced yet: %s", core.me, failure)
