@@ -35,6 +35,10 @@ def rejected_its_data_and_rejoined(cluster: Cluster) -> object:
     return cluster.exited(" at byte ") and rejoined(cluster)
 
 
+def replaced_a_file(cluster: Cluster) -> bool:
+    return any("has replaced" in note for note in cluster.notes)
+
+
 def failed_on_io_error(cluster: Cluster) -> object:
     return cluster.exited("Input/output error")
 
@@ -116,6 +120,8 @@ EFFECTS: dict[str, Effect] = TEMPORARY | {
     "flip_vote": rejected_its_data_and_rejoined,
     "flip_journal": rejected_its_data_and_rejoined,
     "flip_snapshot": rejected_its_data_and_rejoined,
+    "flip_running": replaced_a_file,
+    "flip_needed_snapshot": replaced_a_file,
     "flip_tail": lambda c: c.tail_was_cut,
     "flip_needed_tail": lambda c: c.tail_was_cut,
     "drift": lambda c: c.clock_error() > 0.001 and c.world.clocks_honest,

@@ -2,7 +2,7 @@
 
 The leader applies an entry first, in the loop iteration in which it commits it. At that moment the
 entry must be durable on the members that the leader counted. A vote is on stable storage before it
-is sent (Raft paper, figure 2).
+is sent (Raft paper, figure 2). A member removes no file that it would need after a power cut.
 
 Journals of earlier processes count too: an acknowledgement was correct even if a wipe or corruption
 later destroyed the data.
@@ -43,6 +43,9 @@ class Durability(Judge):
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
         if member in self._running:
             self._running[member].changed(operation)
+            if operation == "remove" and self._running[member].needs(path):
+                text = f"{member} removes {path} before its replacement is durable"
+                raise Violation(DURABILITY, text)
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
         """Read the process's journal once more; a power cut may have persisted more records."""

@@ -43,6 +43,7 @@ class DurableJournal:
         self.covered = -1
         self.incarnation: int | None = None
         self._votes = votes
+        self._snapshot: str | None = None
         self._broken = False
         self._headless = False
         self._disk = disk
@@ -64,6 +65,14 @@ class DurableJournal:
     def voted(self, term: int, candidate: str) -> bool:
         """Return whether the vote is durable, assuming so if corruption may hide it."""
         return self.damaged or self._votes.get((self.incarnation, term)) == candidate
+
+    def needs(self, path: str) -> bool:
+        """Return whether the file is the marked snapshot, or the newest segment with records."""
+        self.refresh()
+        name = path.rpartition("/")[2]
+        if self.damaged or self.incarnation is None:
+            return False
+        return name in (self._snapshot, segments.name(self._number))
 
     def changed(self, operation: str) -> None:
         """Note a disk operation."""
@@ -135,8 +144,9 @@ class DurableJournal:
 
     def _enter(self, number: int, header: Header, offset: int) -> None:
         """Continue reading in this segment."""
-        if self.incarnation is None:
+        if self.incarnation is None or not header.previous:
             self.incarnation = header.incarnation
+            self.terms.clear()
             self._note_snapshot(header.snapshot)
         self._vote(header.term, header.vote)
         self._broken = False
@@ -144,11 +154,11 @@ class DurableJournal:
         self._seed = records.seed(header.cluster, header.node, number)
 
     def _following(self) -> tuple[int, Header, int] | None:
-        """Return the segment that names the current one as its predecessor."""
+        """Return the segment that continues the current one, or replaces the whole journal."""
         later = [number for number in self._files if number > self._number]
         for number in sorted(later) if later else ():
             found = self._header(number)
-            if found is not None and found[0].previous == self._number:
+            if found is not None and found[0].previous in (self._number, 0):
                 return number, *found
         return None
 
@@ -207,6 +217,7 @@ class DurableJournal:
         """Count a snapshot marker if its file is completely durable under its final name."""
         if marker is None:
             return
+        self._snapshot = marker.name
         inode = self._disk._durable_names.get(f"{_FOLDER}/snapshots/{marker.name}")
         if inode is not None and inode.durable.size == marker.size:
             self.covered = max(self.covered, marker.index)
