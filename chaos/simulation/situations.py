@@ -36,12 +36,14 @@ class Situation(StrEnum):
     TAIL_LOST = "lost journal tail"
     RESTART_FROM_SNAPSHOT = "restart from a snapshot alone"
     SNAPSHOT_KEEPS_ENTRIES = "snapshot that keeps later entries"
+    BACKUP = "backup during faults"
     # Requests.
     START_QUEUED = "queued start"
     START_REJECTED = "rejected start"
     DUPLICATE = "duplicate entry"
     COMMAND_ACROSS_SNAPSHOT = "command across a snapshot"
     READ_ACROSS_SNAPSHOT = "read across a snapshot"
+    WATCH_TOO_OLD = "watch from a forgotten revision"
     # Waiters.
     WAITER_ACROSS_SNAPSHOT = "waiter across a snapshot"
     GRANT_IN_SNAPSHOT = "waiter's grant in a snapshot"
@@ -148,6 +150,10 @@ class Situations(Observer):
     def completed(self, time: float, line: Result) -> None:
         is_stopping = line.slug == "not-ready" and "wait" in line.answer.get("detail", "")
         self._note(Situation.WAITER_AT_SHUTDOWN, is_stopping)
+        self._note(Situation.WATCH_TOO_OLD, line.slug == "revision-forgotten")
+
+    def fault(self, time: float, name: str, detail: str) -> None:
+        self._note(Situation.BACKUP, name == "back_up")
 
     def _waiters(self, member: str) -> list[Any]:
         """Return the acquires that wait in a lock's queue for a client of this member."""

@@ -27,8 +27,16 @@ from chaos.workloads.locks import Native
 SECONDS = 8.0
 LOAD = 25.0
 """Virtual seconds under faults, and operations in each. They determine the cost of a seed."""
-UNWEIGHTED = 6
-"""Weight in the draw of a fault that has none, because no named profile draws it."""
+_SMALL_SIZES = (
+    {"starts": 1},
+    {"starts": 1, "start_bytes": 1},
+    {"batch": 1 << 10},
+    {"read_buffer": 512},
+    {"feed": 8},
+    {"stale_timers": 2},
+    {"sorted_chunk": 4},
+)
+"""Fields of `Sizes` with which a short run reaches the code for large loads. A run has a few."""
 
 
 class Theme(Struct, frozen=True):
@@ -39,25 +47,27 @@ class Theme(Struct, frozen=True):
         share: relative number of seeds.
         workloads: every run has one of these.
         faults: every run has two of these.
+        starts: the cluster begins in one of these ways.
     """
 
     base: str
     share: int
     workloads: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
+    starts: tuple[Beginning, ...] = ("init", "init", "init", "init", "auto", "restore")
 
 
 _RIGHTS, _TEAMS = "chaos.workloads.rights:Rights", "chaos.workloads.teams:Teams"
-_MEMBERSHIP = (
-    *("add_member", "remove_member", "remove_leader", "replace_member"),
-    *("changes_at_once", "changes_at_first"),
-)
-_BEGINNINGS: tuple[Beginning, ...] = ("init", "init", "init", "init", "auto", "auto", "restore")
+_WAITING = ("locks", "locks", "sharing", "elections", "leaving")
+_REMOVALS = ("remove_member", "remove_leader", "replace_member")
 THEMES = (
-    Theme("three", 5),
-    Theme("three", 4, ("locks", "locks", "sharing", "elections", "leaving", "native")),
+    Theme("three", 7),
+    Theme("three", 3, (*_WAITING, Native.name)),
+    Theme("three", 1, _WAITING, ("stop", "stop_leader", "rolling_restart")),
+    Theme("three", 1, faults=("kill", "power_cut", "power_cut_of_all"), starts=("auto",)),
     Theme("five", 1),
-    Theme("five", 2, faults=_MEMBERSHIP),
+    Theme("five", 1, faults=("add_member", *_REMOVALS)),
+    Theme("five", 1, faults=("add_member", "changes_at_once", "changes_at_first")),
     Theme("upgrade", 2, ("chaos.workloads.upgrades:Upgrades",)),
     Theme("keys", 2),
     Theme("sagas", 1),
@@ -72,20 +82,26 @@ def swarm_profile(seed: int) -> Profile:
     rng = Random(f"{seed}/swarm")
     (theme,) = rng.choices(THEMES, [theme.share for theme in THEMES])
     base = PROFILES[theme.base]
-    workloads = _workloads(rng, theme)
+    workloads, faults, sizes = _workloads(rng, theme), _faults(rng, theme), _sizes(rng)
     ways: tuple[ClientMode, ...] = ("http", "stream", *(() if base.auth else ("direct",) * 4))
+    pause = rng.choice((0.3, 0.5, 1.0))
+    if rng.random() < 0.4:  # this fault harms no node, so it can come on top of the others
+        faults["snapshot_for_entries"] = sum(faults.values())
+        pause /= 2
     return replace(
         base,
         name=MIXED,
         seconds=SECONDS,
         load=LOAD,
-        pause=rng.choice((0.3, 0.5, 1.0)),
+        pause=pause,
         workloads=workloads,
         way="stream" if Native.name in workloads else rng.choice(ways),
-        faults=_faults(rng, theme),
+        faults=faults,
         extra_faults={},
-        sizes=_sizes(rng) | base.sizes,
-        start=rng.choice(_BEGINNINGS),
+        sizes=sizes | base.sizes,
+        start=rng.choice(theme.starts),
+        # The bounds on progress assume that a follower's window holds all entries that it lacks.
+        lasting_syncs=(0.0,) if "batch" in sizes else base.lasting_syncs,
     )
 
 
@@ -100,12 +116,11 @@ def _faults(rng: Random, theme: Theme) -> dict[str, int]:
     """Draw one to four of all faults, and add those of the theme. Return their weights."""
     from chaos.simulation.faults import FAULTS
 
-    weights = [fault.weight or UNWEIGHTED for fault in FAULTS.values()]
+    # A fault without a weight aims at one rare situation, which no other fault brings about.
+    weights = [1 if fault.weight else 2 for fault in FAULTS.values()]
     names = rng.choices(list(FAULTS), weights, k=rng.randint(1, 4))
-    names += rng.sample(theme.faults, min(2, len(theme.faults)))
     faults = {name: rng.choice((10, 10, 30)) for name in names}
-    if rng.random() < 0.4:  # it harms no node, so it masks no other fault
-        faults["snapshot_for_entries"] = 40
+    faults |= dict.fromkeys(rng.sample(theme.faults, min(2, len(theme.faults))), 30)
     return faults | PROFILES[theme.base].extra_faults
 
 
@@ -116,6 +131,6 @@ def _sizes(rng: Random) -> dict[str, int]:
         "snapshot": rng.choice((1 << 10, 3 << 10, 16 << 10)),
         "keep": rng.choice((1, 1, 6, 40)),
     }
-    if rng.random() < 0.25:
-        sizes |= {"starts": rng.randint(1, 2), "start_bytes": rng.choice((8 << 10, 1 << 20))}
+    for small in rng.sample(_SMALL_SIZES, rng.randint(0, 3)):
+        sizes |= small
     return sizes

@@ -154,7 +154,9 @@ class Member:
         if self.levels.highest < NEW.highest:
             reject_new_commands(process.gateway, self.levels.highest)
         settings = process.node.settings
-        core = dataclasses.replace(settings.core, promote_within=PROMOTE_WITHIN)
+        core = dataclasses.replace(
+            settings.core, promote_within=PROMOTE_WITHIN, batch=self.sizes.batch
+        )
         process.node.settings = dataclasses.replace(settings, core=core)
         process.gateway._max_in_flight = self.sizes.in_flight
         process.gateway._max_waiting = self.sizes.waiting

@@ -16,7 +16,10 @@ from msgspec import Struct
 from raftcoord.commands import BudgetBounds, KeyBounds, TransactionBounds, bounds
 from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.rules import digests
+from raftcoord.consensus.settings import CoreSettings
+from raftcoord.consensus.transport import frames
 from raftcoord.machine.keys import history
+from raftcoord.machine.store import deadlines, sorted_keys
 from raftcoord.machine.store import snapshot as snapshot_format
 from raftcoord.server.flow import start_queue
 from raftcoord.server.gateway import pending_commands
@@ -30,6 +33,8 @@ class Sizes(Struct, frozen=True):
         snapshot: journal bytes that trigger a snapshot.
         keep: log entries kept after a snapshot.
         chunk: bytes per snapshot chunk, and per frame of rows.
+        batch: bytes per append.
+        read_buffer: bytes per peer connection; a larger frame gets a buffer of its own.
         checkpoint: entries between digest comparisons.
         in_flight: pending commands per gateway.
         waiting: waiting acquires per gateway, and separately waiting reads.
@@ -40,6 +45,9 @@ class Sizes(Struct, frozen=True):
         retention: milliseconds for which a decided transaction is kept.
         tracked: bytes for all transactions; below level 4, for those with `ask` or callbacks.
         results: bytes for the results of one transaction.
+        feed: events that are kept for watches.
+        stale_timers: moved or cancelled deadlines from which the machine rebuilds its heap.
+        sorted_chunk: keys per chunk of an ordered table's index.
         key_history: changes of keys that are kept for watches and lists.
         key_history_bytes: default size of those changes.
     """
@@ -48,6 +56,8 @@ class Sizes(Struct, frozen=True):
     snapshot: int = 16 << 10
     keep: int = 40
     chunk: int = snapshot_transfer.CHUNK
+    batch: int = CoreSettings.batch
+    read_buffer: int = frames.BUFFER
     checkpoint: int = digests.CHECKPOINT
     in_flight: int = 4_096
     waiting: int = 16_384
@@ -58,6 +68,9 @@ class Sizes(Struct, frozen=True):
     retention: int = TransactionBounds.RETENTION
     tracked: int = BudgetBounds.MEMORY_LIMITS["transactions"]
     results: int = TransactionBounds.STEP_RESULTS_BYTES
+    feed: int = bounds.FEED
+    stale_timers: int = deadlines.SLACK
+    sorted_chunk: int = sorted_keys.CHUNK
     key_history: int = KeyBounds.KEY_HISTORY
     key_history_bytes: int = KeyBounds.KEY_HISTORY_BYTES
 
@@ -80,6 +93,11 @@ class Sizes(Struct, frozen=True):
             (proposals, "CHECKPOINT", self.checkpoint),
             (snapshot_transfer, "CHUNK", self.chunk),
             (bounds, "STORED_ANSWERS", stored),
+            (bounds, "FEED", self.feed),
+            (frames, "BUFFER", self.read_buffer),
+            (frames, "_COMPACT", self.read_buffer // 16),
+            (deadlines, "SLACK", self.stale_timers),
+            (sorted_keys, "CHUNK", self.sorted_chunk),
             (pending_commands, "WINDOW", self.window),
             (start_queue, "STARTS_PER_TURN", self.starts),
             (start_queue, "CAPACITY", self.start_bytes),

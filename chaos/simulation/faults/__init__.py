@@ -5,6 +5,7 @@ repair, and returns whether it applied.
 """
 
 from chaos.simulation.faults import (
+    backups,
     clocks,
     corruption,
     disks,
@@ -31,6 +32,7 @@ FAULTS: dict[str, Fault] = {
     **operations.FAULTS,
     **membership.FAULTS,
     **snapshots.FAULTS,
+    **backups.FAULTS,
 }
 """All faults. Reordering them changes the schedule of every seed."""
 

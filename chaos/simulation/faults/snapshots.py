@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from chaos.simulation.cluster.probe import wrap
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.links import cut
 from chaos.simulation.faults.operations import take_snapshot
 from chaos.simulation.faults.processes import restart_after
+from raftcoord.consensus.node import Node
+from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.raft.progress import Progress
 
 FAULTS = FaultRegistry()
@@ -56,6 +60,46 @@ def snapshot_for_entries(ctx: FaultContext) -> bool:
 
 
 @FAULTS.register(0)
+def snapshot_of_held_entries(ctx: FaultContext) -> bool:
+    """Let a follower miss the commits of its entries, and get a snapshot of some of them.
+
+    It has acknowledged the later entries, so it must keep them (Raft §7).
+    """
+    world, leader, name = ctx.world, ctx.world.leader(), ctx.running()
+    sender, node = (None if it is None else world.hosts[it].node for it in (leader, name))
+    if leader is None or name is None or sender is None or node is None or sender is node:
+        return False
+    replication = node.raft.replication
+    if "_learn_commit" in vars(replication):
+        return False
+    seconds = ctx.rng.uniform(0.3, 0.8)
+
+    def send() -> None:
+        if world.hosts[leader].node is sender and leader in world.alive():
+            with world.loop.host(leader):
+                world.loop.call_soon(_send_snapshot, sender, name)
+
+    wrap(replication, "_learn_commit", lambda commit: None)
+    ctx.note(f"{name} for {seconds:.2f} s")
+    ctx.after(seconds - _WRITE_SECONDS, _take_snapshots, ctx, [leader])
+    ctx.after(seconds, send)
+    world.loop.later(world.loop.time() + seconds + 0.1, vars(replication).pop, "_learn_commit")
+    return True
+
+
+def _send_snapshot(leader: Node, name: str) -> None:
+    core = leader.core
+    if core.role == LEADER and name in core.followers:
+        core.hooks.send_snapshot(core.followers[name].node, 1)
+
+
+def _take_snapshots(ctx: FaultContext, names: Iterable[str]) -> None:
+    for name in names:
+        if name in ctx.world.alive():
+            take_snapshot(ctx, name)
+
+
+@FAULTS.register(0)
 def restart_from_snapshots(ctx: FaultContext) -> bool:
     """Restart all members when their logs have no entry after their snapshots."""
     world = ctx.world
@@ -63,15 +107,11 @@ def restart_from_snapshots(ctx: FaultContext) -> bool:
     directions = [(client, name) for client in clients for name in sorted(world.members)]
     cut(ctx, directions, _DRAIN_SECONDS + _WRITE_SECONDS)
 
-    def take_snapshots() -> None:
-        for name in world.alive():
-            take_snapshot(ctx, name)
-        ctx.after(_WRITE_SECONDS, restart)
-
     def restart() -> None:
         for name in world.alive():
             world.kill(name)
             restart_after(ctx, name, 0.01)
 
-    ctx.after(_DRAIN_SECONDS, take_snapshots)
+    ctx.after(_DRAIN_SECONDS, _take_snapshots, ctx, sorted(world.members))
+    ctx.after(_DRAIN_SECONDS + _WRITE_SECONDS, restart)
     return True

@@ -129,6 +129,8 @@ EFFECTS: dict[str, Effect] = TEMPORARY | {
     "leap": lambda c: c.clock_error() > 0.2,
     "snapshot": lambda c: c.snapshots,
     "snapshot_for_entries": lambda c: c.restores and not c.exits,
+    "snapshot_of_held_entries": lambda c: c.restores and not c.exits,
+    "back_up": lambda c: c.snapshots and c.notes,
     "restart_from_snapshots": restarted_from_snapshots,
     "transfer": lambda c: c.world.leader() not in (None, c.leader),
     "add_member": lambda c: len(c.voters()) == 6,

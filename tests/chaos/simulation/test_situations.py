@@ -23,6 +23,9 @@ CAUSES: dict[Situation, dict[str, Any]] = {
     Situation.RESTORED: {"start": "restore"},
     Situation.START_REJECTED: {"sizes": {"starts": 1, "start_bytes": 1}},
     Situation.WAITER_ACROSS_SNAPSHOT: {"faults": {"snapshot_for_entries": 1}},
+    Situation.SNAPSHOT_KEEPS_ENTRIES: {"faults": {"snapshot_of_held_entries": 1}},
+    Situation.BACKUP: {"faults": {"back_up": 1}},
+    Situation.WATCH_TOO_OLD: {"workloads": ("watching",), "sizes": {"feed": 8}},
     Situation.RESTART_FROM_SNAPSHOT: {"faults": {"restart_from_snapshots": 1}, "pause": 1.0},
 }
 pytestmark = [  # a run that is cut short leaves coroutines behind

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.simulation.cluster.sizes import sizes_of
+from chaos.simulation.cluster.sizes import Sizes, sizes_of
 from chaos.simulation.faults import FAULTS, Fault
 from chaos.simulation.profiles import PROFILES
 from chaos.simulation.schedule import draw
@@ -34,7 +34,7 @@ def test_every_kind_of_cluster_meets_every_protocol() -> None:
 
 def test_sizes_vary() -> None:
     sizes = [sizes_of(seed, swarm_profile(seed).sizes) for seed in SEEDS]
-    for size in ("crowded", "forgetful", "chunk", "checkpoint", "segment", "snapshot", "keep"):
+    for size in {*Sizes.__struct_fields__, "crowded", "forgetful"}:
         assert len({getattr(drawn, size) for drawn in sizes}) > 1
 
 
