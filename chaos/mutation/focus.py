@@ -29,6 +29,7 @@ FOCUS: dict[str, dict[str, Any]] = {
     "calm": _short({"kill": 1, "snapshot": 1}, pause=2.0),
     # Only the phase in which the faults last.
     "lasting-faults": _short({"snapshot": 1}, seconds=2.0, load=10.0, sizes=_LARGE_QUEUES),
+    "stalled-disks": _short({"stalled_disks": 1}, pause=1.5, workloads=("locks", "sessions")),
     # Processes.
     "kills": _short({"kill": 3, "kill_leader": 4, "kill_all": 1, "pause_leader": 1, "transfer": 1}),
     "stalls": _short(_STALLS, pause=1.0),

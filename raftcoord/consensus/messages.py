@@ -66,8 +66,8 @@ class Append(Message, frozen=True, tag="append", omit_defaults=True):
     Attributes:
         entries: (term, command) pairs in log order.
         round: echoed in the response, to confirm leadership for reads.
-        time: the leader's cluster time in ms, from which the next leader may continue; 0 if its
-            clock has not started.
+        time: the leader's cluster time in ms, from which the next leader may continue. Before
+            0.5.0, it is 0 until the leader's clock has started.
         frees: the leader has appended a command that may free disk space. A follower with a full
             disk accepts the entries as far as its present file has space. Older builds ignore it.
         unheard: the receiver's responses do not reach the leader. It then grants pre-votes, because

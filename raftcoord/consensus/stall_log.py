@@ -58,7 +58,7 @@ class StalledCommitLog:
             return
         entry = raft.core.entry_at(first)
         written = 0 if entry is None else time_of(entry[0])
-        waited = (raft.proposals.cluster_time() - written) / 1000
+        waited = (raft.proposals.cluster_time() - written) / 1000 + raft.proposals.stopped_seconds()
         if not written or waited < self._slow:  # a leader's no-op carries no time
             return
         self._reported = first

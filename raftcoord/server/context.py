@@ -29,6 +29,7 @@ from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.flow.start_queue import StartQueue
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT, Gateway
 from raftcoord.server.gateway.outcomes import CommandResult, resolve_future
+from raftcoord.server.gateway.remaining import WITH_LEASE, as_of_now
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.auth import Auth
@@ -212,6 +213,8 @@ async def submit(
         # This node has only now learned that access control is enabled.
         await authorize(context, request, command)
         result = await _send(gateway, request, command, key, timeout)
+    if type(result.reply) in WITH_LEASE:
+        result = as_of_now(result, command, gateway.machine, gateway.clock_lag())
     if request.sent is None:
         reauthorize(context, request, command)
         return result

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcoord.consensus.rules.clock import MAX_STEP, ClusterClock
+from raftcoord.consensus.rules.clock import MAX_STEP, STALL, ClusterClock
 from raftcoord.consensus.rules.elections import (
     LogEnd,
     grants_pre_vote,
@@ -236,3 +236,33 @@ def test_the_clock_loses_no_part_of_a_millisecond() -> None:
         now += 0.0007
         clock.read(now)
     assert abs(clock.read(now) - 7_000) <= 1
+
+
+def time_passed(commits: list[float]) -> list[float]:
+    """Return the seconds of cluster time that pass during commits of these durations."""
+    clock, now, passed = ClusterClock(), 0.0, []
+    for index, seconds in enumerate(commits):
+        before = clock.read(now)
+        for _ in range(round(seconds * 16)):
+            clock.time_commits(now, index, index + 1)
+            now += 1 / 16
+            clock.read(now)
+        clock.time_commits(now, index + 1, index + 1)
+        passed.append(round((clock.read(now) - before) / 1000, 2))
+    return passed
+
+
+def test_clock_stops_in_each_stall_and_does_not_catch_up() -> None:
+    assert time_passed([0.25, 20, 20, 0.25, 0.25]) == [0.25, STALL, STALL, 0.25, 0.25]
+
+
+def test_clock_runs_at_full_speed_after_two_slow_commits() -> None:
+    assert time_passed([2, 2, 2, 6, 2, 4, 60]) == [STALL, STALL, 2, 6, 2, 4, 6]
+
+
+def test_clock_resumes_if_the_waiting_proposals_are_rejected() -> None:
+    clock = ClusterClock()
+    clock.time_commits(0.0, 7, 8)
+    stopped = clock.read(5.0)
+    clock.time_commits(5.0, 7, 7)
+    assert clock.read(5.25) == stopped + 250

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from chaos.history import Operation
+from chaos.history import Invoke, Operation
 
 STALE_READS = {"lock.peek": "lock.read", "ring.peek": "ring.read"}
 """Stale reads and their linearizable counterparts."""
@@ -70,6 +70,6 @@ def session_of(operation: Operation) -> int | None:
     return operation.arguments.get("id" if operation.kind.startswith("session.") else "session")
 
 
-def is_stale(operation: Operation) -> bool:
+def is_stale(operation: Operation | Invoke) -> bool:
     """Return whether the operation is a read that may return an earlier state."""
     return operation.kind in STALE_READS or "consistency" in operation.arguments

@@ -68,8 +68,8 @@ def check(history: History) -> Iterator[Violation]:
 def _too_short(requests: list[Operation], clocks: Clocks) -> Iterator[Violation]:
     """Check that each grant is as long as requested, unless it inherits an earlier request's lease.
 
-    If a waiter's node learns of the grant from a snapshot, it reports only the remaining time. The
-    lease must still not end early.
+    A late response reports only the remaining time. The lease must still not end early, unless
+    another request has released or changed it before that response.
     """
     unacked = first_unacknowledged(requests)
     for item in (item for item in requests if item.kind == "lock.acquire" and item.ok):
@@ -79,9 +79,16 @@ def _too_short(requests: list[Operation], clocks: Clocks) -> Iterator[Violation]
         if got >= requested - ROUNDING or unacked.get(holder_of(item), FOREVER) <= item.end:
             continue
         kept = got >= 0 and item.end + got * SECOND >= clocks.earliest_expiry(item.begin, requested)
-        if not (kept and item.arguments.get("wait")):
+        if not kept and not any(_may_end(other, item) for other in requests):
             text = f"a lease of {requested:g} s was requested, but {got:g} s were granted"
             yield Violation(TOO_SHORT, text, evidence(item))
+
+
+def _may_end(other: Operation, acquire: Operation) -> bool:
+    """Return whether a request may have ended or shortened a grant before the grant's response."""
+    changes = other.kind in ("lock.release", "lock.refresh", "lock.unlock") and other.may_have_run
+    overlaps = other.begin <= acquire.end and (not other.ok or other.end >= acquire.begin)
+    return changes and overlaps and token_of(other) in (None, token_of(acquire))
 
 
 def _longest_ttl(lease: Expiring) -> float | None:

@@ -17,6 +17,7 @@ from chaos.simulation.faults import (
     operations,
     processes,
     snapshots,
+    stalls,
 )
 from chaos.simulation.faults.context import Fault, FaultContext, FaultRegistry
 
@@ -33,6 +34,7 @@ FAULTS: dict[str, Fault] = {
     **membership.FAULTS,
     **snapshots.FAULTS,
     **backups.FAULTS,
+    **stalls.FAULTS,
 }
 """All faults. Reordering them changes the schedule of every seed."""
 

@@ -10,6 +10,7 @@ from chaos.simulation.judges.safety.durability import Durability
 from chaos.simulation.judges.safety.leaders import Leaders
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.judges.safety.order import Order
+from chaos.simulation.judges.safety.promised_leases import PromisedLeases
 from chaos.simulation.judges.safety.reads import Reads
 from chaos.simulation.judges.service.bounds import Bounds
 from chaos.simulation.judges.service.callbacks import Callbacks
@@ -42,6 +43,7 @@ def all_judges() -> tuple[Observer, ...]:
         durability,
         applied_log,
         ClusterTime(),
+        PromisedLeases(),
         Reads(),
         order,
         Bounds(),

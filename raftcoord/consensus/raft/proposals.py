@@ -126,22 +126,25 @@ class Proposals:
         return level if index <= self._core.commit else 0
 
     def cluster_time(self) -> int:
-        """Return the cluster time in ms. For display only: no decision depends on it.
+        """Return the cluster time in ms. No decision of the state machine depends on it.
 
-        A follower extrapolates from the last time that the leader sent.
+        A follower extrapolates from the last time that a leader sent, even if it has lost that
+        leader: the others may go on, and a response must not overstate what is left of a lease.
         """
         core = self._core
-        if core.role == LEADER and self.writable:
-            return max(core.machine.clock, self._clock.read(core.now()))
-        term, time = self._replication.heard_time
+        if core.role == LEADER:
+            return max(core.machine.clock, self.leader_time())
+        _, time, heard_at = self._replication.heard_time
         known = max(core.machine.clock, core.applied_time)
-        if term != core.term or not time or core.leader is None:
-            return known
-        return max(known, time + int((core.now() - self._elections.leader_heard_at) * 1000))
+        return max(known, time + int((core.now() - heard_at) * 1000)) if time else known
 
     def leader_time(self) -> int:
         """Return the cluster time to send to followers, so that a successor can continue it."""
-        return self._clock.read(self._core.now()) if self.writable else 0
+        return self._clock.read(self._core.now()) if self.writable else self._inherited
+
+    def stopped_seconds(self) -> float:
+        """Return for how long this leader's clock has stood still in the present stall."""
+        return max(self._core.now() - self._clock.stops_at, 0.0) if self.writable else 0.0
 
     def backlog(self) -> dict[str, int]:
         """Return the number of pending items by stage."""
@@ -170,11 +173,14 @@ class Proposals:
         # Inherit the time that passed under the previous leader after its last entry, but only if
         # the log ends in that leader's term. Otherwise a later leader may have granted leases by a
         # clock that this node never saw.
-        term, time = self._replication.heard_time
-        self._inherited = time if term == self._core.last().term else 0
+        core, (term, time, _) = self._core, self._replication.heard_time
+        heard = time if term == core.last().term else 0
+        written = next(filter(None, (time_of(entry[0]) for entry in reversed(core.entries))), 0)
+        self._inherited = max(heard, written, core.applied_time)
 
     def stepped_down(self) -> None:
         """Fail pending reads. Appended proposals keep waiting: a successor may commit them."""
+        self._replication.heard_time = (0, self.leader_time(), self._core.now())
         self.writable = False
         self._uncommitted = Backlog()
         self.marked.clear()
@@ -194,9 +200,16 @@ class Proposals:
         core = self._core
         if core.role == LEADER:
             self.timer_at = math.inf
-            if self.writable and not self.paused:
-                self._append_queued()
-            elif not self.writable and not self._replication.has_space():
+            if self.writable:
+                if not self.paused:
+                    self._append_queued()
+                awaited = core.log.last_index
+                if awaited == core.commit and self.queue.count:
+                    awaited += 1  # the proposals wait for the next journal file
+                self._clock.time_commits(core.now(), core.commit, awaited)
+                if self.timer_at > self._clock.stops_at:
+                    self.timer_at = math.inf
+            elif not self._replication.has_space():
                 # The no-op cannot commit until disk space is available.
                 for proposal in self.queue.take(APPEND_SLICE):
                     self._refuse(proposal, STORAGE_FULL)

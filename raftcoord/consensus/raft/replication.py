@@ -42,7 +42,8 @@ class Replication:
         self.digests = Digests()
         self._first_command = FirstCommand(core)
         self._matched = (0, 0, "")
-        self.heard_time = (0, 0)
+        self.heard_time = (0, 0, 0.0)
+        """Term and cluster time in the last message of a leader, and when it arrived."""
         self.freeing_index = 0
         """Index of the last entry that this leader has appended although the disks were full."""
         self._heard_commit = 0
@@ -427,10 +428,15 @@ class Replication:
         if not self._core.held:
             self._core.send_durable(node, self._answer(0, ok=False))
 
+    def _note_leader(self, m: msg.Append | msg.Heartbeat) -> None:
+        self._elections.is_unheard = m.unheard
+        if m.time:  # before 0.5.0, a leader sends 0 until its no-op is applied
+            self.heard_time = (m.term, m.time, self._elections.leader_heard_at)
+
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
         """Respond without committing: a heartbeat does not prove a log match."""
         if self._elections.accept_leader(node, m.term):
-            self.heard_time, self._elections.is_unheard = (m.term, m.time), m.unheard
+            self._note_leader(m)
             self._echo(node, m.round)
         else:
             self._reject_stale_leader(node)
@@ -441,7 +447,7 @@ class Replication:
         if not self._elections.accept_leader(node, m.term):
             self._reject_stale_leader(node)
             return
-        self.heard_time, self._elections.is_unheard = (m.term, m.time), m.unheard
+        self._note_leader(m)
         self._heard_commit = m.commit
         fitting = self._fitting_entries(m)
         if fitting == 0 and m.entries:

@@ -1,30 +1,52 @@
 """Cluster time: integer milliseconds that only the leader advances, through the log.
 
-A leader's clock starts when its no-op is applied. It starts at the machine's time or at the last
-time in the previous leader's heartbeats, whichever is later, and then follows the monotonic clock.
+A leader's clock starts when its no-op is applied. It starts at the log's time or at the last time
+in the previous leader's heartbeats, whichever is later, and then follows the monotonic clock. It
+may fall behind, but it never catches up: a client counts its lease from when it sent the renewal.
 
 One reading advances it by at most `MAX_STEP`. A paused leader (SIGSTOP, a suspended machine)
 therefore reads the keepalives waiting in its sockets before it expires any session.
+
+The clock stops in a stall, because holders cannot renew while nothing commits. No fixed limit tells
+a stall from a slow disk: a long one lets a stall use up short leases, and a short one slows down
+all time on slow disks. So the leader times one commit after another, and stops the clock once a
+commit takes much longer than the two before it. A stall lengthens only one of these samples, so the
+next stall stops the clock as early.
 """
+
+from math import inf
 
 MAX_STEP = 500
 """Milliseconds one reading may add."""
+STALL = 1.0
+"""Seconds that a commit takes at least before it counts as a stall."""
+STALL_FACTOR = 3
+"""Multiple of the usual duration at which a commit counts as a stall. A commit takes from one to
+three syncs; see `liveness.commit_time`."""
 
 
 class ClusterClock:
-    """The leader's source of cluster time. Readings never decrease."""
+    """The leader's source of cluster time. Readings never decrease.
+
+    Attributes:
+        stops_at: monotonic time at which the commit that is being timed becomes a stall.
+    """
 
     def __init__(self) -> None:
-        self._time = 0
-        self._read_at = 0.0
+        self.start(0, 0.0)
 
     def start(self, time: int, now: float) -> None:
         """Set the cluster time to `time` ms at the monotonic time `now`, in seconds."""
         self._time = time
-        self._read_at = now
+        self._read_at = self._timed_since = now
+        self._timed_index = 0
+        self._durations = (0.0, 0.0)
+        self.stops_at = inf
 
     def read(self, now: float) -> int:
         """Return the cluster time in ms at the monotonic time `now`, in seconds."""
+        if now > self.stops_at:  # noqa: PLR1730 - calling `min` is slower
+            now = self.stops_at
         elapsed = int((now - self._read_at) * 1000)
         if elapsed > MAX_STEP:
             self._time += MAX_STEP
@@ -34,3 +56,22 @@ class ClusterClock:
             self._time += elapsed
             self._read_at += elapsed / 1000
         return self._time
+
+    def time_commits(self, now: float, commit: int, awaited: int) -> None:
+        """End the timing of a commit that has happened, and begin that of the next one.
+
+        Args:
+            commit: the commit index.
+            awaited: the highest index that a request waits for; `commit` if none waits.
+        """
+        if self._timed_index:
+            if commit < self._timed_index <= awaited:
+                return
+            if now > self.stops_at:
+                self.read(now)
+                self._read_at = now
+            self._durations = (self._durations[1], now - self._timed_since)
+            self._timed_index, self.stops_at = 0, inf
+        if awaited > commit:
+            self._timed_index, self._timed_since = awaited, now
+            self.stops_at = now + max(STALL, STALL_FACTOR * min(self._durations))

@@ -29,6 +29,7 @@ from raftcoord.server.context import (
     to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.gateway.remaining import of_new_session
 from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
@@ -141,8 +142,15 @@ def _unknown(shown: int | str) -> UnknownSession:
     return UnknownSession(f"there is no session {shown}, or it has ended", id=shown)
 
 
-def _opened(reply: SessionOpened) -> schemas.SessionOpened:
-    return {"id": reply.id, "ttl": seconds(reply.ttl)}
+def _respond_to_open(
+    context: AppContext, request: Request, command: Command, result: CommandResult
+) -> Response:
+    return to_response(result, partial(_opened, context))
+
+
+def _opened(context: AppContext, reply: SessionOpened) -> schemas.SessionOpened:
+    left = of_new_session(reply, context.machine, context.gateway.clock_lag())
+    return {"id": reply.id, "ttl": seconds(reply.ttl), "expires_in": seconds(left)}
 
 
 def _respond_to_keepalive(
@@ -203,7 +211,9 @@ def of_one_session(*routes: Route) -> tuple[Route, ...]:
 
 ROUTES = (
     *of_sessions(
-        declare.write("POST", "/v1/sessions", open_session, schemas.SessionOpened, _opened)
+        declare.write(
+            "POST", "/v1/sessions", open_session, schemas.SessionOpened, respond=_respond_to_open
+        )
     ),
     *declare.group(
         *of_sessions(declare.route("GET", "/v1/sessions", list_sessions, schemas.Sessions)),

@@ -19,6 +19,7 @@ class SessionOpened(TypedDict):
 
     id: int
     ttl: _Ttl
+    expires_in: ExpiresIn
 
 
 class Session(TypedDict):

@@ -4,11 +4,13 @@ import logging
 from asyncio import Protocol
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from itertools import cycle, product
 from unittest.mock import patch
 
 import pytest
 
+from chaos.history import SECOND
 from chaos.simulation.clients.library import LibraryClient
 from chaos.simulation.cluster import members
 from chaos.simulation.cluster.holder import Holder
@@ -20,6 +22,7 @@ from chaos.simulation.runtime.determinism import deterministic
 from raftcoord.client.transport.dialer import Dialer
 from raftcoord.consensus.rules.liveness import (
     commit_time,
+    expiry_delay,
     outage_time,
     smallest_steady_ttl,
     smallest_ttl,
@@ -307,3 +310,77 @@ def test_follower_that_the_stalled_leader_cannot_hear_helps_to_replace_it():
         slow_disks(world, [leader], HANG_SECONDS)
         holder.check(5)
         assert world.leader() == near
+
+
+def ask(world, node, kind, **arguments):
+    """Send a request from a new client, and return its task."""
+    agent = world.clients.agent(f"asker.{len(world.lines)}", nodes=(node,))
+    with world.loop.host("asker"):
+        task = world.loop.create_task(agent.ask(kind, **arguments))
+    world.run(0.02)
+    return task
+
+
+def stall(world, names, seconds, last=None):
+    """Stall these disks. That of `last` returns 3 s after the others."""
+    for name in names:
+        world.hosts[name].env.stall(seconds + 3 * (name == last))
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
+@pytest.mark.parametrize("seconds", [0.7, 3, 8])
+def test_waiter_keeps_the_lease_that_it_is_told_after_a_stall(place, seconds):
+    with cluster() as (world, names):
+        acquire = partial(ask, world, names[place], "lock.acquire", name="job")
+        token = acquire(owner="first", ttl=60).result().answer["token"]
+        second, third = (acquire(owner=owner, ttl=5, wait=40) for owner in ("second", "third"))
+        stall(world, names, seconds)
+        ask(world, names[0], "lock.release", name="job", owner="first", token=token)
+        world.until(third.done, 30, "the third client gets the lock")
+        told = second.result().answer["expires_in"]
+        assert 3.9 < told < 4.5
+        assert (third.result().end - second.result().end) / SECOND == pytest.approx(told, abs=0.1)
+
+
+@pytest.mark.parametrize("last", [0, 1], ids=["leader", "follower"])
+@pytest.mark.parametrize("seconds", [6, 12, 20])
+def test_renewed_session_outlasts_a_stall_that_is_longer_than_its_ttl(seconds, last):
+    with cluster() as (world, names):
+        holder = Holder(world, names, 4)
+        stall(world, names, seconds, names[last])
+        world.run(seconds + 3)
+        holder.check(5)
+
+
+def test_session_outlasts_a_wait_for_a_journal_file():
+    with leader_without_next_file([0.05] * 3) as (world, (leader, *_), _):
+        node = world.members[leader].node
+        before = node.cluster_time
+        world.run(10)
+        assert node.raft.proposals.queue.count > 0
+        assert node.cluster_time - before < 1_500
+
+
+@pytest.mark.parametrize("is_busy", [False, True], ids=["idle", "busy"])
+@pytest.mark.parametrize("sync", [0.45, 1.5, 2.5, 5.0])
+def test_lease_of_a_dead_holder_ends_on_slow_disks(sync, is_busy):
+    with cluster() as (world, names):
+        ttl, machine = 40, world.members[names[0]].machine
+        ask(world, names[0], "lock.acquire", name="job", owner="dead", ttl=ttl)
+        began = world.loop.time()
+        if is_busy:
+            Holder(world, names, smallest_steady_ttl(sync=sync))
+        slow_disks(world, names, sync)
+        limit = 1.01 * ttl + expiry_delay(sync=sync, round_trip=0.002)
+        world.until(lambda: not machine.locks.table.rows, limit, "the lease ends")
+        assert world.loop.time() - began > 0.98 * ttl
+
+
+def test_follower_without_a_leader_does_not_overstate_a_lease():
+    with cluster() as (world, (leader, follower, other)):
+        ask(world, follower, "lock.acquire", name="job", owner="me", ttl=10)
+        for name in (leader, other):
+            world.loop.net.cut(name, follower)
+        world.run(6)
+        read = ask(world, follower, "lock.read", name="job", consistency="stale").result()
+        assert read.answer["holders"][0]["expires_in"] == pytest.approx(4, abs=0.2)

@@ -283,7 +283,7 @@ def test_a_superseded_leaders_time_is_not_inherited() -> None:
     world.heal("C")
     world.pump("BCDE", rounds=4)
     world.kill("B")
-    world["C"].replication.heard_time = (1, heard + 60_000)
+    world["C"].replication.heard_time = (1, heard + 60_000, world.now)
     world.elect("C", "CDE")
     world.pump("CDE", rounds=2)
     assert world["C"].proposals.cluster_time() < heard + 5_000

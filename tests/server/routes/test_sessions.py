@@ -10,7 +10,7 @@ from tests.server.harness import in_loop, served
 async def test_a_session_is_opened_seen_kept_and_closed() -> None:
     async with served() as server:
         opened = await server.post("/v1/sessions", {"ttl": 10, "meta": {"host": "a"}})
-        assert (opened.status, opened.json()) == (200, {"id": 1, "ttl": 10.0})
+        assert (opened.status, opened.json()) == (200, {"id": 1, "ttl": 10.0, "expires_in": 10.0})
         assert opened.headers["raftcoord-revision"] == "1"
 
         seen = await server.get("/v1/sessions/1")

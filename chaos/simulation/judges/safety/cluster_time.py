@@ -3,10 +3,14 @@
 Lease guarantees are stated in cluster time; this judge ties them to elapsed time. Between two
 appends, cluster time advances by at most the elapsed time plus the tolerated clock error. Under one
 leader that was not paused, it also advances no less. A pause adds at most one clock step.
+
+The exception is a stall: while an entry waits and nothing commits, cluster time must stop after a
+second, or after a few times as long as recent commits took.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,6 +21,7 @@ from chaos.simulation.violation import Violation
 from raftcoord.commands import FoundCluster
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 from raftcoord.consensus.rules.clock import MAX_STEP
+from raftcoord.machine.machine import Applied, Machine
 
 RATE_ERROR = 0.01
 SLACK = 15.0
@@ -25,6 +30,10 @@ MAX_LAG = 60.0
 """Milliseconds by which a timestamp may lag: one loop iteration."""
 TICK = 0.5
 """Virtual seconds between ticks; any longer pause is detected."""
+STALL, STALL_FACTOR = 1.0, 3
+"""Seconds without a commit, and multiples of a recent commit's duration, that make a stall."""
+RECENT = 10.0
+"""Virtual seconds before a stall in which a commit counts as recent."""
 _FOUNDING = msgpack.encode(FoundCluster.__struct_config__.tag)
 
 
@@ -54,9 +63,18 @@ class ClusterTime(Judge):
         self._lowest = float("inf")
         self._leaderships: dict[str, _Leadership] = {}
         self._was_stopped: set[str] = set()
+        self._term = self._applied = 0
+        self._waiting: dict[int, float] = {}
+        """Time of the last append by a leader, for each index that no member has applied."""
+        self._stall: tuple[float, int] | None = None
+        """(time, timestamp) of the first append since the last commit."""
+        self._commits: deque[tuple[float, float]] = deque()
+        """(time, duration) of recent commits."""
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
         leadership = self._leaderships.get(member)
+        if role == "leader":
+            self._term = max(self._term, term)
         if role != "leader":
             self._leaderships.pop(member, None)
         elif leadership is None or leadership.term != term:
@@ -67,6 +85,8 @@ class ClusterTime(Judge):
 
     def tick(self, time: float, world: Any) -> None:
         for member, leadership in self._leaderships.items():
+            if world.hosts[member].node.raft.proposals.queue.count:
+                leadership.base = None  # proposals that cannot be appended stop the clock too
             if not world.hosts[member].paused:
                 self._was_stopped.discard(member)
                 continue
@@ -80,22 +100,55 @@ class ClusterTime(Judge):
         leadership = self._leaderships.get(member)
         leads = leadership is not None and leadership.term == term
         copied = (term, index) <= self._last and not leads
+        if leads and term == self._term:
+            self._waiting[index] = time
         if copied or command[:1] != REGULAR or not self.world.clocks_honest:
             return
         stamp = int.from_bytes(command[1:HEADER], "big")
         if (term, index) > self._last:
             self._last = (term, index)
             self._check_ahead(time, stamp, index)
+            if term == self._term and self._stall is None:
+                self._stall = (time, stamp)
         # The leader appends a cluster's first command before its clock starts.
         if leadership is not None and leads and _FOUNDING not in command:
             self._check_pace(time, stamp, member, leadership)
+
+    def applied(
+        self,
+        time: float,
+        member: str,
+        index: int,
+        term: int,
+        stamp: int,
+        payload: bytes,
+        applied: Applied,
+        machine: Machine,
+    ) -> None:
+        if index <= self._applied:
+            return
+        if self._stall is not None and time - self._stall[0] > STALL:
+            self._end_stall(time, *self._stall)
+        self._applied, self._stall = index, None
+        self._commits.append((time, took := time - self._waiting.pop(index, time)))
+        while self._commits[0][0] < time - RECENT - took:
+            self._commits.popleft()
+        if took > STALL * (1 - RATE_ERROR):
+            for leadership in self._leaderships.values():
+                leadership.base = None
+
+    def _end_stall(self, time: float, began: float, stamp: int) -> None:
+        """Let the next timestamps show that the clock has stopped in time."""
+        slowest = max((took for _, took in self._commits), default=0.0)
+        reached = stamp + max(STALL, STALL_FACTOR * slowest) * 1000 * (1 + RATE_ERROR) + MAX_LAG
+        self._lowest = min(self._lowest, reached - time * 1000 * (1 + RATE_ERROR))
 
     def _check_ahead(self, time: float, stamp: int, index: int) -> None:
         ahead = stamp - time * 1000 * (1 + RATE_ERROR)
         if ahead > self._lowest + SLACK:
             text = (
                 f"entry {index} is stamped {stamp} ms: cluster time ran {ahead - self._lowest:.0f}"
-                f" ms ahead of a clock that is fast by {RATE_ERROR:.0%}"
+                f" ms ahead of a clock that is fast by {RATE_ERROR:.0%}, and stops in a stall"
             )
             raise Violation(LEASES, text)
         self._lowest = min(self._lowest, ahead)
@@ -111,7 +164,8 @@ class ClusterTime(Judge):
                 )
                 raise Violation(LEASES, text)
         leadership.newest, leadership.stopped, leadership.stretches = (time, stamp), 0, 0
-        if leadership.base is None:
+        waited = time - self._waiting.get(self._applied + 1, time)
+        if leadership.base is None or waited > STALL * (1 - RATE_ERROR):
             leadership.base = (time, stamp)
             return
         since, first = leadership.base

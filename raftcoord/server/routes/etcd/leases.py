@@ -17,6 +17,7 @@ from raftcoord.errors import Forbidden
 from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.server.context import AppContext, seconds_left
+from raftcoord.server.gateway.remaining import of_new_session
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes.etcd.encoding import Body, Encoding, encoding_of
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header
@@ -37,7 +38,8 @@ async def grant(context: AppContext, request: Request, message: Message) -> Body
         raise etcd_error(Code.OUT_OF_RANGE, f"too large lease TTL{advice}")
     command = OpenSession(max(seconds * 1000, SessionBounds.SESSION_TTL_MIN))
     opened = await execute(context, request, command, SessionOpened)
-    return {"header": header(context), "ID": str(opened.id), "TTL": str(opened.ttl // 1000)}
+    left = of_new_session(opened, context.machine, context.gateway.clock_lag())
+    return {"header": header(context), "ID": str(opened.id), "TTL": str(left // 1000)}
 
 
 async def keep_alive(context: AppContext, request: Request, message: Message) -> Body:
