@@ -30,6 +30,7 @@ FOCUS: dict[str, dict[str, Any]] = {
     # Only the phase in which the faults last.
     "lasting-faults": _short({"snapshot": 1}, seconds=2.0, load=10.0, sizes=_LARGE_QUEUES),
     "stalled-disks": _short({"stalled_disks": 1}, pause=1.5, workloads=("locks", "sessions")),
+    "other-cluster": _short({"node_of_another_cluster": 2, "kill_leader": 1}, seconds=5.0),
     # Processes.
     "kills": _short({"kill": 3, "kill_leader": 4, "kill_all": 1, "pause_leader": 1, "transfer": 1}),
     "stalls": _short(_STALLS, pause=1.0),

@@ -31,6 +31,7 @@ class Situation(StrEnum):
     FOUNDING_INTERRUPTED = "crash during founding"
     JOINED = "rejoin with --auto"
     RESTORED = "restore"
+    OTHER_CLUSTER = "node of another cluster"
     # Logs and snapshots.
     TRUNCATED = "truncated log"
     TAIL_LOST = "lost journal tail"
@@ -90,6 +91,7 @@ class Situations(Observer):
     def tick(self, time: float, world: World) -> None:
         for host in world.members.values():
             if host.process is not None:
+                self._note(Situation.OTHER_CLUSTER, host.node.core.net.counters["refused_origin"])
                 starts = host.process.app.context.starts
                 self._note(Situation.START_QUEUED, starts.waits.up_to()[-1])
                 self._note(Situation.START_REJECTED, starts.rejected)

@@ -170,5 +170,6 @@ LEVELS: Final = Levels(
         "credential.put": Change(2, ("created", "ttl")),
         "budget.set": Change(2, (), lambda command: "history" in command.limits),
     },
+    {},  # level 6: every cluster has an origin; see `consensus.rules.identity`
 )
 """The feature levels that this build knows. One with a commit is released, and never changes."""

@@ -192,7 +192,7 @@ class Node:
         # Sweep only after the marked snapshot has loaded: if it is damaged, all files must stay.
         marked = [journal.snapshot.name] if journal.snapshot is not None else []
         snapshots.sweep(marked, newer=True)
-        self._net.set_origin(self.core.history.current.origin)
+        self.raft.identity.present()
         if not self.core.voters:
             startup.dial_configured(settings, self._net)
         await startup.listen(settings, self._net)
@@ -385,6 +385,7 @@ class Node:
         """Report a change of leader, role or readiness."""
         if self._raft is None:
             return
+        self._raft.identity.present()  # a node learns its cluster's numbers just before it is ready
         leader = self.core.leader.id if self.core.leader is not None else None
         if (self.role, leader) != self._logged_role:
             self._logged_role = (self.role, leader)
@@ -511,7 +512,7 @@ class Node:
         self._stalled_commits.check(self.raft)
         self._leaderless.check(self.raft)
         self._addresses.check(self.raft)
-        self._net.set_origin(self.core.history.current.origin)
+        self.raft.identity.present()
         self._join_requests.check(self.raft)
 
     def _check_disk(self) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Literal
 
 from raftcoord.consensus.rules.levels import Features
 
@@ -42,6 +42,9 @@ class CoreSettings:
         advance: builds the command that only advances the clock, given the leader's term.
         features: the feature levels of commands; None disables level checks.
         founding: builds a cluster's first command, given a random number below 2^48.
+        founding_number: given the machine, returns the number below 2^44 - 2 that its cluster's
+            first command has drawn, or None. The payload is that of the first entry if the machine
+            has not applied it yet, and otherwise empty.
         may_free_space: returns whether a payload is accepted although the disks are full.
         slow: duration at which an operation is logged as slow; 0 disables this.
         name: returns the request name of a payload, for log lines.
@@ -66,6 +69,7 @@ class CoreSettings:
     advance: Callable[[int], bytes] | None = None
     features: Features | None = None
     founding: Callable[[int], bytes] | None = None
+    founding_number: Callable[[Any, bytes], int | None] | None = None
     may_free_space: Callable[[bytes], bool] = lambda _: False
     slow: float = 0.0
     name: Callable[[bytes], str] | None = None

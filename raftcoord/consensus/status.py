@@ -77,6 +77,7 @@ class NodeStatus:
         sync_seconds: duration of the longest of its journal's last two syncs and the pending one.
         damaged: paths of its damaged files that it has not replaced yet.
         last_replaced: path of the last damaged file that this process has replaced, if any.
+        foreign: peers that it refuses because their data belongs to another cluster.
     """
 
     id: str
@@ -103,6 +104,7 @@ class NodeStatus:
     sync_seconds: float = 0.0
     damaged: tuple[str, ...] = ()
     last_replaced: str | None = None
+    foreign: tuple[str, ...] = ()
 
 
 def available_voters(status: NodeStatus) -> frozenset[str]:
@@ -160,6 +162,7 @@ def node_status(
         sync_seconds=core.sync_seconds,
         damaged=tuple(raft.repair.damaged),
         last_replaced=raft.repair.last_replaced,
+        foreign=tuple(core.net.foreign()),
     )
 
 

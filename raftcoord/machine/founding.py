@@ -61,6 +61,21 @@ class Founding(Resource):
         random = self.first_revision
         return FIRST_VERSIONS[random % len(FIRST_VERSIONS)] if random else None
 
+    @property
+    def base(self) -> int | None:
+        """Length of the range that the latest first command has skipped; None if there was none."""
+        skipped = {
+            int(name.removeprefix(_SKIPPED_AFTER)): length
+            for name, length in self._store.counters.items()
+            if name.startswith(_SKIPPED_AFTER)
+        }
+        return skipped[max(skipped)] if skipped else None
+
+    def base_of(self, command: FoundCluster) -> int:
+        """Return the `base` that the command will set."""
+        bases = RESTORED_BASES if self._store.counters.get("transaction") else NEW_BASES
+        return bases[command.random % len(bases)]
+
     def skipped_transaction(self, number: int) -> bool:
         """Return whether this cluster or one that it was restored from skipped the id."""
         return any(
@@ -74,8 +89,7 @@ class Founding(Resource):
         """Skip a random range of ids and revisions, and the tokens below the first one."""
         store, counters = self._store, self._store.counters
         last_transaction = counters.get("transaction", 0)  # never 0 after a restore
-        bases = RESTORED_BASES if last_transaction else NEW_BASES
-        base = bases[command.random % len(bases)]
+        base = self.base_of(command)
         store.set(counters, f"{_SKIPPED_AFTER}{last_transaction}", base)
         for name in ("session", "transaction", AHEAD):
             store.set(counters, name, counters.get(name, 0) + base)

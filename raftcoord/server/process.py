@@ -42,6 +42,7 @@ from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader_duties import (
     advance_payload,
     features,
+    founding_number,
     founding_payload,
     request_of,
 )
@@ -169,6 +170,7 @@ def node_settings(
             advance=advance_payload,
             features=features(levels),
             founding=lambda random: founding_payload(random, max(config.first_token, floor())),
+            founding_number=founding_number,
             slow=config.log.slow,
             may_free_space=partial(may_free_space, levels=levels),
             name=partial(request_of, levels=levels),

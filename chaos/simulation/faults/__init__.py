@@ -15,6 +15,7 @@ from chaos.simulation.faults import (
     links,
     membership,
     operations,
+    other_cluster,
     processes,
     snapshots,
     stalls,
@@ -35,6 +36,7 @@ FAULTS: dict[str, Fault] = {
     **snapshots.FAULTS,
     **backups.FAULTS,
     **stalls.FAULTS,
+    **other_cluster.FAULTS,
 }
 """All faults. Reordering them changes the schedule of every seed."""
 

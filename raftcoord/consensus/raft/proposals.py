@@ -422,7 +422,8 @@ class Proposals:
             core.applied = index
             before, revision = revision, machine.revision
             core.applied_time = max(core.applied_time, time)
-            if before // CHECKPOINT < revision // CHECKPOINT:
+            is_by_index = not payload or not index % CHECKPOINT  # see `rules.digests`
+            if is_by_index or before // CHECKPOINT < revision // CHECKPOINT:
                 digest = machine.digest() if machine.level >= COMPARED else None
                 self._replication.digests.mark(core.me, index, digest)
             if index == core.noop_index:

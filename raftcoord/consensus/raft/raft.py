@@ -13,6 +13,7 @@ from raftcoord.consensus import messages as msg
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.raft.core import CANDIDATE, LEADER, Core
 from raftcoord.consensus.raft.elections import Elections
+from raftcoord.consensus.raft.identity import ClusterIdentity
 from raftcoord.consensus.raft.interfaces import Host, StateMachine
 from raftcoord.consensus.raft.pending import BAD_MEMBER, NO_LEADER, NOT_NOW, Done, Outcome, refused
 from raftcoord.consensus.raft.proposals import Proposals
@@ -97,6 +98,7 @@ class Raft:
         self.snapshotter = Snapshotter(core, self.elections, self.proposals)
         self.repair = Repair(core, self.snapshotter)
         self.surveys = Surveys(core)
+        self.identity = ClusterIdentity(core, self.change_configuration)
 
         # Hooks that concern one component are bound directly: some run for every append.
         self.send_appends = self.replication.send_appends
@@ -246,6 +248,8 @@ class Raft:
         else:
             self._promote()
             self._raise_level()
+            if self.proposals.writable and self._transfer is None:
+                self.identity.assign_origin()
 
     def _is_stuck(self, now: float) -> bool:
         """Return whether full disks keep this new leader from replicating its older entries.

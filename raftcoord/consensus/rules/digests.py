@@ -2,13 +2,17 @@
 
 A deterministic machine has the same digest at the same index on every member. A member that differs
 from the majority (through a bug or a memory error) must stop before it serves clients.
+
+A checkpoint is an entry at which the revision reaches a multiple of `CHECKPOINT`. Members whose
+revisions differ never share such an entry, as after a split into two histories. So an entry is also
+a checkpoint if its index is such a multiple, or if it has no command, like a new leader's first.
 """
 
 from collections import Counter
 from collections.abc import Iterable
 
 CHECKPOINT = 1_000
-"""Commands between two comparisons."""
+"""Most commands between two comparisons."""
 
 _KEPT = 64
 
@@ -22,7 +26,7 @@ class Digests:
         self.last: tuple[int, int] | None = None
 
     def mark(self, me: str, index: int, digest: int | None) -> None:
-        """Note that this node applied the entry `index`, which reached a multiple of CHECKPOINT.
+        """Note that this node applied the entry `index`, which is a checkpoint.
 
         Args:
             digest: None while this node must neither send nor compare digests.

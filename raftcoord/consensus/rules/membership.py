@@ -38,7 +38,7 @@ class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     """The members, sorted by id.
 
     Attributes:
-        origin: unique number of a cluster created from a backup or by `--auto`; otherwise 0.
+        origin: unique number of the cluster, or 0; see `rules.identity`.
     """
 
     members: dict[str, Member]

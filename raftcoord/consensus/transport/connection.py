@@ -10,6 +10,7 @@ import socket
 import ssl
 from typing import Any, Protocol, cast
 
+from raftcoord.consensus.rules.identity import IDENTIFIED
 from raftcoord.consensus.transport.frames import BadFrame, FrameReader, FrameWriter
 from raftcoord.consensus.transport.handshake import BOUND, Handshake, Refused
 from raftcoord.consensus.transport.peers import peer_node
@@ -30,6 +31,9 @@ class Owner(Protocol):
 
     def opened(self, connection: "PeerConnection") -> bool:
         """Register a connected socket. Return False to close it because there are too many."""
+
+    def belongs(self, connection: "PeerConnection") -> bool:
+        """Return whether an authenticated peer may have this cluster's data, or none."""
 
     def admits(self, connection: "PeerConnection") -> bool:
         """Return whether to keep an authenticated connection; False if a better one exists."""
@@ -57,8 +61,8 @@ class PeerConnection(asyncio.BufferedProtocol):
         tls: TLS context, or None for plain text. The peer's certificate must name its id.
 
     Attributes:
-        id, incarnation, boot, level, origin: the peer's authenticated identity. During the
-            handshake, `id` is the dialed id, or empty for an incoming connection.
+        id, incarnation, boot, level, origin, founding: the peer's authenticated identity. During
+            the handshake, `id` is the dialed id, or empty for an incoming connection.
         order: the transport's sequence number when the socket opened.
         linked_order: the transport's sequence number when the handshake ended.
         problem: explanation of a rejection, if there is one.
@@ -80,6 +84,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self.boot = 0
         self.level = 0
         self.origin = 0
+        self.founding = 0
         self.order = 0
         self.linked_order = 0
         self.linked_at = 0.0
@@ -200,12 +205,17 @@ class PeerConnection(asyncio.BufferedProtocol):
         if handshake.peer is not None:
             peer = handshake.peer
             self.id, self.incarnation, self.boot = peer.node, peer.incarnation, peer.boot
-            self.level, self.origin = peer.level, peer.origin
+            self.level, self.origin, self.founding = peer.level, peer.origin, peer.founding
             self.node = peer_node(peer.node)
             if self._tls_layer is not None and peer.node not in self._tls_layer.names:
                 names = ", ".join(sorted(self._tls_layer.names)) or "no name"
                 self.problem = f"it claims to be {peer.node}, with a certificate for {names}"
                 self._refuse("name")
+                return
+            if not self._owner.belongs(self):
+                if answer and peer.level >= IDENTIFIED:  # it then refuses this node, and says why
+                    self._transport.write(answer)
+                self._refuse("origin")
                 return
             if not self._owner.admits(self):
                 self._refuse("duplicate")

@@ -17,6 +17,10 @@ with random numbers.
 The hello also states the highest feature level that the build supports, so that neither side sends
 messages or entries that the other cannot read.
 
+The numbers of `rules.identity` are compared after the handshake, so that only a peer that knows the
+secret can cause a report. The founding number takes the upper bits of the boot number, of which
+older builds only test whether it is 0.
+
 Every part has a fixed size of at most `BOUND` bytes.
 """
 
@@ -40,13 +44,15 @@ _CHALLENGE = struct.Struct("!8s16s")
 _CHALLENGE_MAGIC = b"raftchal"
 _NONCE = 16
 _PROOF = 32
+_BOOT_BITS = 20
+_MAX_BOOT = (1 << _BOOT_BITS) - 1
 
 
 EXPLANATIONS: Final = {
     "cluster": "it belongs to another cluster; see cluster.name",
     "origin": (
-        "its origin differs; restore all nodes from one backup with the same --after, or delete"
-        " the data that remains from an earlier cluster of this name"
+        "its data and this node's belong to different clusters of the same name; replace the data"
+        " of the node that does not belong here, or restore all nodes from one backup"
     ),
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",
@@ -59,7 +65,7 @@ EXPLANATIONS: Final = {
 class Refused(Exception):
     """Error for a peer that fails the handshake.
 
-    `reason` is "magic", "version", "malformed", "cluster", "origin", "target", "self" or "secret".
+    `reason` is "magic", "version", "malformed", "cluster", "target", "self" or "secret".
     """
 
     def __init__(self, reason: str) -> None:
@@ -75,9 +81,9 @@ class Identity:
         cluster: cluster id, 1-64 bytes of UTF-8.
         node: node id, 1-64 bytes of UTF-8.
         incarnation: identifies the data folder. A wiped node gets a new one.
-        boot: identifies the process.
+        boot: number of starts with this data folder. The hello carries at most 2^20 - 1.
         level: highest feature level that the build supports.
-        origin: the cluster's origin if known; see `Configuration`.
+        origin, founding: see `rules.identity`. The founding number is below 2^44.
     """
 
     cluster: str
@@ -86,6 +92,7 @@ class Identity:
     boot: int
     level: int = 1
     origin: int = 0
+    founding: int = 0
 
     def __post_init__(self) -> None:
         check_name("cluster id", self.cluster)
@@ -110,16 +117,19 @@ class Hello:
     nonce: bytes
     level: int = 1
     origin: int = 0
+    founding: int = 0
 
     @classmethod
     def of(cls, me: Identity, target: str, nonce: bytes) -> "Hello":
         """Return the hello from `me` to the node `target`."""
-        return cls(me.cluster, me.node, target, me.incarnation, me.boot, nonce, me.level, me.origin)
+        boot, numbers = min(me.boot, _MAX_BOOT), (me.level, me.origin, me.founding)
+        return cls(me.cluster, me.node, target, me.incarnation, boot, nonce, *numbers)
 
     def pack(self) -> bytes:
         """Encode the hello. The length is fixed."""
         names = [name.encode() for name in (self.cluster, self.node, self.target)]
-        numbers = (self.incarnation, self.boot, self.level, self.origin)
+        boot = self.founding << _BOOT_BITS | self.boot
+        numbers = (self.incarnation, boot, self.level, self.origin)
         return _HELLO.pack(_MAGIC, VERSION, *names, *numbers, self.nonce)
 
     @classmethod
@@ -130,7 +140,7 @@ class Hello:
             names = (cluster.decode(), node.decode(), target.decode())
         except UnicodeDecodeError:
             raise Refused("malformed") from None
-        hello = cls(*names, incarnation, boot, nonce, level, origin)
+        hello = cls(*names, incarnation, boot & _MAX_BOOT, nonce, level, origin, boot >> _BOOT_BITS)
         if hello.pack() != data or "" in names:
             raise Refused("malformed")
         return hello
@@ -162,14 +172,6 @@ class Handshake:
 
     def _proof(self, role: bytes) -> bytes:
         return hmac.digest(self._secret, role + self._transcript, "sha256")
-
-    def _check_origin(self, other: Hello) -> None:
-        """Reject a peer created from another backup: its state differs at the same index.
-
-        A joining node has no origin yet.
-        """
-        if other.origin and self._me.origin and other.origin != self._me.origin:
-            raise Refused("origin")
 
     def _check_proof(self, role: bytes, proof: bytes) -> None:
         if not hmac.compare_digest(self._proof(role), proof):
@@ -206,7 +208,6 @@ class Dialer(Handshake):
         hello = Hello.unpack(welcome)
         if hello.cluster != self._me.cluster:
             raise Refused("cluster")
-        self._check_origin(hello)
         if hello.node != self.target or hello.target != self._me.node:
             raise Refused("target")
         self._transcript += welcome
@@ -241,7 +242,6 @@ class Acceptor(Handshake):
         caller = self._hello
         if caller.cluster != self._me.cluster:
             raise Refused("cluster")
-        self._check_origin(caller)
         if caller.node == self._me.node:
             raise Refused("self")
         if caller.target != self._me.node:

@@ -22,6 +22,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from raftcoord.consensus.environment import Environment
+from raftcoord.consensus.rules.identity import is_same_cluster
 from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.dialing import REDIAL_DELAY, Dialing
 from raftcoord.consensus.transport.handshake import (
@@ -46,6 +47,8 @@ _COUNTED = (
 )
 _WARN_INTERVAL = 10.0
 """Seconds between two log lines for the same reason."""
+_FOREIGN_FOR = 5.0
+"""Seconds for which a peer of another cluster is reported. It dials again within a second."""
 
 
 class PeerTransport(Transport):
@@ -55,7 +58,7 @@ class PeerTransport(Transport):
         cluster: cluster id, 1-64 bytes of UTF-8.
         node: this node's id, 1-64 bytes of UTF-8.
         incarnation: identifies this data folder; below 2**64.
-        boot: identifies this process; below 2**64.
+        boot: number of starts with this data folder.
         secret: key known only to the nodes of the cluster.
         on_wake: called after messages are delivered and after a connection opens or closes.
         shape: the msgspec type of a message; see `FrameReader`.
@@ -112,15 +115,26 @@ class PeerTransport(Transport):
         self._links: dict[str, PeerConnection] = {}
         self._handshaking: dict[PeerConnection, None] = {}
         self._unsent: dict[PeerConnection, None] = {}
+        self._foreign: dict[str, float] = {}
         self._ended: dict[str, int] = {}
         self._warnings: dict[str, tuple[float, int]] = {}
 
     # Public interface.
 
-    def set_origin(self, origin: int) -> None:
-        """Set the cluster origin presented in future handshakes."""
-        if origin != self._me.origin:
-            self._me = replace(self._me, origin=origin)
+    def present(self, *, origin: int, founding: int) -> None:
+        """Set the numbers of `rules.identity`, and disconnect the peers that have other ones."""
+        if (origin, founding) == (self._me.origin, self._me.founding):
+            return
+        self._me = replace(self._me, origin=origin, founding=founding)
+        for link in self._links.values():
+            if not self.belongs(link):
+                link.close()  # the next handshake decides, and reports the reason
+
+    def foreign(self) -> list[str]:
+        """Return the peers that were just refused because they have another cluster's data."""
+        since = self._environment.monotonic() - _FOREIGN_FOR
+        self._foreign = {name: at for name, at in self._foreign.items() if at > since}
+        return sorted(self._foreign)
 
     async def listen(self, host: str, port: int) -> None:
         """Start accepting connections and dialing peers. Raises OSError if binding fails."""
@@ -277,6 +291,10 @@ class PeerTransport(Transport):
             self._handshaking[connection] = None
         return True
 
+    def belongs(self, connection: PeerConnection) -> bool:
+        """Return whether an authenticated peer may have this cluster's data, or none."""
+        return is_same_cluster(self._me, connection)
+
     def admits(self, connection: PeerConnection) -> bool:
         """Return whether to keep a newly authenticated connection.
 
@@ -343,8 +361,11 @@ class PeerTransport(Transport):
                 self._warn("answer", f"{where} keeps closing handshakes; see its log")
             return
         self.counters[f"refused_{reason}"] += 1
+        if reason == "origin":
+            self._foreign[connection.id] = self._environment.monotonic()
         if connection.problem or reason not in ("duplicate", "closed"):
             side = self._called(connection) if connection.dialed else "an incoming peer"
+            side = connection.id if reason == "origin" and not connection.dialed else side
             why = connection.problem or EXPLANATIONS.get(reason, reason)
             self._warn(f"{reason} {side}", f"{side} was refused: {why}")
 

@@ -125,6 +125,7 @@ export default {
   "problem.last-record-damaged": "{member} 的日志文件中最后一条记录已损坏，且可能已被确认，因此 {member} 要等主节点补齐其日志后才会投票；如果所有投票节点都在运行且互相连通，却选不出主节点，请停止它们，设置新的 cluster.name，并在其中一个节点上运行 `raftcoord recover --force-new-cluster`",
   "problem.catching-up": "{node} 还没有赶上 {leader}",
   "problem.member-disconnected": "{member} 与 {node} 没有连接",
+  "problem.other-cluster": "{node} 拒绝了 {member}：两者的数据属于同名的不同集群；请停止不属于本集群的节点，并替换其数据",
   "problem.member-silent": "{member} 已连接到 {node}，但没有响应",
   "problem.member-lags": "{member} 落后 {count} 条",
   "problem.disk-slow": "{node} 的磁盘很慢：每次刷盘耗时 {sync_ms} ms，一旦多数派需要该节点，短于 {ttl} 秒的租约可能过期；停止其他节点之前，请先检查存储卷",

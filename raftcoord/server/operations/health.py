@@ -100,6 +100,7 @@ def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[HealthProblem]
         found += _node_problems(status)
         for name, member in members_of(status).items():
             found += _member_problems(status.id, name, member)
+    found += [HealthProblem("other-cluster", node=status.id, member=it) for it in status.foreign]
     found += _address_problems(status)
     found += _level_problems(status)
     for alarm in alarms:

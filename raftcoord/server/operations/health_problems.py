@@ -47,6 +47,10 @@ PROBLEMS: Final = {
     "last-record-damaged": TAIL_CUT,
     "catching-up": "{node} has not caught up with {leader} yet",
     "member-disconnected": "{member} is not connected to {node}",
+    "other-cluster": (
+        "{node} refuses {member}, because their data belongs to different clusters of the same"
+        " name: stop the node that does not belong here, and replace its data"
+    ),
     "member-silent": "{member} is connected to {node} and does not answer",
     "member-lags": "{member} is {count} entries behind",
     "member-behind-slow": (

@@ -6,6 +6,8 @@ have no request id, because executing them twice is harmless. A cluster's first 
 either: the leader appends it only to a log without commands.
 """
 
+from contextlib import suppress
+
 from raftcoord.commands import (
     LEVELS,
     AdvanceClock,
@@ -20,6 +22,7 @@ from raftcoord.commands import (
 )
 from raftcoord.consensus.rules.levels import Features
 from raftcoord.errors import CannotApply
+from raftcoord.machine.machine import Machine
 
 
 def advance_payload(term: int) -> bytes:
@@ -30,6 +33,14 @@ def advance_payload(term: int) -> bytes:
 def founding_payload(random: int, first_token: int = 1) -> bytes:
     """Return the first command of a cluster; see `FoundCluster`."""
     return encode(Envelope("", 0, 0, 0, "", FoundCluster(random, first_token)))
+
+
+def founding_number(machine: Machine, payload: bytes) -> int | None:
+    """Return the number that the cluster's first command has drawn; see `CoreSettings`."""
+    with suppress(CannotApply):  # the entry stops the node when it is applied
+        if payload and isinstance(command := decode(payload, LEVELS).command, FoundCluster):
+            return machine.founding.base_of(command)
+    return machine.founding.base
 
 
 def features(levels: Levels) -> Features:

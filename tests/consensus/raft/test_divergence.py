@@ -83,3 +83,32 @@ def test_below_level_2_no_states_are_compared(name: str) -> None:
         member.machine.level = 2
     with pytest.raises(Stopped, match=f"{name} stops: its state differs"):
         apply_wrongly(world, name)
+
+
+def test_new_leaders_first_entry_reveals_a_split() -> None:
+    world = led_by_a()
+    world.members["C"].machine.mistaken = b"7"
+    world.propose("A", "7")
+    world.pump(rounds=4)
+    world["A"].transfer("B", lambda _: None)
+    with pytest.raises(Stopped, match="C stops: its state differs"):
+        world.pump(rounds=10)
+
+
+@pytest.mark.usefixtures("often")
+def test_members_with_different_revisions_are_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = led_by_a()
+    machine = world.members["C"].machine
+    apply = machine.apply
+
+    def apply_with_higher_revision(*entry):
+        applied = apply(*entry)
+        machine.revision += 5
+        return applied
+
+    monkeypatch.setattr(machine, "apply", apply_with_higher_revision)
+    machine.mistaken = b"3"
+    with pytest.raises(Stopped, match="C stops: its state differs"):  # noqa: PT012
+        for number in range(25):
+            world.propose("A", str(number))
+            world.pump(rounds=3)

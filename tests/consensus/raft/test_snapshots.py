@@ -58,7 +58,7 @@ def test_a_snapshot_keeps_the_time_of_its_last_entry(restarts: bool) -> None:
     world.kill("A")
     if restarts:
         world.restart("C")
-    assert world["C"].proposals.cluster_time() == written
+    assert world["C"].core.applied_time == written
     world.elect("C", "BC")
     world.pump("BC", rounds=2)
     assert world["C"].proposals.leader_time() >= written

@@ -32,7 +32,7 @@ class Nonces:
 
 
 NONCE = Nonces()
-REASONS = ("cluster", "origin", "target", "self", "secret")
+REASONS = ("cluster", "target", "self", "secret")
 
 
 def dialer(me: Identity = N1, target: str = "n2", secret: bytes = SECRET) -> Dialer:
@@ -108,7 +108,6 @@ def test_ids_that_do_not_fit(name: str):
     ("caller", "why"),
     [
         (dialer(Identity("red", "n1", 1, 1)), "cluster"),
-        (dialer(Identity("blue", "n1", 1, 1, origin=8)), "origin"),
         (dialer(target="n3"), "target"),
         (dialer(Identity("blue", "n2", 1, 1)), "self"),
         (dialer(secret=b"t" * 32), "secret"),

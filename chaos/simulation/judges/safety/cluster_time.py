@@ -85,9 +85,9 @@ class ClusterTime(Judge):
 
     def tick(self, time: float, world: Any) -> None:
         for member, leadership in self._leaderships.items():
-            if world.hosts[member].node.raft.proposals.queue.count:
-                leadership.base = None  # proposals that cannot be appended stop the clock too
             if not world.hosts[member].paused:
+                if world.hosts[member].node.raft.proposals.queue.count:
+                    leadership.base = None  # proposals that cannot be appended stop the clock too
                 self._was_stopped.discard(member)
                 continue
             leadership.base = None
