@@ -327,7 +327,9 @@ class LeaseManager:
             opening = asyncio.get_running_loop().create_task(self._open(ttl))
             self._opening[ttl] = opening
             opening.add_done_callback(lambda done: self._opened(ttl, done))
-        await asyncio.shield(opening)
+        # From Python 3.14 on, `shield` would log a failure that follows the caller's cancellation.
+        await asyncio.wait([opening])
+        opening.result()
 
     def _opened(self, ttl: float, done: asyncio.Task[None]) -> None:
         del self._opening[ttl]
