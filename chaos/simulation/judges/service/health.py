@@ -34,5 +34,5 @@ def is_healthy(world: Any) -> bool:
         fails = disk.fail_next_sync or disk.failing_reads or disk.fail_next
         if fails or disk.capacity is not None or not is_working(world, name):
             return False
-    stalled = sum(member.env.is_stalled for member in world.members.values())
+    stalled: int = sum(member.env.is_stalled for member in world.members.values())
     return 2 * stalled < len(world.members)
