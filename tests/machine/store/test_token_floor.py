@@ -11,11 +11,6 @@ from tests.machine.helpers import Driver, check_indexes, counters_of
 NOW, HOUR = 1.8e9, 3_600
 
 
-@pytest.fixture(autouse=True)
-def _support_the_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(c.LEVELS, "highest", max(c.LEVELS.highest, RAISED_VERSIONS))
-
-
 def new_cluster(first_token: int = 1, level: int = RAISED_VERSIONS) -> Driver:
     """Return a cluster with a plain ring and a handoff ring."""
     driver = Driver()
