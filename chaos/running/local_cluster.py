@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 
 from chaos.nemesis.links import Links
@@ -10,6 +11,7 @@ from chaos.nemesis.network.proxy import ProxiedLinks, ProxyConfig
 from chaos.running.settings import Settings
 from chaos.workloads.etcd import Etcd
 from cluster.harness.nodes import Nodes
+from raftcoord import cluster_name
 from raftcoord.local.commands.up import certify, node_program
 from raftcoord.local.data.folder import DataFolder
 from raftcoord.local.data.layout import HOST, check_ports, free_port, is_free
@@ -30,6 +32,7 @@ class LocalCluster(Nodes):
     """
 
     def __init__(self, settings: Settings, folder: DataFolder) -> None:
+        os.environ.pop(cluster_name.VARIABLE, None)  # the clients must use this cluster
         state = folder.settle(NODES, settings.port or free_port(2 * NODES))
         check_ports(folder.places.nodes(NODES, state.port), "choose other ports with --port")
         if settings.secure:

@@ -129,6 +129,9 @@ HOLDERS_RELEASE: Final = 5
 """From this level on, a holder needs no rule to release, resign or leave."""
 CREDENTIAL_LIFETIMES: Final = 5
 """From this level on, credentials have times, and their lock waits end with them."""
+RAISED_VERSIONS: Final = 6
+"""From this level on, the first token of a restored cluster is also the lowest version of the rings
+and of the store of keys that it inherits."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404

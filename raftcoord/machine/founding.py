@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftcoord.commands import BATCHED, ClusterFounded, Envelope, FoundCluster
+from raftcoord.commands.versions import RAISED_VERSIONS
 from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import set_default_budget
 from raftcoord.machine.levels import raise_level
@@ -29,9 +30,6 @@ that a restore with `--after` still starts above this cluster."""
 FIRST_VERSIONS: Final = range(1 << 24, 1 << 30)
 """Versions at which the keys may start. They are above those of most stores that started at 1, and
 leave a billion changes for a signed 32-bit column."""
-RAISED_VERSIONS: Final = 6
-"""From this level on, the first token of a restored cluster is also the lowest version of the rings
-and of the store of keys that it inherits."""
 
 _FIRST_REVISION: Final = "first-revision"
 _SKIPPED_AFTER: Final = "skipped-after:"

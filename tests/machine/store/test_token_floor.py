@@ -3,7 +3,7 @@
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.machine.founding import RAISED_VERSIONS
+from raftcoord.commands.versions import RAISED_VERSIONS
 from raftcoord.machine.successor import LEAP, Successor, token_floor
 from raftcoord.server.config.sections import KEYS
 from tests.machine.helpers import Driver, check_indexes, counters_of
