@@ -25,8 +25,10 @@ from chaos.workloads import WORKLOADS
 from chaos.workloads.locks import Native
 
 SECONDS = 8.0
-LOAD = 25.0
+LOAD = 20.0
 """Virtual seconds under faults, and operations in each. They determine the cost of a seed."""
+SLOW_SYNC = (0.005, 0.05)
+"""Seconds per disk job with which most faults meet commands in flight."""
 _SMALL_SIZES = (
     {"starts": 1},
     {"starts": 1, "start_bytes": 1},
@@ -63,12 +65,14 @@ _REMOVALS = ("remove_member", "remove_leader", "replace_member")
 THEMES = (
     Theme("three", 7),
     Theme("three", 3, (*_WAITING, Native.name)),
-    Theme("three", 1, _WAITING, ("stop", "stop_leader", "rolling_restart")),
+    Theme("three", 2, (*_WAITING, "keyed", "keyed"), ("stop", "stop_leader", "rolling_restart")),
+    Theme("three", 1, _WAITING, ("snapshot_for_entries", "back_up")),
     Theme("three", 1, faults=("kill", "power_cut", "power_cut_of_all"), starts=("auto",)),
     Theme("five", 1),
     Theme("five", 1, faults=("add_member", *_REMOVALS)),
     Theme("five", 1, faults=("add_member", "changes_at_once", "changes_at_first")),
     Theme("upgrade", 2, ("chaos.workloads.upgrades:Upgrades",)),
+    Theme("upgrade", 1, (SAGAS, "keyed", "keys")),
     Theme("keys", 2),
     Theme("sagas", 1),
     Theme("budget", 1),
@@ -83,7 +87,7 @@ def swarm_profile(seed: int) -> Profile:
     (theme,) = rng.choices(THEMES, [theme.share for theme in THEMES])
     base = PROFILES[theme.base]
     workloads, faults, sizes = _workloads(rng, theme), _faults(rng, theme), _sizes(rng)
-    ways: tuple[ClientMode, ...] = ("http", "stream", *(() if base.auth else ("direct",) * 4))
+    ways: tuple[ClientMode, ...] = ("http", "stream", *(() if base.auth else ("direct",) * 6))
     pause = rng.choice((0.3, 0.5, 1.0))
     if rng.random() < 0.4:  # this fault harms no node, so it can come on top of the others
         faults["snapshot_for_entries"] = sum(faults.values())
@@ -94,6 +98,7 @@ def swarm_profile(seed: int) -> Profile:
         seconds=SECONDS,
         load=LOAD,
         pause=pause,
+        sync=SLOW_SYNC if rng.random() < 0.2 else base.sync,
         workloads=workloads,
         way="stream" if Native.name in workloads else rng.choice(ways),
         faults=faults,
