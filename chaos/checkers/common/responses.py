@@ -53,10 +53,13 @@ def may_have_held(operation: Operation) -> bool:
     """Return whether an acquire may have been granted, whatever its response.
 
     A stopping node cancels its waiters. If the grant came first, the node releases it and rejects
-    the request, although the lock was briefly held.
+    the request, although the lock was briefly held. A node that skips a waiter's grant and the end
+    of its session in one snapshot reports only the latter.
     """
-    taken_back = operation.slug == "not-ready" and bool(operation.arguments.get("wait"))
-    return operation.may_have_run or taken_back
+    has_waited = bool(operation.arguments.get("wait"))
+    return operation.may_have_run or (
+        has_waited and operation.slug in ("not-ready", "session-gone")
+    )
 
 
 NATIVE = "native/"

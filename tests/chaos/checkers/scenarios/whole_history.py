@@ -58,6 +58,12 @@ VALID = {
         final("n1", 6),
         *(final(node, 7) for node in ("n1", "n2", "n3")),
     ],
+    "a snapshot hides the grant of a waiter whose session has ended": history(
+        opened(0, 0.1, 1, ttl=1.0),
+        acquire(0.2, 2, "a", session=1, wait=3.0, slug="session-gone"),
+        acquire(3, 4, "b", 2),
+        fresh=True,
+    ),
     "an unacknowledged request takes a number late": history(
         begun(0, None), begun(1, 2, 1), begun(3, 4, 3), fresh=True
     ),
@@ -92,6 +98,12 @@ INVALID = {
     "transaction ids decrease": {"a lower id": [begun(0, 1, 5), begun(2, 3, 4)]},
     "executed twice": {
         "a skipped token": history(acquire(0, 1, "a", 2), fresh=True),
+        "an acquire without a wait finds its session gone": history(
+            opened(0, 0.1, 1, ttl=1.0),
+            acquire(1.5, 2, "a", session=1, slug="session-gone"),
+            acquire(3, 4, "b", 2),
+            fresh=True,
+        ),
         "the unacknowledged request came later": history(
             begun(0, 1, 1), begun(2, 3, 3), begun(4, None), fresh=True
         ),
