@@ -82,7 +82,8 @@ def recover(
         if data.cluster == settings.cluster:
             raise ConfigInvalid(
                 f"{settings.data} belongs to {data.cluster}, which may still have running members"
-                " or clients: give the new cluster another cluster.name",
+                " or clients: give the new cluster another cluster.name, which"
+                " RAFTCOORD_CLUSTER_NAME overrides if it is set",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)

@@ -1,6 +1,7 @@
 """Real nodes with damaged files, and the commands that health and the runbook name for them."""
 
 import json
+import signal
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -8,10 +9,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from cluster.environment import ROOT
 from cluster.harness.nodes import RAFTCOORD
 from cluster.harness.waiting import PATIENCE, wait_for
+from raftcoord.cli import main
 from raftcoord.errors import DataDamaged
 from tests.cluster.own_nodes import NAMES, OwnNodes
 
@@ -82,6 +85,8 @@ def test_damaged_last_records_of_a_majority_are_named_with_a_command_that_works(
     token = acquire(nodes, "the-last-write")
     for name in names:
         assert nodes.ask(name, "/v1/locks/the-last-write")[1]["holders"]
+    for node in nodes.running.values():
+        node.signal(signal.SIGSTOP)  # a node that outlives its leader would append a vote
     nodes.stop(*names)
     files = {name: flip(nodes, name, b"the-last-write") for name in damaged}
     nodes.start(*names)
@@ -127,6 +132,7 @@ def test_intact_snapshot_file_restores_a_cluster_whose_journals_are_all_damaged(
     move_data_away(nodes, *NAMES)
     rename_cluster(nodes)
     [snapshot] = nodes.folder.glob("data-n2.1/snapshots/*.snap")
+    assert "revision" in CliRunner().invoke(main, ["snapshot", "show", str(snapshot)]).stdout
     for name in NAMES:
         restored = offline(nodes, name, "snapshot", "restore", str(snapshot))
         assert restored.returncode == 0, restored.stderr
