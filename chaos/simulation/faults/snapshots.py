@@ -12,6 +12,7 @@ from chaos.simulation.faults.processes import restart_after
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.raft.progress import Progress
+from raftcoord.consensus.transport.peers import peer_node
 
 FAULTS = FaultRegistry()
 
@@ -89,8 +90,9 @@ def snapshot_of_held_entries(ctx: FaultContext) -> bool:
 
 def _send_snapshot(leader: Node, name: str) -> None:
     core = leader.core
-    if core.role == LEADER and name in core.followers:
-        core.hooks.send_snapshot(core.followers[name].node, 1)
+    # Like replication, skip a disconnected follower: only a disconnect cancels a transfer.
+    if core.role == LEADER and (follower := peer_node(name)) in core.peers():
+        core.hooks.send_snapshot(follower, 1)
 
 
 def _take_snapshots(ctx: FaultContext, names: Iterable[str]) -> None:
