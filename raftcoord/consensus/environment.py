@@ -40,6 +40,9 @@ class File(Protocol):
     def read(self, offset: int, size: int) -> bytes:
         """Read `size` bytes from `offset`, or fewer at the end of the file."""
 
+    def drop_cache(self) -> None:
+        """Make later reads reach the disk instead of the page cache, if the system can."""
+
     def seek(self, offset: int) -> None:
         """Move the offset of the next write."""
 
@@ -179,6 +182,11 @@ class RealFile:
             offset += len(part)
             size -= len(part)
         return b"".join(parts)
+
+    def drop_cache(self) -> None:
+        if hasattr(os, "posix_fadvise"):  # macOS lacks it
+            with contextlib.suppress(OSError):  # a sandbox may reject it
+                os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def seek(self, offset: int) -> None:
         os.lseek(self._fd, offset, os.SEEK_SET)

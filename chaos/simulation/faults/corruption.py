@@ -166,7 +166,7 @@ class _Damage:
         offset, bit = ctx.rng.randrange(begin, end), ctx.rng.randrange(8)
         ctx.note(f"{member.name}, bit {bit} of byte {offset} of {self._path}")
         member.damaged = True
-        member.disk.flip(self._path, offset, bit)
+        member.disk.flip(self._path, offset, bit, hidden=not follower and ctx.rng.random() < 0.5)
         wrap(node.raft.snapshotter, "take_snapshot_if_due", lambda: None)
         ctx.until(_NEVER, self._end)
         ctx.after(_POLL, self._poll)

@@ -88,6 +88,10 @@ class SimFile:
         self._disk.check_read(self._path)
         return inode.cached.read(offset, size)
 
+    def drop_cache(self) -> None:
+        """Make reads return the durable bytes, except where writes are unsynced."""
+        self._alive().drop_cache()
+
     def write_durable(self, offset: int, data: bytes) -> None:
         """Write and sync as two operations, so that the process can be killed between them."""
         self.seek(offset)
@@ -167,6 +171,7 @@ class SimDisk:
         self._durable_names: dict[str, Inode | None] = {}
         self._unsynced: dict[str, list[_FolderChange]] = {}
         self._locks: set[str] = set()
+        self._hiding_damage: list[Inode] = []
 
     # Fault injection and inspection.
 
@@ -180,6 +185,8 @@ class SimDisk:
         self._dead = False
         self.hook = None
         self._locks.clear()
+        while self._hiding_damage:
+            self._hiding_damage.pop().drop_cache()
         if not power:
             return
         rng = rng or Random(0)
@@ -197,10 +204,16 @@ class SimDisk:
         self._durable_names = reachable
         self._names = dict(reachable)
 
-    def flip(self, path: str, offset: int, bit: int = 0) -> None:
-        """Flip one bit, both in the cache and in durable storage."""
+    def flip(self, path: str, offset: int, bit: int = 0, *, hidden: bool = False) -> None:
+        """Flip one bit in durable storage.
+
+        Args:
+            hidden: keep the cache intact, until it is dropped or the process ends.
+        """
         inode = self._inode(path)
-        for image in (inode.cached, inode.durable):
+        if hidden:
+            self._hiding_damage.append(inode)
+        for image in (inode.durable,) if hidden else (inode.cached, inode.durable):
             if offset < image.size:
                 image.put(offset, bytes([image.read(offset, 1)[0] ^ 1 << bit]))
 

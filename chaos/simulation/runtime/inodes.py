@@ -89,6 +89,12 @@ class Inode:
             operation.apply(self.durable)
         self.unsynced.clear()
 
+    def drop_cache(self) -> None:
+        """Replace all of the cache but the unsynced operations with what is durable."""
+        self.cached = self.durable.copy()
+        for operation in self.unsynced:
+            operation.apply(self.cached)
+
     def lose_power(self, rng: Random) -> None:
         """Keep a random prefix of the unsynced operations and tear the next one.
 

@@ -55,6 +55,8 @@ class _Check:
         try:
             if (size := file.size()) != self.file.size:
                 return f"it has {size} bytes instead of {self.file.size}"
+            if not self.offset:
+                file.drop_cache()  # an intact copy in the cache would hide damage until a reboot
             self.crc = crc32(file.read(self.offset, count), self.crc)
         finally:
             file.close()

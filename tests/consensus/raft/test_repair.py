@@ -211,6 +211,15 @@ def test_deleted_files_are_replaced(folder: str) -> None:
     restarts_unchanged(world)
 
 
+@each_place
+def test_page_cache_hides_no_damage(place: str) -> None:
+    world = cluster()
+    world.disks["B"].flip(*PLACES[place](world), hidden=True)
+    next_pass(world)
+    assert world["B"].repair.last_replaced
+    restarts_unchanged(world)
+
+
 def test_shortened_journal_file_is_replaced() -> None:
     world = cluster()
     world.disks["B"].open(record(world, UNCOMMITTED[-1])[0]).truncate(2047)
