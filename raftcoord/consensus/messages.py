@@ -242,6 +242,7 @@ class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
     round: Number
     available: list[str]
     sync_seconds: Seconds | None = None
+    tail_cut: bool = False
 
 
 class TooOld(Message, frozen=True, tag="too-old"):

@@ -181,6 +181,7 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     status = replace(status, connected=name in core.net.connected, level=level)
     if core.role != LEADER:
         status = replace(status, sync_seconds=raft.surveys.sync_times().get(name))
+        status = replace(status, tail_cut=core.leader is None and raft.surveys.has_tail_cut(name))
         responsive_peers = raft.elections.responsive_peers()
         if responsive_peers is None:
             return status

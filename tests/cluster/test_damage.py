@@ -91,17 +91,20 @@ def test_damaged_last_records_of_a_majority_are_named_with_a_command_that_works(
     files = {name: flip(nodes, name, b"the-last-write") for name in damaged}
     nodes.start(*names)
 
-    def named() -> bool:
-        shown = nodes.command("cluster", "show", at=names).stdout
+    def is_named_by(node: str) -> bool:
+        try:
+            shown = str(nodes.ask(node, "/v1/cluster")[1])
+        except OSError:  # it is still starting
+            return False
         return all(f"journal of {name} was damaged" in shown for name in damaged)
 
-    wait_for(named, "health to name the damage")
+    wait_for(lambda: all(map(is_named_by, names)), "all nodes to name the damage")
+    problems = json.dumps(nodes.ask(names[-1], "/v1/cluster")[1]["problem_records"])
+    assert "no-leader" not in problems
     for name in damaged:
-        problems = nodes.ask(name, "/v1/cluster")[1]["problem_records"]
-        assert "no-leader" not in [problem["code"] for problem in problems]
         log = nodes.running[name].log.read_text()
         assert files[name].name in log
-        assert all(" ".join(RECOVER) in text for text in (log, json.dumps(problems)))
+        assert all(" ".join(RECOVER) in text for text in (log, problems))
 
     nodes.stop(*names)
     assert "another cluster.name" in offline(nodes, "n1", *RECOVER, "--yes").stderr

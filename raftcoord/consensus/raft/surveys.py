@@ -18,7 +18,7 @@ TIMEOUT = 0.5
 """Seconds to wait for the responses. A probe that runs a survey must respond within a second."""
 POLL = 0.01
 FRESH = 2.0
-"""Seconds for which the sync time in a response counts as current."""
+"""Seconds for which a response counts as current."""
 
 
 class Surveys:
@@ -76,6 +76,12 @@ class Surveys:
             if answer.sync_seconds is not None and self._answered_at[name] > since
         }
 
+    def has_tail_cut(self, name: str) -> bool:
+        """Return whether a voter has reported a damaged last record within `FRESH`."""
+        answer = self._answers.get(name)
+        since = self._core.now() - FRESH
+        return answer is not None and answer.tail_cut and self._answered_at[name] > since
+
     def on_survey(self, node: PeerNode, m: msg.Survey) -> None:
         """Respond with the voters that this node could form a quorum with."""
         core = self._core
@@ -89,6 +95,7 @@ class Surveys:
             round=m.round,
             available=sorted(available),
             sync_seconds=core.sync_seconds,
+            tail_cut=core.log.tail_cut,
         )
         core.send(node, answer)
 
