@@ -49,6 +49,13 @@ groups:
           summary: "The disk of {{ $labels.instance }} hangs, so the node counts for no majority."
           what_to_do: "Check its volume, and stop no other node. The node resumes automatically."
 
+      - alert: RaftcoordFileDamaged
+        expr: increase(raftcoord_damaged_files_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file."
+          what_to_do: "Check its disk. Keep the node running until its log says that the file has been replaced."
+
       - alert: RaftcoordMetABug
         expr: raftcoord_alarms > 0
         labels: {severity: ticket}
