@@ -151,6 +151,9 @@ class _Owner:
     def opened(self, connection: PeerConnection) -> bool:
         return True
 
+    def belongs(self, connection: PeerConnection) -> bool:
+        return True
+
     def admits(self, connection: PeerConnection) -> bool:
         return True
 

@@ -133,7 +133,7 @@ class Proposals:
         """
         core = self._core
         if core.role == LEADER:
-            return max(core.machine.clock, self.leader_time())
+            return self.leader_time()
         _, time, heard_at = self._replication.heard_time
         known = max(core.machine.clock, core.applied_time)
         return max(known, time + int((core.now() - heard_at) * 1000)) if time else known

@@ -193,6 +193,9 @@ class FakeTransport(Transport):
         """Return the peers with a cut link."""
         return sorted(other for me, other in self.world.cuts if me == self.me)
 
+    def foreign(self) -> list[str]:
+        return []
+
     def has_capacity(self, node: PeerNode) -> bool:
         """Return False if the test has marked the link as congested."""
         return (self.me, node.id) not in self.world.congested

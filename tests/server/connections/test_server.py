@@ -18,7 +18,7 @@ async def test_msgpack_is_read_and_written() -> None:
         body = msgspec.msgpack.encode({"ttl": 10})
         reply = await server.request("POST", "/v1/sessions", body, MSGPACK)
         assert reply.headers["content-type"] == "application/msgpack"
-        assert reply.msgpack() == {"id": 1, "ttl": 10.0}
+        assert reply.msgpack() == {"id": 1, "ttl": 10.0, "expires_in": 10.0}
 
         for accept, kind in (
             ("application/msgpack", "application/msgpack"),
@@ -147,7 +147,8 @@ async def test_a_connection_serves_many_requests_in_order() -> None:
         connection.send("HEAD", "/v1/sessions/1")
         connection.send("GET", "/v1/sessions/3")
         for number in range(1, 4):
-            assert (await connection.read_response()).json() == {"id": number, "ttl": 10.0 + number}
+            opened, ttl = (await connection.read_response()).json(), 10.0 + number
+            assert opened == {"id": number, "ttl": ttl, "expires_in": ttl}
         assert (await connection.read_response()).status == 404
         head = await connection.read_response("HEAD")
         assert (head.status, head.body) == (200, b"")
