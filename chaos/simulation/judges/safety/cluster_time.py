@@ -110,8 +110,9 @@ class ClusterTime(Judge):
             self._check_ahead(time, stamp, index)
             if term == self._term and self._stall is None:
                 self._stall = (time, stamp)
-        # The leader appends a cluster's first command before its clock starts.
-        if leadership is not None and leads and _FOUNDING not in command:
+        # The leader appends a cluster's first command before its clock starts. The clock of a
+        # deposed leader stops, because its entries do not commit.
+        if leadership is not None and leads and term == self._term and _FOUNDING not in command:
             self._check_pace(time, stamp, member, leadership)
 
     def applied(
