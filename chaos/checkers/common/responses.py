@@ -53,13 +53,13 @@ def may_have_held(operation: Operation) -> bool:
     """Return whether an acquire may have been granted, whatever its response.
 
     A stopping node cancels its waiters. If the grant came first, the node releases it and rejects
-    the request, although the lock was briefly held. A node that skips a waiter's grant and the end
-    of its session in one snapshot reports only the latter.
+    the request, although the lock was briefly held. It does the same if the waiter has lost access
+    when the node learns of the grant. A node that skips a waiter's grant and the end of its session
+    in one snapshot reports only the latter.
     """
     has_waited = bool(operation.arguments.get("wait"))
-    return operation.may_have_run or (
-        has_waited and operation.slug in ("not-ready", "session-gone")
-    )
+    taken_back = operation.slug in ("not-ready", "forbidden", "unauthenticated", "session-gone")
+    return operation.may_have_run or (has_waited and taken_back)
 
 
 NATIVE = "native/"
