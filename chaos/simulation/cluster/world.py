@@ -112,7 +112,9 @@ class World(Processes):
 
     def add(self, name: str) -> bool:
         """Add an empty spare as a learner, to be promoted once it has caught up."""
-        if name in self.members:
+        # A founding with `--auto` waits for ever if the nodes start with different member lists.
+        may_be_founding = self.rejoin_as == "auto" and not any(m.node for m in self.hosts.values())
+        if name in self.members or may_be_founding:
             return False
         self.members[name] = self.hosts[name]
         self.wipe(name)
