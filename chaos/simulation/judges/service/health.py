@@ -15,6 +15,14 @@ def is_reachable(world: Any, name: str) -> bool:
     return not any(name in way for hurt in (net._cuts, net._slow, net._narrow) for way in hurt)
 
 
+def has_slow_clock(world: Any, name: str) -> bool:
+    """Return whether a member's clock is so slow that its timeouts outlast a client's patience."""
+    if world.clocks_honest or name not in world.hosts:
+        return False
+    env = world.hosts[name].env
+    return env is not None and bool(env.rate < 0.9)
+
+
 def is_working(world: Any, name: str) -> bool:
     """Return whether a member is a reachable voter with a fast disk, which may be full."""
     if not is_reachable(world, name):

@@ -10,7 +10,7 @@ from typing import Any
 
 from chaos.history import Invoke, Result
 from chaos.simulation.judges.base import ANSWERS, LIVENESS, Judge
-from chaos.simulation.judges.service.health import is_healthy, is_reachable
+from chaos.simulation.judges.service.health import has_slow_clock, is_healthy, is_reachable
 from chaos.simulation.violation import Violation
 from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 
@@ -44,6 +44,8 @@ class Liveness(Judge):
         if line.id in self._pending:
             raise Violation(ANSWERS, f"{line.id} is invoked twice")
         self._pending[line.id] = (time, line)
+        if self.world is not None and has_slow_clock(self.world, line.node):
+            self._disturbed.add(line.id)
 
     def completed(self, time: float, line: Result) -> None:
         if line.id not in self._pending:
@@ -76,7 +78,7 @@ class Liveness(Judge):
 
     def tick(self, time: float, world: Any) -> None:
         for name in world.hosts:
-            if not is_reachable(world, name):
+            if not is_reachable(world, name) or has_slow_clock(world, name):
                 self._disturb(name)
         if not is_healthy(world):
             self.settled_at = None

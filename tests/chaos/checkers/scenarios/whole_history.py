@@ -65,7 +65,9 @@ VALID = {
         fresh=True,
     ),
     "a node releases the grant of a waiter that has lost access": history(
-        acquire(0, 1, "a", wait=3.0, slug="forbidden"), acquire(3, 4, "b", 2), fresh=True
+        op(0, 1, "rights.acquire", name="R", wait=3.0, slug="forbidden", status=403),
+        acquire(3, 4, "b", 2),
+        fresh=True,
     ),
     "an unacknowledged request takes a number late": history(
         begun(0, None), begun(1, 2, 1), begun(3, 4, 3), fresh=True
