@@ -34,11 +34,9 @@ def test_only_the_members_decide(tmp_path: Path) -> None:
 
 def test_a_leader_that_alone_connects_the_followers_cannot_stop(tmp_path: Path) -> None:
     with closing(OwnNodes(tmp_path)) as nodes:
-        nodes.configure(["n1"])
-        # Each follower has a wrong address for the other.
-        for name, other in (("n2", "n3"), ("n3", "n2")):
-            nodes.hosts = dict.fromkeys(NAMES, "127.0.0.1") | {other: "127.0.0.2"}
-            nodes.configure([name])
+        # The followers' addresses lead nowhere, so only their own calls to n1 succeed.
+        nodes.hosts |= {"n2": "127.0.0.2", "n3": "127.0.0.2"}
+        nodes.configure()
         nodes.start(*NAMES, flags=("--init",))
         nodes.ready("n1")
 

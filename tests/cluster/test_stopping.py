@@ -33,10 +33,9 @@ def test_needed_node_serves_until_a_second_signal(nodes: OwnNodes) -> None:
 
 
 def test_only_the_probe_with_reached_waits_for_other_followers(nodes: OwnNodes) -> None:
-    # Addresses that lead nowhere stand for a stale DNS cache: n1 reaches both, but they are apart.
-    nodes.configure(["n1"])
+    # Addresses that lead nowhere stand for a stale DNS cache: both reach n1, but they are apart.
     nodes.hosts |= {"n2": "127.0.0.2", "n3": "127.0.0.2"}
-    nodes.configure(["n2", "n3"])
+    nodes.configure()
     nodes.start(*NAMES, flags=("--init",))
     nodes.ready(*NAMES)
 
