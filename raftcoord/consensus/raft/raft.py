@@ -487,10 +487,10 @@ class Raft:
         transfer.done(moved)
 
     def _transfer_for_space(self) -> None:
-        core = self.core
+        core, responding = self.core, self.replication.responding_peers()
         for node in core.peers():
             follower = core.followers[node.id]
-            has_caught_up = follower.match_index == core.log.last_index
+            has_caught_up = node.id in responding and follower.match_index == core.log.last_index
             if has_caught_up and not follower.full and core.vote_counts(node):
                 _log.warning("%s: disk is full, handing over to %s", core.me, node.id)
                 self.transfer(node.id, lambda _: None)

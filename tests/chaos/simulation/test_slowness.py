@@ -384,3 +384,17 @@ def test_follower_without_a_leader_does_not_overstate_a_lease():
         world.run(6)
         read = ask(world, follower, "lock.read", name="job", consistency="stale").result()
         assert read.answer["holders"][0]["expires_in"] == pytest.approx(4, abs=0.2)
+
+
+def test_full_leader_does_not_keep_handing_over_to_a_silent_follower():
+    with cluster(segment=4096) as (world, (leader, *followers)):
+        silent, other = sorted(followers)
+        disk, node = world.hosts[leader].disk, world.hosts[leader].node
+        holder = Holder(world, [other], 10)
+        disk.capacity = disk.used()
+        with patch.object(node.raft, "_transfer_for_space"):  # until both followers have caught up
+            world.until(lambda: node.core.log.full, 60, "the leader's disk is full")
+            world.run(0.3)
+        world.loop.net.cut(leader, silent, both=False)
+        holder.check(5)
+        assert world.leader() == other
