@@ -39,7 +39,6 @@ class Holder:
         self._majority = majority
         self._bound = bound
         self._session = 0
-        self._is_acknowledged = False
         self.longest_outage = 0.0
         # A member of the majority may be cut off from a leader outside it, so each gets renewals.
         self._agents = [world.clients.agent(f"{HOST}.{name}", nodes=(name,)) for name in majority]
@@ -56,18 +55,17 @@ class Holder:
         while not self._is_open():
             opened = await agent.ask("session.open", ttl=ttl, give_up_after=0.75 * ttl)
             if opened.ok and self._session == 0:
-                self._session = int(opened.answer["id"])
+                # `check_coverage` demands one response, and later commits may be too slow for that.
+                number = int(opened.answer["id"])
+                kept = await agent.ask("session.keepalive", id=number, give_up_after=0.75 * ttl)
+                self._session = self._session or (number if kept.ok else 0)
             elif opened.slug == LimitReached.slug:
                 remove_limits(self._world)
             await agent.pause(POLL)
         while not agent.stopping:
             due = agent.seconds() + interval
-            renewal = await agent.ask("session.keepalive", id=self._session, give_up_after=interval)
-            self._is_acknowledged |= renewal.ok
+            await agent.ask("session.keepalive", id=self._session, give_up_after=interval)
             await agent.pause(max(due - agent.seconds(), 0.0))
-        if not self._is_acknowledged:
-            # A commit can outlast the interval, but `check_coverage` demands one response.
-            await agent.ask("session.keepalive", id=self._session, give_up_after=self._bound / 2)
         await agent.ask("session.close", id=self._session, give_up_after=interval)
         agent.close()
 

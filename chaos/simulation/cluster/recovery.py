@@ -20,6 +20,7 @@ from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.commands import SetBudget
 from raftcoord.errors import LimitReached
 from raftcoord.machine.budget import HISTORY, NAMES
+from raftcoord.server.context import LEVEL_WAIT
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
@@ -60,6 +61,8 @@ def settle(world: World) -> None:
     _final_reads(world)
     if any(len(m.gateway.submissions) for m in _running(world) if m.gateway and m.gateway.is_open):
         world.run(REST)  # a delayed cancel of an abandoned acquire is in flight, not leaked
+    if any(m.gateway.reads.awaits_revision() for m in _running(world) if m.gateway):
+        world.run(LEVEL_WAIT)  # an abandoned request waits for a feature level
     # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state in the end")
     world.observers.ended(world.loop.time(), world)

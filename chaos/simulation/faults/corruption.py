@@ -126,7 +126,7 @@ def flip_needed_snapshot(ctx: FaultContext) -> bool:
             return
         if log.last_index - last > world.sizes.keep:
             with world.loop.host(leader):
-                node.raft.snapshotter.take_snapshot()
+                world.loop.call_soon(node.raft.snapshotter.take_snapshot)
         ctx.after(3 * _POLL, flip_once_needed)
 
     flip_once_needed()
