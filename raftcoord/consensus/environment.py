@@ -184,7 +184,7 @@ class RealFile:
         return b"".join(parts)
 
     def drop_cache(self) -> None:
-        if hasattr(os, "posix_fadvise"):  # macOS lacks it
+        if sys.platform == "linux":  # macOS lacks the call
             with contextlib.suppress(OSError):  # a sandbox may reject it
                 os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
