@@ -69,13 +69,14 @@ class Holder:
         await agent.ask("session.close", id=self._session, give_up_after=interval)
         agent.close()
 
-    def _expiry(self) -> int:
-        """Return when the session expires, according to the majority's newest state."""
+    def _progress(self) -> tuple[int, int]:
+        """Return the session's deadline and last renewal, as far as the majority knows them."""
         machines = filter(None, (self._world.hosts[name].machine for name in self._majority))
         session = max(machines, key=lambda it: it.revision).sessions.table.get(self._session)
         if session is None:
             raise self._violation("lets a session expire that is being renewed")
-        return session.expires
+        indices = self._world.renewals.last_index
+        return session.expires, max(indices.get((it, self._session), 0) for it in self._majority)
 
     def _receives_snapshot(self) -> bool:
         """Return whether a member of the majority is being sent a snapshot."""
@@ -89,7 +90,7 @@ class Holder:
     def check(self, seconds: float) -> None:
         """Run the cluster for `seconds`, and close the session. Raises the first violation."""
         world = self._world
-        expiry, committed_at = self._expiry(), world.loop.time()
+        progress, committed_at = self._progress(), world.loop.time()
         for _ in range(round(seconds / POLL)):
             world.run(POLL)
             if self._receives_snapshot():  # that takes as long as the state is large
@@ -97,8 +98,8 @@ class Holder:
             self.longest_outage = max(self.longest_outage, world.loop.time() - committed_at)
             if self.longest_outage > self._bound:
                 raise self._violation(f"commits no renewal for {self._bound:.2f} s")
-            if self._expiry() > expiry:
-                expiry, committed_at = self._expiry(), world.loop.time()
+            if self._progress() > progress:
+                progress, committed_at = self._progress(), world.loop.time()
         for agent in self._agents:
             agent.stop()
         world.until(lambda: all(it.done() for it in self._tasks), self._bound, "the holder stops")

@@ -21,6 +21,7 @@ from chaos.simulation.clients.agents import Clients
 from chaos.simulation.cluster.builds import OLD_BUILDS
 from chaos.simulation.cluster.members import CLUSTER_SECRET, DIRECT_PORT, HTTP_PORT, Member
 from chaos.simulation.cluster.processes import Processes
+from chaos.simulation.cluster.renewals import Renewals
 from chaos.simulation.cluster.services import Services
 from chaos.simulation.cluster.sizes import sizes_of
 from chaos.simulation.observer import Observer
@@ -70,12 +71,13 @@ class World(Processes):
         observers: Sequence[Observer] = (),
         way: ClientMode = "direct",
     ) -> None:
+        self.renewals = Renewals()
         super().__init__(
             seed,
             members=profile.members,
             spares=profile.spares,
             sync=profile.sync,
-            observers=observers,
+            observers=(self.renewals, *observers),
         )
         self.profile = profile
         self._way = way
