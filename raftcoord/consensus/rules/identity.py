@@ -21,7 +21,7 @@ NO_FIRST_COMMAND: Final = 1
 
 
 class Presented(Protocol):
-    """What a node says about itself in the handshake; see `handshake.Identity`."""
+    """The numbers that a node presents in the handshake; see `handshake.Identity`."""
 
     @property
     def origin(self) -> int: ...

@@ -50,7 +50,7 @@ class _Check:
     crc: int = 0
 
     def step(self, disk: Disk, count: int) -> str | None:
-        """Read the next `count` bytes. Return what is wrong, if anything. Raises OSError."""
+        """Read the next `count` bytes. Return the damage found, if any. Raises OSError."""
         file = disk.open(self.file.path)
         try:
             if (size := file.size()) != self.file.size:
@@ -70,7 +70,7 @@ class Verifier:
 
     Args:
         needed: returns the files that a restart would read now, by path.
-        on_damage: called with the path of such a file, and with what is wrong.
+        on_damage: called with the path of such a file, and a description of the damage.
 
     Attributes:
         pause: seconds between passes.
