@@ -64,7 +64,7 @@ _WAITING = ("locks", "locks", "sharing", "elections", "leaving")
 _REMOVALS = ("remove_member", "remove_leader", "replace_member")
 THEMES = (
     Theme("three", 7),
-    Theme("three", 3, (*_WAITING, Native.name)),
+    Theme("three", 3, _WAITING),
     Theme("three", 2, (*_WAITING, "keyed", "keyed"), ("stop", "stop_leader", "rolling_restart")),
     Theme("three", 1, _WAITING, ("snapshot_for_entries", "back_up")),
     Theme("three", 1, faults=("kill", "power_cut", "power_cut_of_all"), starts=("auto",)),
@@ -100,7 +100,7 @@ def swarm_profile(seed: int) -> Profile:
         pause=pause,
         sync=SLOW_SYNC if rng.random() < 0.2 else base.sync,
         workloads=workloads,
-        way="stream" if Native.name in workloads else rng.choice(ways),
+        way=rng.choice(ways),
         faults=faults,
         extra_faults={},
         sizes=sizes | base.sizes,
@@ -111,8 +111,9 @@ def swarm_profile(seed: int) -> Profile:
 
 
 def _workloads(rng: Random, theme: Theme) -> tuple[str, ...]:
-    """Draw one to three workloads."""
-    offered = PROFILES[theme.base].workloads or (*WORKLOADS, "keys", SAGAS)
+    """Draw one to three workloads, none of which needs the client library."""
+    names = PROFILES[theme.base].workloads or (*WORKLOADS, "keys", SAGAS)
+    offered = [name for name in names if name != Native.name]
     first = rng.choice(theme.workloads or offered)
     return tuple(dict.fromkeys((first, *rng.choices(offered, k=rng.choice((0, 1, 1, 2))))))
 
