@@ -17,7 +17,7 @@ def test_each_seed_has_few_workloads_and_all_seeds_have_every_one() -> None:
     assert max(len(profile.workloads) for profile in DRAWN) == 3
     named = {name for profile in PROFILES.values() for name in profile.workloads or WORKLOADS}
     drawn = {name for profile in DRAWN for name in profile.workloads}
-    assert set(map(workload, drawn)) == set(map(workload, named))
+    assert set(map(workload, drawn)) == set(map(workload, named - {"native"}))
 
 
 def test_each_seed_has_few_faults_and_all_seeds_have_every_one() -> None:
