@@ -1,7 +1,6 @@
 """Real nodes with damaged files, and the commands that health and the runbook name for them."""
 
 import json
-import signal
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -15,6 +14,7 @@ from cluster.environment import ROOT
 from cluster.harness.nodes import RAFTCOORD
 from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.cli import main
+from raftcoord.consensus.storage import records, segments
 from raftcoord.errors import DataDamaged
 from tests.cluster.own_nodes import NAMES, OwnNodes
 
@@ -43,14 +43,34 @@ def acquire(nodes: OwnNodes, lock: str, name: str = "n1") -> int:
     return int(grant["token"])
 
 
-def flip(nodes: OwnNodes, name: str, text: bytes) -> Path:
-    """Flip a bit in the last occurrence of `text` in a node's journal. Return that file."""
-    paths = (nodes.folder / f"data-{name}").glob("journal/*.log")
-    path = max(path for path in paths if text in path.read_bytes())
+def journal_with(nodes: OwnNodes, name: str, text: bytes) -> Path:
+    """Return the last file of a node's journal that contains `text`, once there is one."""
+
+    def find() -> Path | None:
+        paths = (nodes.folder / f"data-{name}").glob("journal/*.log")
+        return max((path for path in paths if text in path.read_bytes()), default=None)
+
+    return wait_for(find, f"{name} to write {text!r}")
+
+
+def flip(path: Path, text: bytes) -> None:
+    """Flip a bit in the last occurrence of `text` in a file."""
     with path.open("r+b") as file:
         file.seek(file.read().rindex(text))
         file.write(bytes([text[0] ^ 1]))
-    return path
+
+
+def undo_later_syncs(path: Path, name: str, text: bytes) -> None:
+    """Make a stopped node's journal file end with the batch that contains `text`.
+
+    A vote or the marker of a snapshot can follow at any time. Damage before those is not in the
+    last record, so the node would refuse to start.
+    """
+    data = whole = path.read_bytes()
+    seed = records.seed("t", name, segments.number_of(path.name) or 0)
+    while (marker := records.last_synced(data, data.rindex(text), seed)) is not None:
+        data = data[:marker]
+    path.write_bytes(data.ljust(len(whole), b"\0"))
 
 
 def offline(nodes: OwnNodes, name: str, *words: str) -> subprocess.CompletedProcess[str]:
@@ -83,15 +103,15 @@ def test_damaged_last_records_of_a_majority_are_named_with_a_command_that_works(
 ) -> None:
     begin(nodes, *names)
     token = acquire(nodes, "the-last-write")
-    for name in names:
-        assert nodes.ask(name, "/v1/locks/the-last-write")[1]["holders"]
-    for node in nodes.running.values():
-        node.signal(signal.SIGSTOP)  # a node that outlives its leader would append a vote
+    files = {name: journal_with(nodes, name, b"the-last-write") for name in damaged}
     nodes.stop(*names)
-    files = {name: flip(nodes, name, b"the-last-write") for name in damaged}
+    for name, path in files.items():
+        undo_later_syncs(path, name, b"the-last-write")
+        flip(path, b"the-last-write")
     nodes.start(*names)
 
     def is_named_by(node: str) -> bool:
+        assert nodes.running[node].alive, nodes.running[node].log.read_text()
         try:
             shown = str(nodes.ask(node, "/v1/cluster")[1])
         except OSError:  # it is still starting
@@ -124,17 +144,16 @@ def test_intact_snapshot_file_restores_a_cluster_whose_journals_are_all_damaged(
     begin(nodes, *NAMES)
     assert save_backup(nodes, "n2") == 0
     token = acquire(nodes, "after-the-snapshot")
-    for name in NAMES:
-        assert nodes.ask(name, "/v1/locks/after-the-snapshot")[1]["holders"]
+    files = [journal_with(nodes, name, b"after-the-snapshot") for name in NAMES]
     nodes.stop(*NAMES)
-    for name in NAMES:
-        flip(nodes, name, b"kept")
+    for path in files:
+        flip(path, b"kept")
     nodes.start(*NAMES)
     assert {nodes.running.pop(name).ended()[0] for name in NAMES} == {DataDamaged.exit_code}
 
     move_data_away(nodes, *NAMES)
     rename_cluster(nodes)
-    [snapshot] = nodes.folder.glob("data-n2.1/snapshots/*.snap")
+    snapshot = max(nodes.folder.glob("data-n2.1/snapshots/*.snap"))
     assert "revision" in CliRunner().invoke(main, ["snapshot", "show", str(snapshot)]).stdout
     for name in NAMES:
         restored = offline(nodes, name, "snapshot", "restore", str(snapshot))
