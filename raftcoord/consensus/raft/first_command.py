@@ -65,7 +65,8 @@ class FirstCommand:
             return
         # Reads and proposals wait for the entry at `noop_index`.
         core.noop_index = core.log.last_index + 1
-        core.add_entry(stamp(REGULAR, core.machine.clock, payload), core.noop_index, core.term)
+        command = stamp(REGULAR, core.hooks.leader_time(), payload)
+        core.add_entry(command, core.noop_index, core.term)
 
     def _supports(self, node: PeerNode, level: int) -> bool:
         link = self._core.net.connection(node.id)

@@ -176,7 +176,8 @@ class Proposals:
         core, (term, time, _) = self._core, self._replication.heard_time
         heard = time if term == core.last().term else 0
         written = next(filter(None, (time_of(entry[0]) for entry in reversed(core.entries))), 0)
-        self._inherited = max(heard, written, core.applied_time)
+        # Followers take 0 for no time at all, and would keep extrapolating an earlier leader's.
+        self._inherited = max(heard, written, core.applied_time, core.machine.clock, 1)
 
     def stepped_down(self) -> None:
         """Fail pending reads. Appended proposals keep waiting: a successor may commit them."""

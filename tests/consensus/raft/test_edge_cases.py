@@ -264,6 +264,16 @@ def test_time_goes_on_over_an_idle_leader_s_death() -> None:
     assert world["B"].proposals.cluster_time() <= before + 2_000
 
 
+def test_follower_adopts_the_time_of_a_leader_that_starts_from_the_beginning() -> None:
+    """It would otherwise run ahead of that leader, and understate the first leases."""
+    world = led_by_a()
+    world.pump(rounds=100)
+    for name in "AB":
+        world.restart(name)
+    world.elect("B")
+    assert world["C"].proposals.cluster_time() == world["B"].proposals.cluster_time() < 100
+
+
 def test_a_superseded_leaders_time_is_not_inherited() -> None:
     """C knows only A's clock. B, elected meanwhile, may have granted leases by another."""
     world = led_by_a("ABCDE")

@@ -4,6 +4,7 @@ import pytest
 
 from chaos.simulation.cluster.builds import ORDINARY
 from raftcoord.commands import LEVELS, Levels
+from raftcoord.consensus.raft.core import time_of
 from raftcoord.machine import Machine
 from raftcoord.machine.founding import NEW_BASES
 from raftcoord.server.operations.leader_duties import features, founding_payload
@@ -94,6 +95,20 @@ def test_a_connected_older_member_prevents_the_base(caplog: pytest.LogCaptureFix
     world.elect("A")
     assert open_session(world, "C") == 1
     assert "an older version runs on C" in caplog.text
+
+
+def test_a_late_first_command_has_the_time_that_has_passed() -> None:
+    world = new_cluster()
+    upgrade(world, "C", LEVEL_1)
+    world.elect("A")
+    world.pump(rounds=50)
+    before = world["A"].proposals.cluster_time()
+    world.kill("C")
+    world["A"].transfer("B", lambda _: None)
+    world.exchange(rounds=10)
+    machine = world.members["B"].machine
+    assert machine.founding.base is not None
+    assert time_of(world["B"].core.entry_at(world["B"].core.noop_index)[0]) > before - 100 > 2000
 
 
 def test_an_older_member_that_starts_late_gets_the_base_in_a_snapshot() -> None:
