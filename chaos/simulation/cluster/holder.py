@@ -41,17 +41,20 @@ class Holder:
         self._session = 0
         self.longest_outage = 0.0
         # A member of the majority may be cut off from a leader outside it, so each gets renewals.
+        # They must not wait for a request to open the session, which may take seconds there.
+        openers = [world.clients.agent(f"{HOST}.open.{name}", nodes=(name,)) for name in majority]
         self._agents = [world.clients.agent(f"{HOST}.{name}", nodes=(name,)) for name in majority]
         with world.loop.host(HOST):
-            self._tasks = [world.loop.create_task(self._hold(agent)) for agent in self._agents]
+            jobs = (*map(self._open, openers), *map(self._renew, self._agents))
+            self._tasks = [world.loop.create_task(job) for job in jobs]
         what = f"the majority {' '.join(majority)} opens a session"
         world.until(self._is_open, 2 * RECOVERY, what)
 
     def _is_open(self) -> bool:
         return self._session > 0
 
-    async def _hold(self, agent: SimAgent) -> None:
-        ttl, interval = round(self._bound, 3), self._bound / RENEWALS
+    async def _open(self, agent: SimAgent) -> None:
+        ttl = round(self._bound, 3)
         while not self._is_open():
             opened = await agent.ask("session.open", ttl=ttl, give_up_after=0.75 * ttl)
             if opened.ok and self._session == 0:
@@ -61,6 +64,12 @@ class Holder:
                 self._session = self._session or (number if kept.ok else 0)
             elif opened.slug == LimitReached.slug:
                 remove_limits(self._world)
+            await agent.pause(POLL)
+        agent.close()
+
+    async def _renew(self, agent: SimAgent) -> None:
+        interval = self._bound / RENEWALS
+        while not self._is_open():
             await agent.pause(POLL)
         while not agent.stopping:
             due = agent.seconds() + interval

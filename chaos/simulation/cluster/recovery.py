@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from chaos.workloads.driver.caller import REQUEST_TIMEOUT
 from chaos.workloads.driver.final_reads import read_everything
 from chaos.workloads.sagas import SERVICE_URL
-from raftcoord.commands import SetBudget
+from raftcoord.commands import SetBudget, level_of
 from raftcoord.errors import LimitReached
 from raftcoord.machine.budget import HISTORY, NAMES
 from raftcoord.server.context import LEVEL_WAIT
@@ -61,6 +61,7 @@ def settle(world: World) -> None:
     _final_reads(world)
     if any(len(m.gateway.submissions) for m in _running(world) if m.gateway and m.gateway.is_open):
         world.run(REST)  # a delayed cancel of an abandoned acquire is in flight, not leaked
+    world.until(lambda: not _retries_too_new(world), REQUEST_TIMEOUT, "rejected retries time out")
     if any(m.gateway.reads.awaits_revision() for m in _running(world) if m.gateway):
         world.run(LEVEL_WAIT)  # an abandoned request waits for a feature level
     # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
@@ -156,6 +157,21 @@ def _agree(world: World) -> bool:
     members = _running(world)
     seen = {(m.node.applied, m.machine.digest()) for m in members if m.node and m.machine}
     return len(members) == len(world.members) and len(seen) == 1
+
+
+def _retries_too_new(world: World) -> bool:
+    """Return whether a node retries a command that needs a higher feature level.
+
+    After an attempt with an unknown outcome, a rejection settles nothing. The node then retries
+    until the command times out, even if its client has left.
+    """
+    return any(
+        it.entry is not None and it.entry.unsure and level_of(it.encoded) > m.machine.level
+        for m in _running(world)
+        if m.machine and m.gateway and m.gateway.is_open
+        for it in m.gateway.submissions._open.values()
+        if isinstance(it.encoded, bytes)
+    )
 
 
 def _services_idle(world: World) -> bool:
