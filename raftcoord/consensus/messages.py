@@ -50,7 +50,7 @@ class PreVote(Message, frozen=True, tag="pre-vote"):
 
 
 class VoteRequest(Message, frozen=True, tag="vote-request"):
-    """Request for a vote in `term`, sent once the candidate's own vote is durable (§5.2)."""
+    """Request for a vote in `term`, sent once the candidate's log is durable (§5.2)."""
 
     last_term: Number
     last_index: Number

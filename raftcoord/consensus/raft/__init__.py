@@ -28,7 +28,7 @@ These are the defects of the unmodified PySyncObj 0.3.17, each with its remedy.
 - A crash between snapshot and compaction loses entries; compaction rewrites in place.
   Here: compaction writes a marker and deletes whole files.
 - Term and vote are not synced.
-  Here: both are journal records, synced before votes and vote requests are sent.
+  Here: both are journal records, synced before a vote is sent or counted.
 - The commit index survives the loss of the log's tail.
   Here: a log that ends before its commit record is rejected.
 - The journal is an unsynced memory map without checksums, with 32-bit offsets and SIGBUS on a full

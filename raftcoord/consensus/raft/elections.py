@@ -9,6 +9,11 @@ A slow disk must delay an election, but not fail it. So a node does not campaign
 pending, its timer restarts when its vote is durable, and until that timer could expire it rejects
 pre-votes. An election thus lasts as long as its voters' disks need, and takes no backoff, which
 would first have to fail several elections, and would slow down fast disks too.
+
+A candidate asks for votes while its own is being synced. Otherwise the others would not know of it
+for two syncs, and any campaign in that time would split the vote. If it crashes before the sync, it
+has counted no vote, and may campaign in the same term again. A vote for its first request is then
+still valid: the log in that request was durable, so it has kept every committed entry of it.
 """
 
 import math
@@ -166,14 +171,15 @@ class Elections:
         self._pre_vote_term = None
         core.counters["elections"] += 1
         core.set_role(CANDIDATE)
-        self._vote(core.term + 1, core.me)
+        # The requests wait for the log that they describe, but not for the vote that follows it.
+        end = core.last()
+        request = msg.VoteRequest(term=core.term + 1, last_term=end.term, last_index=end.index)
+        for node in core.peers():
+            core.send_durable(node, request)
+        self._vote(request.term, core.me)
         self.set_leader(None)
         self._votes = frozenset({core.me})
         core.reset_election_timer()
-        end = core.last()
-        for node in core.peers():
-            request = msg.VoteRequest(term=core.term, last_term=end.term, last_index=end.index)
-            core.send_durable(node, request)
         self.count_votes()
 
     def _vote(self, term: int, candidate: str) -> None:

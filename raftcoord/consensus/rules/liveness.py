@@ -22,9 +22,9 @@ def commit_time(*, sync: float, round_trip: float = 0.0) -> float:
 def outage_time(*, election_timeout: float, sync: float, round_trip: float = 0.0) -> float:
     """Return the longest time without writes, if the leader fails in any way.
 
-    The followers notice that, and finish their syncs. The candidate's vote and the voter's take two
-    syncs each, and the new leader's no-op one. Elections are random, so no bound is certain: this
-    one allows for a split vote.
+    The followers notice that, and finish their syncs. The votes of an election take two syncs, and
+    a voter may first have to record the term. The new leader's no-op takes one sync. Elections are
+    random, so no bound is certain: this one allows for a split vote.
     """
     election = 8 * election_timeout + 9 * sync + 7 * round_trip
     return election + commit_time(sync=sync, round_trip=round_trip)

@@ -53,18 +53,31 @@ def test_no_vote_is_sent_before_it_is_durable() -> None:
     assert world["A"].core.term == world["B"].core.term == 1, "one leader in term 1, and it is B"
 
 
-def test_no_campaign_before_the_candidates_own_vote_is_durable() -> None:
+def test_candidate_does_not_lead_before_its_own_vote_is_durable() -> None:
     world = World()
     world.members["A"].environment.hold()
     world.campaign("A")
-    for name in "BC":
-        world.deliver("A", name)
-        world.deliver(name, "A")
+    world.exchange()
+    assert [world[name].core.voted_for for name in "ABC"] == ["A"] * 3
     assert world["A"].core.role == CANDIDATE
-    assert not world.in_flight("A", "B")
-    assert not world.in_flight("A", "C")
     world.restart("A", power=True)
     assert (world["A"].core.term, world["A"].core.voted_for) == (0, None)
+
+
+def test_vote_request_describes_only_a_durable_log() -> None:
+    """After a restart with a shorter log, the candidate could otherwise count a late vote."""
+    world = World()
+    world.elect("A")
+    world.members["B"].environment.hold()
+    world.propose("A", "x")
+    world.exchange()
+    world.inject("A", "B", msg.TimeoutNow(term=1))
+    world.tick("B")
+    assert world["B"].core.role == CANDIDATE
+    assert not world.in_flight("B", "C")
+    world.members["B"].environment.release()
+    world.exchange()
+    assert world.leaders == "B"
 
 
 def test_a_candidates_own_vote_counts_when_it_is_durable() -> None:

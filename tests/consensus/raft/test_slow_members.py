@@ -40,6 +40,29 @@ def test_simultaneous_campaigns_do_not_split_the_vote() -> None:
     assert (world.leaders, world["B"].core.term) == ("B", 2)
 
 
+def test_slow_vote_of_the_first_candidate_does_not_let_a_second_one_split_the_vote() -> None:
+    world = led_by_a("ABCDE")
+    for name in "BCDE":
+        world.members[name].environment.hold()
+    world.kill("A")
+    world.pump(rounds=20, dt=0.01)
+    assert [world[name].core.voted_for for name in "BCDE"] == ["B"] * 4
+
+
+def test_leader_appends_nothing_while_its_successor_syncs_its_vote() -> None:
+    """The successor would lack those entries, and lose the election."""
+    world = led_by_a()
+    for name in "BC":
+        world.members[name].environment.hold()
+    world["A"].transfer("C", lambda _: None)
+    world.propose("A", "x")
+    world.pump(rounds=30)
+    for name in "BC":
+        world.members[name].environment.release()
+    world.exchange()
+    assert (world.leaders, world["C"].core.term) == ("C", 2)
+
+
 def test_deaf_node_cancels_only_one_campaign() -> None:
     world = World()
     world.isolate("A")
