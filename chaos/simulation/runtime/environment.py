@@ -123,13 +123,17 @@ class SimEnvironment:
             raise
         except Exception as error:  # noqa: BLE001 - passed to `done`
             failure = error
-        rest = (self.disk.syncs - before - 1) * latency
-        if lane == "journal" and rest > 0:
-            self._loop.call_at(self._loop.time() + rest, self._end_job, lane, result, failure)
-        else:
-            self._end_job(lane, result, failure)
+        syncs_left = self.disk.syncs - before - 1 if lane == "journal" else 0
+        self._end_job(lane, latency, syncs_left, result, failure)
 
-    def _end_job(self, lane: str, result: Any, failure: Exception | None) -> None:
+    def _end_job(
+        self, lane: str, latency: float, syncs_left: int, result: Any, failure: Exception | None
+    ) -> None:
+        """End a job after its other syncs. Those are faster if the disk has recovered meanwhile."""
+        if syncs_left > 0:
+            when = self._loop.time() + min(latency, self.sync[1])
+            self._loop.call_at(when, self._end_job, lane, latency, syncs_left - 1, result, failure)
+            return
         _, done = self._lanes[lane].popleft()
         if self._lanes[lane]:
             self._start_job(lane)

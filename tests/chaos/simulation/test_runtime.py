@@ -133,6 +133,21 @@ def test_timers_follow_their_clock_and_jobs_wait_for_the_disk() -> None:
     assert done == {"timer": 0.5, "job": 4.0}
 
 
+def test_job_with_several_syncs_speeds_up_when_the_disk_recovers() -> None:
+    loop, disk, done = VirtualLoop(1, start=0.0), SimDisk(), []
+
+    def sync_thrice() -> None:
+        disk.syncs += 3
+
+    with loop.host("n1"):
+        env = SimEnvironment(loop, disk, Random(1), rate=1.0, sync=(5, 5), stopped=pytest.fail)
+        env.run(sync_thrice, lambda *_: done.append(loop.time()))
+    loop.run_until(6.0)
+    env.sync = (1, 1)
+    loop.run_until(20.0)
+    assert done == [11.0]
+
+
 def test_failed_write_is_half_done() -> None:
     disk = SimDisk()
     file = disk.open("file", create=True)

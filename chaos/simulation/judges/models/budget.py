@@ -79,8 +79,8 @@ class BudgetModel(Model):
 
     def read(self, entry: Entry) -> None:
         self._used[entry.number] = entry.machine.budget.used
-        if self._shrinks:
-            self.shrinking_until = entry.revision
+        if self._shrinks:  # the commands of a duplicate batch have their original revisions
+            self.shrinking_until = max(self.shrinking_until, entry.revision)
         before, self._before = self._before, None
         if entry.last and _counts_identities(entry.machine):
             usages = _usage(entry.machine).items()
