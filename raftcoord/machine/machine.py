@@ -236,6 +236,15 @@ class Machine:
         return self._store.level
 
     @property
+    def has_commands(self) -> bool:
+        """Whether the state shows that this cluster, not only an ancestor, applied a command."""
+        ancestors = self.transactions.ancestors
+        if self.founding.skipped_transaction(max((it.last for it in ancestors), default=0) + 1):
+            return True
+        # A restore keeps the digest, but not the gateways. Those expire after a day of silence.
+        return bool(self.dedup.gateways.rows if ancestors else self._store.digest)
+
+    @property
     def alarms(self) -> list[Alarm]:
         """The last hundred alarms, oldest first."""
         return self._alarms.all()

@@ -54,17 +54,25 @@ class ClusterIdentity:
 
     def _first_command(self) -> Entry | None:
         """Return the cluster's first entry with a command, unless it is missing or compacted."""
-        entries = self._core.entries
-        if entries[0][2]:  # a log begins in term 0 until it is compacted, also after a restore
+        if self._is_first_command_compacted():
             return None
-        return next((it for it in islice(entries, 1, None) if it[0][:1] == REGULAR), None)
+        entries = islice(self._core.entries, 1, None)
+        return next((it for it in entries if it[0][:1] == REGULAR), None)
+
+    def _is_first_command_compacted(self) -> bool:
+        """Return whether a snapshot has replaced the first command.
+
+        A log begins in term 0 until it is compacted, also after a restore. If the snapshot has
+        replaced only entries without a command, a leader may still append the first one.
+        """
+        return self._core.entries[0][2] != 0 and self._core.machine.has_commands
 
     def _find_founding(self) -> int:
         """Return the founding number, also before a restarted node has applied its log."""
         core, payload = self._core, b""
         if core.settings.founding_number is None:
             return 0
-        if core.entries[0][2] == 0:
+        if not self._is_first_command_compacted():
             first = self._first_command()
             if first is None or first[1] > core.commit:
                 return 0

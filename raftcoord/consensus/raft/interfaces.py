@@ -22,6 +22,10 @@ class StateMachine(Protocol):
     def revision(self) -> int:
         """Number of commands applied. An entry without a command counts as one."""
 
+    @property
+    def has_commands(self) -> bool:
+        """Whether the state shows that this cluster has applied a command."""
+
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Any:
         """Apply one entry; raises only CannotApply and MemoryError."""
 

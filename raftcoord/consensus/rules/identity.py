@@ -6,7 +6,7 @@ would serve different states. So the handshake compares two numbers, either of w
 that has not learned it yet:
 
 - The **founding number** is drawn by a cluster's first command, so data from 0.2.0 on has one. A
-  node presents it once it has committed anything. Builds before 0.5.0 always present 0.
+  node presents it once it has committed a command. Builds before 0.5.0 always present 0.
 - The **origin** is part of the configuration, and every build presents it. `--auto` and a restore
   choose it before there is a log. Any other cluster gets one from its leader: at once if no older
   build takes part in the founding, and otherwise at `IDENTIFIED`.

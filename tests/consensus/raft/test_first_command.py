@@ -1,23 +1,32 @@
 """The command by which the first leader sets a cluster's numbers apart, also among old builds."""
 
+from typing import Any
+from unittest.mock import patch
+
 import pytest
 
 from chaos.simulation.cluster.builds import ORDINARY
 from raftcoord.commands import LEVELS, Levels
 from raftcoord.consensus.raft.core import time_of
+from raftcoord.consensus.rules.identity import NO_FIRST_COMMAND
 from raftcoord.machine import Machine
 from raftcoord.machine.founding import NEW_BASES
-from raftcoord.server.operations.leader_duties import features, founding_payload
+from raftcoord.server.operations.leader_duties import features, founding_number, founding_payload
 from tests.consensus.harness.lockstep import Stopped, World
 from tests.consensus.raft.helpers import build, submit, upgrade
 
 LEVEL_1, LEVEL_3 = Levels(*LEVELS.steps[:1]), Levels(*LEVELS.steps[:3])
 
 
-def new_cluster(levels: Levels = LEVELS) -> World:
-    return World(
-        machine=lambda: Machine(levels), features=features(levels), founding=founding_payload
-    )
+def new_cluster(levels: Levels = LEVELS, **core: Any) -> World:
+    core |= {"features": features(levels), "founding": founding_payload}
+    return World(machine=lambda: Machine(levels), **core)
+
+
+def founding_of(world: World, name: str) -> int:
+    with patch.object(world[name].core.net, "present", create=True):
+        world[name].identity.present()
+    return world[name].identity.founding
 
 
 def open_session(world: World, name: str) -> int:
@@ -109,6 +118,23 @@ def test_a_late_first_command_has_the_time_that_has_passed() -> None:
     machine = world.members["B"].machine
     assert machine.founding.base is not None
     assert time_of(world["B"].core.entry_at(world["B"].core.noop_index)[0]) > before - 100 > 2000
+
+
+def test_a_snapshot_without_commands_leaves_the_founding_number_open() -> None:
+    """The member would otherwise count as one of another cluster after a late first command."""
+    world = new_cluster(founding_number=founding_number, trailing_entries=0)
+    upgrade(world, "C", LEVEL_1)
+    world.elect("A")
+    world.pump()
+    world["B"].snapshotter.take_snapshot()
+    world.pump()
+    assert world["B"].core.entries[0][2] > 0
+    assert founding_of(world, "B") == 0
+    world.kill("C")
+    upgrade(world, "A", LEVELS)
+    world.elect("A", "AB")
+    world.pump()
+    assert founding_of(world, "B") == founding_of(world, "A") > NO_FIRST_COMMAND
 
 
 def test_an_older_member_that_starts_late_gets_the_base_in_a_snapshot() -> None:

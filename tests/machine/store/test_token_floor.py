@@ -89,3 +89,13 @@ def test_a_clock_behind_the_tokens_leaves_the_leap_and_after(unix_time: float) -
 def test_first_token_can_exceed_the_tokens_from_any_clock() -> None:
     token = next_token(restored(new_cluster(), 1e12))
     assert token + 1_000 * LEAP < KEYS["cluster.first_token"].high < 2**53
+
+
+@pytest.mark.parametrize("first", [c.FoundCluster(7), c.OpenSession(60_000)])
+def test_commands_of_an_ancestor_do_not_count_as_those_of_a_restored_cluster(first) -> None:
+    successor, new = Successor(), Driver()
+    successor.restore(new_cluster().machine.pack())
+    new.machine.restore(successor.found_after(("former", "abandoned")).chunks)
+    assert not new.machine.has_commands
+    new.do(first)
+    assert new.machine.has_commands
