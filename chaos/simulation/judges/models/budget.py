@@ -60,7 +60,10 @@ RESERVED_FOR = ("locks", "sessions")
 UNRESERVED_PERCENT = 90
 SHARE = 8
 LARGEST_COMMAND = 6_000
-"""Upper bound on the bytes that one command of the workloads adds."""
+"""Upper bound on the room that one command of the workloads needs, in bytes."""
+LARGEST_JOIN = 12_000
+"""The same for a join: its 8 points add up to 16 ranges of about 540 bytes to a handoff ring. The
+owner's share grows too, which takes another eighth."""
 
 
 class BudgetModel(Model):
@@ -100,7 +103,8 @@ class BudgetModel(Model):
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature, owner = reply.fields["field"], reply.fields["owner"]
             is_visible = entry.last and not self._shrinks
-            if is_visible and self._room(entry, feature, owner) > LARGEST_COMMAND:
+            needed = LARGEST_JOIN if isinstance(command, JoinRing) else LARGEST_COMMAND
+            if is_visible and self._room(entry, feature, owner) > needed:
                 raise Violation(BUDGET, f"new {feature} are rejected despite free space")
         elif command is not None and entry.last and entry.machine.level >= BUDGETED:
             grown = [CREATIONS.get(event.kind) for event in entry.events]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from msgspec import msgpack
@@ -42,6 +43,8 @@ class _Leadership:
     """Timestamps of one leader in one term.
 
     Attributes:
+        idle_at: the last time at which no proposal was seen in its queue.
+        queued_at: the first time since then at which one was, such as during a transfer.
         base: (time, timestamp) of the first append since the last pause.
         newest: (time, timestamp) of the latest append.
         stopped: number of ticks since `newest` at which the leader was paused.
@@ -49,6 +52,8 @@ class _Leadership:
     """
 
     term: int
+    idle_at: float
+    queued_at: float = inf
     base: tuple[float, int] | None = None
     newest: tuple[float, int] | None = None
     stopped: int = 0
@@ -60,12 +65,12 @@ class ClusterTime(Judge):
 
     def __init__(self) -> None:
         self._last = (0, 0)
-        self._lowest = float("inf")
+        self._lowest = inf
         self._leaderships: dict[str, _Leadership] = {}
         self._was_stopped: set[str] = set()
         self._term = self._applied = 0
         self._waiting: dict[int, float] = {}
-        """Time of the last append by a leader, for each index that no member has applied."""
+        """Since when each entry that no member has applied has waited at its last leader."""
         self._stall: tuple[float, int] | None = None
         """(time, timestamp) of the first append since the last commit."""
         self._commits: deque[tuple[float, float]] = deque()
@@ -78,16 +83,28 @@ class ClusterTime(Judge):
         if role != "leader":
             self._leaderships.pop(member, None)
         elif leadership is None or leadership.term != term:
-            self._leaderships[member] = _Leadership(term)
+            self._leaderships[member] = _Leadership(term, time)
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
         self._leaderships.pop(member, None)
 
+    def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
+        if (leadership := self._leaderships.get(target)) is not None:
+            self._note_queue(time, target, leadership)
+
+    def _note_queue(self, time: float, member: str, leadership: _Leadership) -> None:
+        """Record whether proposals wait to be appended, which counts towards a stall."""
+        if self.world.hosts[member].node.raft.proposals.queue.count:
+            leadership.queued_at = min(leadership.queued_at, time)
+            if time - leadership.idle_at > STALL * (1 - RATE_ERROR) - TICK:
+                leadership.base = None
+        else:
+            leadership.idle_at, leadership.queued_at = time, inf
+
     def tick(self, time: float, world: Any) -> None:
         for member, leadership in self._leaderships.items():
             if not world.hosts[member].paused:
-                if world.hosts[member].node.raft.proposals.queue.count:
-                    leadership.base = None  # proposals that cannot be appended stop the clock too
+                self._note_queue(time, member, leadership)
                 self._was_stopped.discard(member)
                 continue
             leadership.base = None
@@ -100,8 +117,8 @@ class ClusterTime(Judge):
         leadership = self._leaderships.get(member)
         leads = leadership is not None and leadership.term == term
         copied = (term, index) <= self._last and not leads
-        if leads and term == self._term:
-            self._waiting[index] = time
+        if leadership is not None and leads and term == self._term:
+            self._waiting[index] = leadership.idle_at if leadership.queued_at < time else time
         if copied or command[:1] != REGULAR or not self.world.clocks_honest:
             return
         stamp = int.from_bytes(command[1:HEADER], "big")
