@@ -92,6 +92,16 @@ class Holder:
         nodes = filter(None, (member.node for member in self._world.members.values()))
         return any(any(map(it.raft.snapshotter.sender.sends_to, self._majority)) for it in nodes)
 
+    def _queueing_delay(self) -> float:
+        """Return the seconds by which a narrow link delays a leader's messages to the majority.
+
+        A follower learns that much later that its leader has failed.
+        """
+        world = self._world
+        nodes = {name: world.hosts[name].node for name in self._majority}
+        links = [(it.core.leader.id, name) for name, it in nodes.items() if it and it.core.leader]
+        return max((world.loop.net.queueing_delay(*link) for link in links), default=0.0)
+
     def _violation(self, text: str) -> Violation:
         names = " ".join(self._majority)
         return Violation("progress", f"the majority {names} {text}; {self._world.describe()}")
@@ -99,16 +109,17 @@ class Holder:
     def check(self, seconds: float) -> None:
         """Run the cluster for `seconds`, and close the session. Raises the first violation."""
         world = self._world
-        progress, committed_at = self._progress(), world.loop.time()
+        progress, committed_at, delay = self._progress(), world.loop.time(), 0.0
         for _ in range(round(seconds / POLL)):
             world.run(POLL)
             if self._receives_snapshot():  # that takes as long as the state is large
                 committed_at = world.loop.time()
-            self.longest_outage = max(self.longest_outage, world.loop.time() - committed_at)
+            delay = max(delay, self._queueing_delay())
+            self.longest_outage = max(self.longest_outage, world.loop.time() - committed_at - delay)
             if self.longest_outage > self._bound:
                 raise self._violation(f"commits no renewal for {self._bound:.2f} s")
             if self._progress() > progress:
-                progress, committed_at = self._progress(), world.loop.time()
+                progress, committed_at, delay = self._progress(), world.loop.time(), 0.0
         for agent in self._agents:
             agent.stop()
         world.until(lambda: all(it.done() for it in self._tasks), self._bound, "the holder stops")

@@ -118,6 +118,13 @@ class Links:
         else:
             self._narrow.pop((a, b), None)
 
+    def queueing_delay(self, a: str, b: str) -> float:
+        """Return the seconds for which bytes from `a` to `b` have waited for bandwidth."""
+        if (a, b) not in self._narrow or self.is_cut(a, b):
+            return 0.0
+        sent = [end.held[0][1] for end in self._between(a, b) if end.host.name == a and end.held]
+        return self._loop.time() - min(sent) if sent else 0.0
+
     def _drain(self, source: Endpoint) -> None:
         """Deliver the next segment queued on a bandwidth-limited link."""
         direction = source.host.name, source.peer.host.name
