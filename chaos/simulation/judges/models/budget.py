@@ -90,7 +90,8 @@ class BudgetModel(Model):
             self._before = {name: replace(it, owners=dict(it.owners)) for name, it in usages}
         command, reply = entry.command, entry.reply
         if isinstance(reply, ClusterFounded):
-            self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
+            if not entry.machine.transactions.ancestors:  # a restored cluster has no budget
+                self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
         elif isinstance(command, SetBudget) and isinstance(reply, BudgetSet):
             for name, limit in command.limits.items():
                 self._limits[name] = (
