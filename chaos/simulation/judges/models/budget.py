@@ -89,9 +89,9 @@ class BudgetModel(Model):
             usages = _usage(entry.machine).items()
             self._before = {name: replace(it, owners=dict(it.owners)) for name, it in usages}
         command, reply = entry.command, entry.reply
-        if isinstance(reply, ClusterFounded):
-            if not entry.machine.transactions.ancestors:  # a restored cluster has no budget
-                self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
+        # A restored cluster has no default budget.
+        if isinstance(reply, ClusterFounded) and not entry.machine.transactions.ancestors:
+            self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
         elif isinstance(command, SetBudget) and isinstance(reply, BudgetSet):
             for name, limit in command.limits.items():
                 self._limits[name] = (
