@@ -18,7 +18,7 @@ from chaos.checkers.counters import FRESH
 from chaos.checkers.resources.rings.model import RESTORED
 from chaos.history import FORMAT, Header, History, Invoke, Result, paired
 from chaos.simulation.clients.agents import Clients
-from chaos.simulation.cluster.builds import OLD_BUILDS
+from chaos.simulation.cluster.builds import NEW, OLD_BUILDS
 from chaos.simulation.cluster.members import CLUSTER_SECRET, DIRECT_PORT, HTTP_PORT, Member
 from chaos.simulation.cluster.processes import Processes
 from chaos.simulation.cluster.renewals import Renewals
@@ -33,6 +33,7 @@ from raftcoord.commands import AnyCommand
 from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.identity import IDENTIFIED
 from raftcoord.consensus.rules.membership import Configuration
 from raftcoord.errors import AccessBegun, RaftcoordError
 from raftcoord.server.handling.auth import operator_credential
@@ -167,6 +168,27 @@ class World(Processes):
             if name not in self.members and not member.voter:
                 self._on_leader(partial(Node.remove, name=name, done=lambda _: None))
 
+    def _upgrade_refused(self) -> None:
+        """Upgrade an old build that is refused for lack of the origin, as the manual says.
+
+        It has missed the origin if it was rolled back just as the level rose, or if it was down
+        while new builds appended the first command, which level 1 does not have.
+        """
+        nodes = {name: it.node for name, it in self.members.items() if it.node is not None}
+        for name, node in nodes.items():
+            core = node.core
+            if core.settings.supported_level >= IDENTIFIED or core.history.at(core.commit).origin:
+                continue
+            levels = [
+                it.machine.level
+                for it in nodes.values()
+                if name in it.core.net.foreign() and it.core.history.current.origin
+            ]
+            if levels and (max(levels) >= IDENTIFIED or self.old_build.highest == 1):
+                self.hosts[name].levels = NEW
+                self.kill(name)
+                self.start(name)
+
     def _on_leader(self, action: Callable[[Node], object]) -> bool:
         leader = self.leader()
         node = None if leader is None else self.members[leader].node
@@ -270,6 +292,7 @@ class World(Processes):
     def _tick(self) -> None:
         self._reset_start_modes()
         self._remove_orphans()
+        self._upgrade_refused()
         self.observers.tick(self.loop.time(), self)
         self.loop.later(self.loop.time() + TICK, self._tick)
 
