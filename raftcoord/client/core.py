@@ -17,14 +17,14 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.keys.ephemeral import EphemeralKeys
 from raftcoord.client.leases import LeaseManager
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.locks.owners import OwnerNames, parse_client_name, process_meta
+from raftcoord.client.locks.owners import OwnerNames, parse_client_name
 from raftcoord.client.locks.registry import LockRegistry
 from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.options import Duration, parse_request_timeout
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.membership import Memberships
-from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.background import Background
+from raftcoord.client.runtime.environment import REAL, Environment
 from raftcoord.client.transport.addresses import (
     DEFAULT,
     NODES,
@@ -62,7 +62,9 @@ class Core:
         name: str | None = None,
         request_timeout: Duration | None = None,
         cluster: str | ClusterName | None = None,
+        environment: Environment = REAL,
     ):
+        self._environment = environment
         self.urls = parse_addresses(
             os.environ.get(NODES) or DEFAULT if addresses is None else addresses
         )
@@ -75,11 +77,12 @@ class Core:
         # A child continues with the cluster that its parent has followed, if it was given one.
         self._cluster_of_child = self.cluster if self.cluster.name else ""
         self.name = parse_client_name(name)
-        self.owners = OwnerNames.for_client(self.name)
+        host, process = environment.process()
+        self.owners = OwnerNames(self.name, host, process)
         self.registry = LockRegistry()
-        self.background = Background()
+        self.background = environment.new_background()
         self.connection = self.new_connection()
-        meta = process_meta(self.name)
+        meta = ({"name": self.name} if self.name else {}) | {"host": host, "pid": process}
         new_leases = partial(LeaseManager, self.background, self.connection, meta)
         self.leases = new_leases()
         key_leases = new_leases(resumes=True)
@@ -91,7 +94,7 @@ class Core:
         self.leases.verify = self.locker.verify
         self._rings: dict[str, RingCache] = {}
         self._in_children: dict[int, Core] = {}
-        exits.add(self)
+        environment.release_at_exit(self)
         # Stop the thread when the client and all its objects have been garbage-collected.
         self._parts = _Parts(
             self.background, self.connection, self.all_leases, self.members, self._rings
@@ -118,6 +121,7 @@ class Core:
                 self.name,
                 self.request_timeout,
                 self._cluster_of_child,
+                self._environment,
             )
             self._in_children.setdefault(process, other)
         return self._in_children[process]
@@ -127,6 +131,7 @@ class Core:
         return ClusterConnection(
             self.urls,
             self.retry_timeout,
+            connector=self._environment.new_connector,
             tls=self._tls,
             credential=self.credential,
             request_timeout=self.request_timeout,
@@ -159,6 +164,14 @@ class Core:
                 if stopping is not None:
                     self.background.run(self.members.stop())  # refuses to block its own thread
                 closing.result(min(CLOSE_GRACE + self.retry_timeout, TIMEOUT_MAX))
+        self.background.stop()
+
+    async def close_from_loop(self) -> None:
+        """Do the rest of `close` without blocking, once `stop_serving` has completed."""
+        if (closing := self._parts.close_later()) is not None:
+            with suppress(RaftcoordError, TimeoutError):
+                async with asyncio.timeout(CLOSE_GRACE + self.retry_timeout):
+                    await asyncio.wrap_future(closing)
         self.background.stop()
 
     def stop_serving(self) -> Future[None] | None:

@@ -290,7 +290,7 @@ class LeaseManager:
         self._by_ttl: dict[float, list[Lease]] = {}
         self._opening: dict[float, asyncio.Task[None]] = {}
         self._renewers: dict[Lease, asyncio.Task[None]] = {}
-        self._attempts: set[asyncio.Task[bool]] = set()
+        self._attempts: dict[asyncio.Task[bool], None] = {}  # ordered, for the simulation
         self.is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
@@ -385,8 +385,8 @@ class LeaseManager:
             _log.warning(text, lease.id, lease.stall_reason() or lease.overdue_reason())
         timeout = min(left, _attempt_timeout(lease))
         attempt = asyncio.get_running_loop().create_task(self._attempt(lease, sent, timeout))
-        self._attempts.add(attempt)
-        attempt.add_done_callback(self._attempts.discard)
+        self._attempts[attempt] = None
+        attempt.add_done_callback(self._attempts.pop)
         await asyncio.wait([attempt], timeout=timeout)
         if not attempt.done():
             # This node may be stalled while others respond. The attempt goes on, because all nodes

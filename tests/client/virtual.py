@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from functools import partial
 from typing import Any
-from unittest.mock import patch
 
-from chaos.simulation.clients.streams import Connector
+from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.runtime.loop import VirtualLoop
 from chaos.simulation.runtime.network import ADDRESS
-from raftcoord.client import AsyncClient, core
-from raftcoord.client.runtime.background import Background
-from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client import AsyncClient
 from raftcoord.commands import LEVELS
 from raftcoord.machine.levels import raise_level
 from raftcoord.testing.server import InMemoryServer
@@ -33,7 +29,7 @@ class VirtualWorld:
             with loop.host(f"n{port}"):
                 loop.run_until_complete(self._serve(server))
         self.server = self.servers[0]
-        self.client = AsyncClient([f"{ADDRESS}:{one.port}" for one in self.servers], **options)
+        self.client = VirtualClient([one.port for one in self.servers], **options)
 
     async def _serve(self, server: InMemoryServer) -> None:
         raise_level(server.machine._store, LEVELS.highest)
@@ -56,28 +52,18 @@ class VirtualWorld:
         self.loop.run_until(self.loop.time() + seconds)
 
     async def close(self, client: AsyncClient) -> None:
-        """Close the client without a thread, then the nodes."""
-        await client._binding.connection.close()
-        await client._binding.core._parts._close()
+        """Close the client, then the nodes."""
+        await client.close()
         others = set(self.loop.tasks()) - {asyncio.current_task()}
         for task in others:
             task.cancel()
         await asyncio.gather(*others, return_exceptions=True)
 
 
-def _submit(_: Background, work: Awaitable[Any]) -> asyncio.Future[Any]:
-    return asyncio.ensure_future(work)
-
-
 @contextmanager
 def virtual_world(nodes: int = 1, latency: float = 0.001, **options: Any) -> Iterator[VirtualWorld]:
     """Provide a world whose client has these options. `latency` is in seconds, one way."""
-    with (
-        closing(VirtualLoop(1, latency=(latency, latency))) as loop,
-        deterministic(loop.time, 1),
-        patch.object(core, "ClusterConnection", partial(ClusterConnection, connector=Connector)),
-        patch.object(Background, "submit", _submit),
-    ):
+    with closing(VirtualLoop(1, latency=(latency, latency))) as loop, deterministic(loop.time, 1):
         world = VirtualWorld(loop, nodes, options)
         try:
             yield world

@@ -3,5 +3,5 @@
 - `agents`: runs the workloads and records the history.
 - `connections`, `streams`: client connections for each protocol.
 - `direct`: a protocol that reaches the server's handlers without HTTP.
-- `library`: the real client library on the virtual loop.
+- `library`: the public `AsyncClient` on the virtual loop.
 """

@@ -15,17 +15,15 @@ from random import Random
 
 from chaos.history import Invoke, Result
 from chaos.simulation.clients.connections import Connection, DirectConnection, HttpConnection
-from chaos.simulation.clients.library import LibraryClient
 from chaos.simulation.clients.streams import Streams
 from chaos.simulation.profiles import ClientMode
 from chaos.simulation.runtime.loop import VirtualLoop, wake
 from chaos.workloads import WORKLOADS, workload
-from chaos.workloads.driver.caller import Caller, LibraryLock
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult
 from chaos.workloads.keys import Keys
-from chaos.workloads.locks import Locks, OwnLock
-from chaos.workloads.locks import Native as LibraryWorkload
+from chaos.workloads.locks import Locks, Native, OwnLock
 from chaos.workloads.workload import Workload
 
 BACK_TO_BACK = 0.5
@@ -46,9 +44,6 @@ KEY_WRITERS = 2
 IMPATIENT = 0.01
 """Share of requests for which the client disconnects early."""
 
-LIBRARY_WORKLOAD = LibraryWorkload.name
-"""The workload that uses the client library; it runs only in stream mode."""
-
 Write = Callable[[Invoke | Result], None]
 
 
@@ -60,7 +55,6 @@ class SimAgent(Caller):
         write: appends a line to the history.
         pause: minimum mean interval between the starts of two operations, in seconds.
         streams: connections shared with other agents; if None, the agent opens its own.
-        library: the host's instance of the client library.
         impatient: share of requests for which the agent disconnects early.
         credential: sent with requests that have no credential of their own.
         lockstep: send at the same instants and to the same node as the host's other agents, so that
@@ -78,7 +72,6 @@ class SimAgent(Caller):
         pause: float = 0.0,
         way: ClientMode = "direct",
         streams: Streams | None = None,
-        library: LibraryClient | None = None,
         impatient: float = 0.0,
         credential: str | None = None,
         lockstep: bool = False,
@@ -91,7 +84,6 @@ class SimAgent(Caller):
         self._interval = pause
         self._kind: type[Connection] = HttpConnection if way == "http" else DirectConnection
         self._streams = streams
-        self._library = library
         self._limit: asyncio.Timeout | None = None
         self._impatient = impatient
         self._credential = credential
@@ -101,12 +93,6 @@ class SimAgent(Caller):
         self._next = loop.time() + pause * random.random()
         if streams is not None:
             streams.join()
-        if library is not None:
-            library.join()
-
-    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
-        assert self._library is not None, "the client library requires stream mode"
-        return await self._library.library_lock(name, self.name, ttl=ttl, wait=wait)
 
     def stop(self) -> None:
         """Let the current step finish, skipping its pauses."""
@@ -132,8 +118,6 @@ class SimAgent(Caller):
                 self._limit.reschedule(self._loop.time())
         if self._streams is not None:
             self._streams.leave()
-        if self._library is not None:
-            self._library.leave()
         for connection in self._connections.values():
             connection.close()
         self._connections.clear()
@@ -224,8 +208,8 @@ class Clients:
         self._way = way
         self._credential = credential
         self._streams: dict[str, Streams] = {}
-        self._libraries: dict[str, LibraryClient] = {}
-        names = [name for name in loads or WORKLOADS if way == "stream" or name != LIBRARY_WORKLOAD]
+        # `Native` needs threads; `programs` runs the client library instead.
+        names = [name for name in loads or WORKLOADS if name != Native.name]
         self._kinds: list[type[Workload]] = [workload(name) for name in names]
         self._count = count
         self._usual = [kind for kind in self._kinds if kind.name in LOCKSTEP_WORKLOADS]
@@ -270,14 +254,13 @@ class Clients:
         impatient: float = 0.0,
     ) -> SimAgent:
         """Create an agent that connects to `nodes`, by default to all nodes."""
-        streams, library, host = None, None, name.partition(".")[0]
+        streams, host = None, name.partition(".")[0]
         lockstep, way, known = host == self._lockstep, self._way, self._ports
         if lockstep and way == "direct":
             way, known = "http", self._http_ports
         ports = {node: known[node] for node in nodes or known}
         if self._way == "stream":
             streams = self._streams.setdefault(host, Streams(self._ports, self._credential))
-            library = self._libraries.setdefault(host, LibraryClient(host, self._ports))
         random = Random(f"{self._seed}/{name}")
         return SimAgent(
             name,
@@ -288,7 +271,6 @@ class Clients:
             pause=pause,
             way=way,
             streams=streams,
-            library=library,
             impatient=impatient,
             credential=self._credential,
             lockstep=lockstep,

@@ -66,6 +66,7 @@ def deterministic(time: Callable[[], float], seed: int) -> Iterator[None]:
         random.seed(seed)
         replace(jitter, "uniform", random.uniform)
         replace(jitter, "shuffle", random.shuffle)
+        replace(jitter, "token_hex", lambda size: random.randbytes(size).hex())
         replace(client, "os", SimpleNamespace(urandom=random.randbytes))
         replace(auth, "secrets", SimpleNamespace(token_hex=token, token_urlsafe=token))
         # All WebSockets of the process share one generator for their masks.

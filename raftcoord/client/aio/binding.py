@@ -114,7 +114,7 @@ class LoopBinding:
                 await asyncio.wrap_future(stopping)
         if core in self._lockers and core.background.is_own_process:
             await self._lockers[core].connection.close()
-        await asyncio.get_running_loop().run_in_executor(None, core.close)
+        await core.close_from_loop()
 
 
 def _close_dropped(

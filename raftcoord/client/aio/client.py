@@ -32,6 +32,7 @@ from raftcoord.client.options import (
     parse_retry_timeout,
 )
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
+from raftcoord.client.runtime.environment import REAL
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transactions import (
     SAGA_TIMEOUT,
@@ -86,6 +87,8 @@ class AsyncClient(Handle):
         Malformed: an argument is invalid, or a PEM file cannot be used.
     """
 
+    _environment = REAL
+
     def __init__(
         self,
         addresses: str | Iterable[str] | None = None,
@@ -101,11 +104,8 @@ class AsyncClient(Handle):
         cluster: str | None = None,
     ) -> None:
         retry_timeout = parse_retry_timeout(retry_timeout, patience)
-        self._binding = LoopBinding(
-            Core(
-                addresses, retry_timeout, ca, credential, cert, key, name, request_timeout, cluster
-            )
-        )
+        options = ca, credential, cert, key, name, request_timeout, cluster
+        self._binding = LoopBinding(Core(addresses, retry_timeout, *options, self._environment))
 
     def _label(self) -> str:
         return ", ".join(self._binding.core.urls)

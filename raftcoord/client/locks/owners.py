@@ -8,20 +8,18 @@ name for that lock.
 import asyncio
 import itertools
 import os
-import secrets
-import socket
 import threading
-from typing import Any, Self
+from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
 from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.holds import Caller, Hold
 from raftcoord.client.options import LockSpec
+from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.interpreter import Block, Stack, current_stack
 from raftcoord.errors import Malformed
 
-MAX_HOSTNAME = 100
 MAX_NAME_BYTES = 100
 CLIENT_NAME = "RAFTCOORD_CLIENT_NAME"
 """Environment variable with the default name of a client."""
@@ -31,28 +29,19 @@ class OwnerNames:
     """Cluster-wide unique names for the threads, jobs and tasks that use one client.
 
     Args:
-        prefix: start of each name. None derives it from the host and the process.
+        name: name of the client, if it has one. Clients may share a name, so 64 random bits follow.
+        host, process: host name and process id, which stand in for a missing name.
     """
 
-    def __init__(self, prefix: str | None = None) -> None:
-        if prefix is None:
-            host = socket.gethostname()[:MAX_HOSTNAME]
-            prefix = f"{host}/{os.getpid()}/{secrets.token_hex(4)}"
-        self._prefix = prefix
+    def __init__(self, name: str | None, host: str, process: int) -> None:
+        unnamed = f"{host}/{process}/{jitter.token_hex(4)}"
+        self._prefix = f"{name}/{jitter.token_hex(8)}" if name else unnamed
         self._numbers = itertools.count(1)
         self._local = threading.local()
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], str] = WeakKeyDictionary()
         # Holds that began in a generator: by path and the generator's id, and by path and owner.
         self._in_generators: WeakValueDictionary[tuple[str, object], Hold]
         self._in_generators = WeakValueDictionary()
-
-    @classmethod
-    def for_client(cls, name: str | None) -> Self:
-        """Return owners that start with the client's name, if it has one.
-
-        Clients may share a name, so 64 random bits replace the host and the process id.
-        """
-        return cls(name and f"{name}/{secrets.token_hex(8)}")
 
     def unique_id(self) -> str:
         """Return a new unique string, such as the owner of a slot."""
@@ -163,9 +152,3 @@ def parse_client_name(name: str | None) -> str | None:
         text = f"the client name is {arguments.shown(name)}; allowed: {allowed}"
         raise Malformed(text, field="name", allowed=allowed)
     return name or None
-
-
-def process_meta(name: str | None) -> dict[str, Any]:
-    """Return the session metadata that identifies this process to other clients."""
-    named = {"name": name} if name else {}
-    return {**named, "host": socket.gethostname()[:MAX_HOSTNAME], "pid": os.getpid()}

@@ -1,11 +1,12 @@
 """Integration with the Python process. Nothing here knows the cluster's API.
 
 - `background`: the client's thread and event loop.
+- `environment`: what the simulation replaces.
 - `clock`: the clock that measures leases.
 - `exits`: release at process exit and on signals.
 - `logs`: escaping of names in log records.
 - `forks`: detection of forked children.
-- `jitter`: random delays and orders.
+- `jitter`: random delays, orders and names.
 - `callables`: checks for user-supplied functions.
 - `interpreter`: all inspection of frames, opcodes and reference counts.
 - `handles`: base class of objects that cannot leave their process.

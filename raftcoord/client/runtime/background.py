@@ -375,17 +375,24 @@ class Background:
         if self._closed:
             raise Misused("the client is closed", reason="closed")
         if self._loop is None:
-            running_loop = _RunningLoop()
-            loop = running_loop.new_loop()
-            thread = threading.Thread(
-                target=self._serve, args=(loop, running_loop), name="raftcoord-client", daemon=True
-            )
-            thread.start()
+            thread, loop = self._start_loop()
             # Published last: a signal handler that raises, or that sends a job of its own, must
             # not find a loop without a thread. It can leave an idle thread behind.
             if self._loop is None:
                 self._thread, self._loop = thread, loop
         return self._loop
+
+    def _start_loop(self) -> tuple[threading.Thread, asyncio.AbstractEventLoop]:
+        running_loop = _RunningLoop()
+        loop = running_loop.new_loop()
+        thread = threading.Thread(
+            target=self._serve, args=(loop, running_loop), name="raftcoord-client", daemon=True
+        )
+        thread.start()
+        return thread, loop
+
+    def _stop_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        loop.call_soon_threadsafe(loop.stop)
 
     def _serve(self, loop: asyncio.AbstractEventLoop, running_loop: _RunningLoop) -> None:
         running_loop.swap()
@@ -406,4 +413,4 @@ class Background:
         with self._lock:
             was_running, self._closed = self.is_running, True
             if was_running and self._loop is not None:
-                self._loop.call_soon_threadsafe(self._loop.stop)
+                self._stop_loop(self._loop)

@@ -3,7 +3,6 @@
 import functools
 import inspect
 import math
-import secrets
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Literal, overload
@@ -12,6 +11,7 @@ from raftcoord import arguments
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.options import TTL, Duration, TrackedOptions, parse_ttl
+from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction
 from raftcoord.client.sagas.worker import SagaStep, SagaWorker
@@ -158,7 +158,7 @@ class Saga:
             Unavailable, OutcomeUnknown: the run may have begun. Repeat the call with the same key.
         """
         worker = self._worker(client)
-        key = secrets.token_hex(16) if key is None else arguments.name("key", key)
+        key = jitter.token_hex(16) if key is None else arguments.name("key", key)
         wait = math.inf if wait is None else arguments.seconds("wait", wait, high=math.inf)
         options: TrackedOptions = {**self._options, "meta": data}
         return worker.adapter.execute(worker.run(key, options, self._timeout, wait))

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, get_args
 
 from raftcoord.client.errors import Unavailable
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.runtime.environment import REAL
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider
 from raftcoord.client.transport.credentials import Credential
@@ -66,7 +67,7 @@ class ClusterConnection:
     Args:
         urls: node URLs.
         retry_timeout: seconds to keep retrying while the cluster cannot serve a request.
-        connector: factory for the aiohttp connector; None for TCP.
+        connector: factory for the aiohttp connector.
         tls: returns the TLS context for https:// addresses.
         credential: sent with each request and each handshake.
         request_timeout: seconds that a call may take beyond its `wait`; see `deadlines`.
@@ -77,7 +78,7 @@ class ClusterConnection:
         self,
         urls: tuple[str, ...],
         retry_timeout: float,
-        connector: Callable[[], aiohttp.BaseConnector] | None = None,
+        connector: Callable[[], aiohttp.BaseConnector] = REAL.new_connector,
         tls: TlsProvider = lambda: None,
         credential: Credential | None = None,
         request_timeout: float = math.inf,

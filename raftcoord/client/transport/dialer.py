@@ -7,7 +7,6 @@ import os
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import aiohttp
@@ -65,7 +64,7 @@ class Dialer:
     """Factory of node connections for one event loop.
 
     Args:
-        connector: factory for the aiohttp connector; None for TCP.
+        connector: factory for the aiohttp connector.
         tls: returns the TLS context for https:// addresses.
         credential: sent with each request and each handshake.
         expected: the cluster to begin with. The dialers of a client share it, and keep it current.
@@ -79,14 +78,14 @@ class Dialer:
 
     def __init__(
         self,
-        connector: Callable[[], aiohttp.BaseConnector] | None,
+        connector: Callable[[], aiohttp.BaseConnector],
         tls: TlsProvider,
         credential: Credential,
         expected: ClusterName,
     ) -> None:
         self.cluster: str | None = None
         self._expected = expected
-        self._connector = connector or partial(aiohttp.TCPConnector, limit=0)
+        self._connector = connector
         self._tls = tls
         self._credential = credential
         self._http: aiohttp.ClientSession | None = None

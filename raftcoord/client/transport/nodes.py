@@ -93,7 +93,7 @@ class Nodes:
     def __init__(
         self,
         urls: tuple[str, ...],
-        connector: Callable[[], aiohttp.BaseConnector] | None,
+        connector: Callable[[], aiohttp.BaseConnector],
         tls: TlsProvider,
         credential: Credential,
         replace_credential: Callable[[str | None, float], Awaitable[bool]],
@@ -110,7 +110,7 @@ class Nodes:
         self.watches = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
         self._connections: list[NodeConnection] = []
         self._connecting = asyncio.Lock()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], None] = {}  # ordered, for the simulation
         self.is_closed = False
         self.connect_error: RaftcoordError | None = None
         self._monitored: NodeConnection | None = None
@@ -388,8 +388,8 @@ class Nodes:
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
 
     async def close(self) -> None:
         """Close all connections. Nodes withdraw the waiting requests, which raise Misused."""

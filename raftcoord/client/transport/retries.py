@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -104,7 +103,7 @@ class KeyLanes:
 
     def take(self) -> str:
         """Return an unused key. Pass it to `retire` after its last use."""
-        return self._next.pop() if self._next else f"{LANE_PREFIX}{secrets.token_hex(12)}:1"
+        return self._next.pop() if self._next else f"{LANE_PREFIX}{jitter.token_hex(12)}:1"
 
     def retire(self, key: str) -> None:
         """Allow the key's successor to be used. The cluster then rejects this key."""

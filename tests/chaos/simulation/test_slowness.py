@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from chaos.history import SECOND
-from chaos.simulation.clients.library import LibraryClient
+from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.cluster import members
 from chaos.simulation.cluster.holder import Holder
 from chaos.simulation.cluster.world import World
@@ -78,8 +78,7 @@ def cluster(seed=1, size=3, **sizes) -> Iterator[tuple[World, list[str]]]:
 @contextmanager
 def python_client(world):
     """Yield a function that takes a lock with the Python client, which then renews it."""
-    ports = {name: members.HTTP_PORT + host.number for name, host in world.hosts.items()}
-    client = LibraryClient("python", ports)
+    client = VirtualClient(members.HTTP_PORT + host.number for host in world.hosts.values())
 
     def call(coroutine):
         with world.loop.host("python"):
@@ -87,8 +86,8 @@ def python_client(world):
         world.until(task.done, 60, "the client's call returns")
         return task.result()
 
-    yield lambda ttl, name="job": call(client.library_lock(name, "me", ttl=round(ttl, 3), wait=0))
-    call(client._close())
+    yield lambda ttl, name="job": call(client.lock(name, ttl=round(ttl, 3), wait=0).acquire())
+    call(client.close())
 
 
 def term(world):
