@@ -11,6 +11,7 @@ The unmodified server runs on a virtual clock, network and disk. One seed determ
 - `runtime`: virtual event loop, network and disk.
 - `cluster`: the simulated nodes.
 - `clients`: the simulated clients that run the workloads.
+- `programs`: programs that use the Python client, in the profile `client`.
 - `faults`: the faults that the nemesis can inject.
 - `judges`: invariant checkers that inspect the nodes during a run.
 - `runner`: the `chaos simulate` command, which runs many seeds in parallel.

@@ -99,6 +99,9 @@ class Observer:
     def fault(self, time: float, name: str, detail: str) -> None:
         """Called when a fault starts or ends."""
 
+    def noted(self, time: float, program: str, text: str) -> None:
+        """Called when a program of `programs` calls its client, or gets a result."""
+
     def invoked(self, time: float, line: Invoke) -> None:
         """Called when a client starts an operation."""
 

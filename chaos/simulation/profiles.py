@@ -11,6 +11,8 @@ from chaos.workloads import WORKLOADS
 
 MIXED = "mixed"
 """Name of the profiles that `swarm` draws."""
+CLIENT = "client"
+"""Name of the profile that runs `programs`. Each seed draws some of them, and its faults."""
 SAGAS = "chaos.workloads.sagas:Sagas"
 SLOWEST_SYNC = 0.001
 Beginning = Literal["init", "auto", "restore"]
@@ -33,6 +35,7 @@ class Profile(Struct, frozen=True):
         http_every: one seed in this many uses HTTP or the stream, in turn; 0 means none.
         way: the clients' protocol; if None, the seed decides.
         workloads: workload names; empty means `WORKLOADS`.
+        programs: kinds of `programs` that each client runs instead of workloads.
         sizes: fixed fields of `Sizes`; the seed draws the others.
         extra_faults: fault → weight, added to the drawn mix.
         old: feature levels of old builds. If any, all members start with the one that the seed
@@ -56,6 +59,7 @@ class Profile(Struct, frozen=True):
     http_every: int = 20
     way: ClientMode | None = None
     workloads: tuple[str, ...] = ()
+    programs: tuple[str, ...] = ()
     sizes: dict[str, int] = {}
     extra_faults: dict[str, int] = {}
     old: tuple[int, ...] = ()
@@ -106,6 +110,17 @@ PROFILES = {
             "chaos.workloads.teams:Teams",
         ),
         auth=True,
+    ),
+    CLIENT: Profile(
+        CLIENT,
+        seconds=45.0,
+        clients=3,
+        pause=2.0,
+        faults={"fail_node": 1},
+        way="stream",
+        programs=("lock", "election"),
+        # The client's promises in an overload are not checked here.
+        sizes={"in_flight": 4_096, "waiting": 16_384, "queue": 20_000, "window": 16_320},
     ),
 }
 

@@ -14,6 +14,7 @@ from chaos.simulation.lasting_faults import check_progress
 from chaos.simulation.observer import Observer, TraceHash
 from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.profiles import ClientMode, Profile, replace
+from chaos.simulation.programs.users import Users
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis, draw
 from chaos.simulation.situations import Situations
@@ -55,7 +56,8 @@ def _simulate(
 ) -> Outcome:
     way = client_mode(seed, profile)
     trace, situations, started = TraceHash(), Situations(), time.monotonic()
-    observers = (trace, situations, *observers, *all_judges())
+    users = Users(profile) if profile.programs else None
+    observers = (trace, situations, *observers, *all_judges(), *(users.observers if users else ()))
     world = World(seed, profile=profile, observers=observers, way=way)
     if profile.start == "restore":
         restore(world, take_backup(seed, replace(FORMER, old=profile.old)))
@@ -63,7 +65,7 @@ def _simulate(
         world.begin()
         nemesis = Nemesis(world, schedule)
         undecided: dict[str, int] = {}
-        broken = _play(world, nemesis, until, undecided)
+        broken = _play(world, nemesis, users, until, undecided)
         world.loop.close()
     return Outcome(
         seed=seed,
@@ -101,9 +103,16 @@ def client_mode(seed: int, profile: Profile) -> ClientMode:
 
 
 def _play(
-    world: World, nemesis: Nemesis, until: float | None, undecided: dict[str, int]
+    world: World,
+    nemesis: Nemesis,
+    users: Users | None,
+    until: float | None,
+    undecided: dict[str, int],
 ) -> Failure | None:
     try:
+        if users is not None:
+            users.play(world, nemesis, until)
+            return None
         if until is not None and until <= world.profile.seconds:
             world.run(until)
         else:

@@ -120,11 +120,11 @@ def _workloads(rng: Random, theme: Theme) -> tuple[str, ...]:
 
 def _faults(rng: Random, theme: Theme) -> dict[str, int]:
     """Draw one to four of all faults, and add those of the theme. Return their weights."""
-    from chaos.simulation.faults import FAULTS
+    from chaos.simulation.faults import CLUSTER_FAULTS
 
     # A fault without a weight aims at one rare situation, which no other fault brings about.
-    weights = [1 if fault.weight else 2 for fault in FAULTS.values()]
-    names = rng.choices(list(FAULTS), weights, k=rng.randint(1, 4))
+    weights = [1 if fault.weight else 2 for fault in CLUSTER_FAULTS.values()]
+    names = rng.choices(list(CLUSTER_FAULTS), weights, k=rng.randint(1, 4))
     faults = {name: rng.choice((10, 10, 30)) for name in names}
     faults |= dict.fromkeys(rng.sample(theme.faults, min(2, len(theme.faults))), 30)
     return faults | PROFILES[theme.base].extra_faults

@@ -36,6 +36,11 @@ JUDGES = (
     "feature levels",
     "liveness",
     "progress",
+    "client calls",
+    "client holders",
+    "client leases",
+    "client leftovers",
+    "client followers",
     "crash",
 )
 """Invariants checked during a run. "crash" means that a node raised or exited unexpectedly."""

@@ -6,6 +6,7 @@ repair, and returns whether it applied.
 
 from chaos.simulation.faults import (
     backups,
+    clients,
     clocks,
     corruption,
     disks,
@@ -22,7 +23,7 @@ from chaos.simulation.faults import (
 )
 from chaos.simulation.faults.context import Fault, FaultContext, FaultRegistry
 
-FAULTS: dict[str, Fault] = {
+CLUSTER_FAULTS: dict[str, Fault] = {
     **processes.FAULTS,
     **links.FAULTS,
     **garbage.FAULTS,
@@ -38,6 +39,7 @@ FAULTS: dict[str, Fault] = {
     **stalls.FAULTS,
     **other_cluster.FAULTS,
 }
-"""All faults. Reordering them changes the schedule of every seed."""
+"""The faults that `mixed` draws from. Reordering them changes the schedule of every seed."""
+FAULTS = CLUSTER_FAULTS | clients.FAULTS
 
-__all__ = ["FAULTS", "Fault", "FaultContext", "FaultRegistry"]
+__all__ = ["CLUSTER_FAULTS", "FAULTS", "Fault", "FaultContext", "FaultRegistry"]

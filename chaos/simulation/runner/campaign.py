@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from chaos.simulation.outcome import Outcome, Step
-from chaos.simulation.profiles import MIXED, PROFILES, Profile
+from chaos.simulation.profiles import CLIENT, MIXED, PROFILES, Profile
+from chaos.simulation.programs.profile import client_profile
 from chaos.simulation.runner.pool import Lost, run_each
 from chaos.simulation.runner.results import Results, kind_hash
 from chaos.simulation.situations import Situation
@@ -68,8 +69,8 @@ def run_campaign(
 
 def profiles_of(seed: int, choice: str) -> list[Profile]:
     """Return the profiles in which a seed runs. `choice` is one of `CHOICES`."""
-    if choice == MIXED:
-        return [swarm_profile(seed)]
+    if choice in (MIXED, CLIENT):
+        return [swarm_profile(seed) if choice == MIXED else client_profile(seed)]
     return [PROFILES[name] for name in (("three", "five") if choice == "both" else (choice,))]
 
 

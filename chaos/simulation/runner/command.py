@@ -64,7 +64,8 @@ def register(
         " upgrade from feature level 1, 3 or 4; sagas: sagas, TCC and reliable messages; budget:"
         " memory limits that stay close to the use; keys: keys and their watches; access: access"
         " control; mixed (default): one of these with a few of its workloads and a few kinds of"
-        " faults, by seed; both: three and five",
+        " faults, by seed; client: programs that use the Python client;"
+        " both: three and five",
     )
     parser.add_argument("--jobs", type=int, help=f"processes (default {cores()})")
     parser.add_argument(

@@ -13,6 +13,8 @@ class Host:
     Attributes:
         blocked: whether the host is paused or dead.
         held: callbacks that wait for a paused host to resume.
+        paused_at: time at which the current pause began.
+        paused_for: seconds of all earlier pauses.
         pace: virtual seconds per second of the host's timers.
     """
 
@@ -20,6 +22,7 @@ class Host:
         self.name = name
         self.alive = True
         self.blocked = False
+        self.paused_at = self.paused_for = 0.0
         self.pace = 1.0
         self.held: deque[asyncio.Handle] = deque()
         self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()

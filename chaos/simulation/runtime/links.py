@@ -5,6 +5,7 @@ longer than `tcp_timeout`, both kernels drop the connection.
 """
 
 import errno
+import math
 from collections.abc import Set
 from random import Random
 
@@ -26,6 +27,7 @@ class Links:
         tcp_timeout: seconds after which a partition breaks the connections across it.
         loss: probability that a segment is lost and retransmitted.
         loss_reset: probability that a segment breaks its connection instead of arriving.
+        refused: the directions in which new connections are refused.
         lockstep: hosts with constant latency, so that requests sent together arrive together.
     """
 
@@ -35,10 +37,12 @@ class Links:
         self.loss = 0.0
         self.loss_reset = 0.0
         self.lockstep: set[str] = set()
+        self.refused: set[Direction] = set()
         self._loop = loop
         self._endpoints: dict[Endpoint, None] = {}
         self._cuts: dict[Direction, float] = {}
         self._slow: dict[Direction, float] = {}
+        self._distances: dict[Direction, float] = {}
         self._narrow: dict[Direction, float] = {}
         self._damage: dict[Direction, Random] = {}
 
@@ -111,6 +115,15 @@ class Links:
             else:
                 self._slow.pop(direction, None)
 
+    def place_apart(self, a: str, b: str, seconds: float) -> None:
+        """Add seconds to the latency between two hosts for good. That is no fault."""
+        self._distances[a, b] = self._distances[b, a] = seconds
+
+    def delay(self, a: str, b: str) -> float:
+        """Return the seconds that faults add from `a` to `b`; infinity if that link is unusable."""
+        is_usable = not self.is_cut(a, b) and (a, b) not in self.refused
+        return self._slow.get((a, b), 0.0) if is_usable else math.inf
+
     def narrow(self, a: str, b: str, rate: float) -> None:
         """Limit each connection from `a` to `b` to `rate` bytes per second; 0 lifts the limit."""
         if rate:
@@ -141,8 +154,8 @@ class Links:
         seconds = least + (most - least) * self._loop.rng.random()
         if a in self.lockstep or b in self.lockstep:
             seconds = most
-        if self._slow:
-            seconds += self._slow.get((a, b), 0.0)
+        if self._slow or self._distances:
+            seconds += self._slow.get((a, b), 0.0) + self._distances.get((a, b), 0.0)
         if self.loss and self._loop.rng.random() < self.loss:
             seconds += RETRANSMIT_TIMEOUT * (1 if self._loop.rng.random() < 0.8 else 3)
         return seconds

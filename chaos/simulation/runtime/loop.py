@@ -94,12 +94,23 @@ class VirtualLoop(Timeline):
 
     def pause(self, name: str) -> None:
         """Stop a host as SIGSTOP does."""
-        self._hosts[name].blocked = True
+        host = self._hosts[name]
+        host.paused_for = self.paused_for(name)
+        host.blocked, host.paused_at = True, self.now
+
+    def is_paused(self, name: str) -> bool:
+        """Return whether the host is paused."""
+        return name in self._hosts and self._hosts[name].blocked
+
+    def paused_for(self, name: str) -> float:
+        """Return the seconds for which a live host has been paused in total."""
+        host = self._hosts[name]
+        return host.paused_for + (self.now - host.paused_at if host.blocked else 0.0)
 
     def resume(self, name: str) -> None:
         """Resume a paused host and its waiting callbacks."""
         host = self._hosts[name]
-        host.blocked = False
+        host.paused_for, host.blocked = self.paused_for(name), False
         self._ready.extend(cast(deque[HostHandle | HostTimer], host.held))
         host.held.clear()
 

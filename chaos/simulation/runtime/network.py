@@ -114,7 +114,7 @@ class Network(Links):
         """Deliver `parts` to the peer in order; the last one may be FIN."""
         loop = self._loop
         now, draw = source.left_at, loop.rng.random
-        if self._slow or self.loss or source.is_lockstep:
+        if self._slow or self._distances or self.loss or source.is_lockstep:
             when = now + self._latency(source.host.name, source.peer.host.name)
         else:
             least, most = self.latency
@@ -218,7 +218,7 @@ class Network(Links):
                 self._fail_connect(connected, timed_out())
             return
         back = self._loop.time() + self._latency(owner, host.name)
-        if listener is None:
+        if listener is None or (host.name, owner) in self.refused:
             refused = ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens on {port}")
             self._loop.later(back, self._fail_connect, connected, refused)
             return

@@ -167,6 +167,8 @@ class SagaRequests(Judge):
     # The log.
 
     def read(self, entry: Entry) -> None:
+        if self.world.profile.programs:  # their steps run in the clients, and are judged there
+            return
         if isinstance(entry.command, RetryCallbacks):
             self._retried.add(entry.command.id)
         for number, saga in self._model.changed.items():

@@ -1,0 +1,92 @@
+"""What a call of the Python client may raise, and how long it may take.
+
+The simulation judges `AsyncClient` by these rules, and `chaos run` the blocking `Client`. Their
+source is docs/reference/client.md, "Errors and retries", and each method's docstring.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from typing import NamedTuple
+
+OUTAGE = ("Unavailable", "OutcomeUnknown")
+ATTEMPTS = 20.0
+"""Seconds that a request's first and last attempt may take beyond `retry_timeout`."""
+ACQUIRE_GRACE = 5.0
+"""The same for a whole acquire."""
+CLOCK_ERROR = 0.01
+"""Fraction by which a node's clock may end a wait early."""
+
+
+class Contract(NamedTuple):
+    """The promises for one kind of call.
+
+    Args:
+        raises: names of the exceptions that may leave it.
+        requests: most requests that it makes in turn; infinity if it may run for ever.
+        is_cleanup: whether `request_timeout` does not apply.
+    """
+
+    raises: tuple[str, ...] = OUTAGE
+    requests: float = 1
+    is_cleanup: bool = False
+
+
+CONTRACTS = {
+    "acquire": Contract(("LockTimeout", *OUTAGE)),
+    "release": Contract(("LockLost", *OUTAGE), is_cleanup=True),
+    "run": Contract((), inf),  # `election.run` and `Saga.work`
+    "read": Contract(("Unavailable",)),
+    "write": Contract(),
+    "open watch": Contract(("Unavailable",)),
+    "open mirror": Contract(("Unavailable",)),
+    "next change": Contract((), inf),
+    "next key change": Contract(("RevisionForgotten",), inf),
+    "join": Contract(requests=6),
+    "leave": Contract(requests=4, is_cleanup=True),
+    "decide": Contract(("TransactionDecided", *OUTAGE)),
+    "roll back": Contract((), is_cleanup=True),
+    "acknowledge": Contract(is_cleanup=True),
+    "run saga": Contract(requests=inf),
+}
+
+
+class Call(NamedTuple):
+    """A call of a client. All durations are seconds.
+
+    Args:
+        kind: a key of `CONTRACTS`.
+        wait: the call's `wait`; infinity for None.
+        retry_timeout, request_timeout: options of the client; infinity for None.
+    """
+
+    kind: str
+    wait: float
+    retry_timeout: float
+    request_timeout: float = inf
+
+    @property
+    def has_deadline(self) -> bool:
+        """Whether `request_timeout` applies."""
+        return self.request_timeout != inf and not CONTRACTS[self.kind].is_cleanup
+
+    @property
+    def limit(self) -> float:
+        """The time within which the call must end."""
+        each = self.retry_timeout + (ACQUIRE_GRACE if self.kind == "acquire" else ATTEMPTS)
+        if self.has_deadline:
+            each = min(each, self.request_timeout)
+        return self.wait + CONTRACTS[self.kind].requests * each
+
+    def broken_promises(self, error: str | None, seconds: float) -> Iterator[str]:
+        """Describe what is wrong with the call's exception, raised after `seconds`.
+
+        Args:
+            error: name of the exception's class; None if the call has returned.
+        """
+        allowed = () if self.wait == inf else CONTRACTS[self.kind].raises
+        if error is not None and error not in allowed:
+            yield f"raises {error}, which is not documented"
+        if error == "LockTimeout" and seconds < self.wait * (1 - CLOCK_ERROR) - 0.001:
+            yield f"raises LockTimeout after {seconds:.3f} s of its wait of {self.wait:g} s"

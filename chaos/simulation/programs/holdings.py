@@ -1,0 +1,101 @@
+"""Comparison of what programs hold and wait for with the cluster's grants and queues."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, NamedTuple
+
+from chaos.simulation.programs.program import HOLDERS, LEFTOVERS, Program
+
+if TYPE_CHECKING:
+    from chaos.simulation.programs.committed import Committed
+    from raftcoord.client import AsyncGrant
+    from raftcoord.commands import Meta
+
+
+class _Held(NamedTuple):
+    program: Program
+    grant: AsyncGrant
+    since: float
+
+
+class Holdings:
+    """The grants and waits of all programs. Their requests carry `meta={"program": name}`.
+
+    Attributes:
+        wanted: program → names of the locks in the cluster that it is waiting for.
+    """
+
+    def __init__(self, committed: Committed, programs: list[Program]) -> None:
+        self.wanted: dict[Program, tuple[str, ...]] = {}
+        self._committed = committed
+        self._programs = programs
+        self._held: dict[int, _Held] = {}  # by token
+        self._wrong_since: dict[tuple[Program, str], float] = {}
+        committed.listeners.append(self._check_leases)
+
+    @contextmanager
+    def holding(self, program: Program, grant: AsyncGrant) -> Iterator[None]:
+        """Record that a program relies on a grant in the block, and judge the grant's loss."""
+        tokens = list(grant.tokens.values())
+        program.note(f"holds {grant.tokens}")
+        if not grant.remaining():
+            program.fail(HOLDERS, f"begins its block although {grant.name} is known to be lost")
+        self.wanted.pop(program, None)
+        self._held |= dict.fromkeys(tokens, _Held(program, grant, program.now))
+        self._check_leases()
+        try:
+            yield
+        finally:
+            if not grant.remaining() and self._committed.forced_at.keys().isdisjoint(tokens):
+                program.judge_loss(grant.name)
+            for token in tokens:
+                self._held.pop(token, None)
+
+    def _check_leases(self) -> None:
+        """Check that the cluster keeps each grant for as long as its client counts on it."""
+        for token, (program, grant, since) in self._held.items():
+            if token in self._committed.grants or not (left := grant.remaining()):
+                continue
+            forced_at = self._committed.forced_at.get(token)
+            if forced_at is None or program.now > max(forced_at, since) + program.ttl:
+                text = f"counts on {grant.name} for another {left:.3f} s"
+                program.fail(HOLDERS, f"{text}, but its token {token} has ended in the cluster")
+
+    def differences(self) -> Iterator[tuple[Program, str]]:
+        """Describe where the cluster and the programs disagree, as they do during each request."""
+        busy = set()
+        for token, grant in self._committed.grants.items():
+            busy.add(grant.name)
+            if token not in self._held and (program := self._sender(grant.meta)):
+                yield program, f"does not use {grant.name!r} ({token})"
+        for waiter in self._committed.waiters:
+            busy.add(waiter.name)
+            program = self._sender(waiter.meta)
+            if program and waiter.name not in self.wanted.get(program, ()):
+                yield program, f"has a place in the queue of {waiter.name!r}, but does not wait"
+        for program, names in self.wanted.items():
+            if busy.isdisjoint(names):
+                yield program, f"waits for {names!r}, which is free"
+
+    def _sender(self, meta: Meta | None) -> Program | None:
+        """Return the program that a request names. A campaign wraps its `meta`."""
+        name = meta and meta.get("meta", meta)["program"]
+        return next((program for program in self._programs if program.name == name), None)
+
+    def check(self) -> None:
+        """Fail if a difference has lasted although the client could reach a majority."""
+        self._wrong_since = {
+            (program, text): self._wrong_since.get((program, text), program.now)
+            for program, text in self.differences()
+        }
+        for (program, text), since in self._wrong_since.items():
+            if program.is_overdue(since):
+                program.fail(LEFTOVERS, f"{text} since {since:.3f}")
+
+    def forget(self, program: Program) -> None:
+        """Record that a program's call has ended. Its next wait is a new one."""
+        self.wanted.pop(program, None)
+        for key in [key for key in self._wrong_since if key[0] is program and "is free" in key[1]]:
+            del self._wrong_since[key]

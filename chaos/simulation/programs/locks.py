@@ -1,0 +1,80 @@
+"""Programs that take locks and lead elections. None of them nests locks."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from chaos.simulation.programs.program import Program
+from raftcoord.client import AsyncTerm
+from raftcoord.commands.locks import ELECTION_PREFIX
+
+NAMES = ("a", "b", "c")
+WAITS = (0.0, 1.0, 5.0, 30.0, None)
+LONGEST_HOLD = 14.0
+"""Seconds; long enough for a lease to end during a fault."""
+
+
+class OneLock(Program):
+    """A worker that takes one lock at a time."""
+
+    kind = "lock"
+
+    def choose(self) -> tuple[tuple[str, ...], dict[str, Any]]:
+        """Return the names and further options of the next lock."""
+        return (self.rng.choice(NAMES),), {}
+
+    async def step(self) -> None:
+        holdings = self.user.users.holdings
+        (names, options), wait = self.choose(), self.rng.choice(WAITS)
+        options |= {"ttl": self.ttl, "wait": wait, "meta": {"program": self.name}}
+        async with self.calls(partial(holdings.forget, self)):
+            self.begin("acquire", wait)
+            holdings.wanted[self] = names
+            async with self.client.lock(*names, **options) as grant:
+                self.end()
+                try:
+                    with holdings.holding(self, grant):
+                        await self.work(LONGEST_HOLD)
+                finally:
+                    self.begin("release")
+
+
+class SeveralLocks(OneLock):
+    """A worker that takes one or two locks at once, in any order."""
+
+    kind = "locks"
+
+    def choose(self) -> tuple[tuple[str, ...], dict[str, Any]]:
+        return tuple(self.rng.sample(NAMES, self.rng.choice((1, 2, 2)))), {}
+
+
+class Semaphore(OneLock):
+    """A worker that takes some permits of a semaphore."""
+
+    kind = "semaphore"
+
+    def choose(self) -> tuple[tuple[str, ...], dict[str, Any]]:
+        return ("pool",), {"limit": 3, "permits": self.rng.randint(1, 2)}
+
+
+class Candidate(Program):
+    """A service that works only while it leads."""
+
+    kind = "election"
+
+    async def step(self) -> None:
+        holdings, meta = self.user.users.holdings, {"program": self.name}
+        async with self.calls(partial(holdings.forget, self)):
+            self.begin("run")
+            holdings.wanted[self] = (ELECTION_PREFIX + "leader",)
+            await self.client.election("leader").run(self._lead, ttl=self.ttl, meta=meta)
+
+    async def _lead(self, term: AsyncTerm) -> None:
+        holdings = self.user.users.holdings
+        try:
+            with holdings.holding(self, term):
+                await term.proclaim(self.name)
+                await self.work(LONGEST_HOLD)
+        finally:
+            holdings.wanted[self] = (ELECTION_PREFIX + "leader",)
