@@ -92,6 +92,7 @@ class Lease:
         is_overdue: whether the client has warned that `deadline` has passed.
         end_reason: why the session ended; None while it is believed to be alive.
         last_error: why the last renewal failed, if it did.
+        has_lost_cancels: whether a request to cancel a wait got no response, and may yet end one.
         lists_revoked: whether renewal responses list revoked grants.
     """
 
@@ -101,6 +102,7 @@ class Lease:
         self._resumes = resumes
         self.end_reason: str | None = None
         self.last_error: str | None = None
+        self.has_lost_cancels = False
         self.lists_revoked = True
         self._process = os.getpid()
         self._lock = threading.Lock()
@@ -391,7 +393,7 @@ class LeaseManager:
         if not attempt.done():
             # This node may be stalled while others respond. The attempt goes on, because all nodes
             # may be slow; the timeout of its request ends it.
-            self._connection.nodes.suspect(attempt)
+            self._connection.nodes.suspect(attempt, sent)
             lease.renew_at = now()
         elif attempt.cancelled() or not attempt.result():
             lease.renew_at = min(now() + RETRY_DELAY, sent + timeout)

@@ -190,11 +190,7 @@ class EventSource(ABC, Generic[_T]):
                 else math.inf
             )
             if now() > until:
-                raise (
-                    error
-                    if isinstance(error, ClusterError | LimitReached)
-                    else self._connection.unavailable(str(error))
-                )
+                raise self._connection.final_error(error, unsure=False)
             await backoff.sleep(until, requested_delay(error))
 
     def _on_message(self, response: Response) -> None:

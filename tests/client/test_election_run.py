@@ -167,7 +167,7 @@ def test_a_candidate_that_outlasts_an_outage_delays_no_other_call(
                 candidate.cancel()
                 await asyncio.wait([candidate])
 
-    async def refuse(url: str) -> None:
+    async def refuse(*_: object) -> None:
         raise ConnectionRefusedError
 
     with InspectedCluster() as cluster, cluster.client() as rival:

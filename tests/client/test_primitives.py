@@ -150,10 +150,10 @@ def test_a_watch_resumes_after_a_long_outage(
 ) -> None:
     gone = 0.0
 
-    async def open_(connection: Nodes, url: str) -> Any:
+    async def open_(connection: Nodes, *arguments: Any) -> Any:
         if time.monotonic() < gone:
             raise ConnectionRefusedError("no node is listening")
-        return await connect(connection, url)
+        return await connect(connection, *arguments)
 
     async def scenario(driver: Driver) -> None:
         nonlocal gone

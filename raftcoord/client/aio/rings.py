@@ -24,6 +24,7 @@ from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
+from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.results import MemberState
@@ -145,7 +146,7 @@ class AsyncMember(Handle):
             with ignoring_closed_client():
                 leaving = self._core.background.submit(self._membership.leave())
                 if not served.waits_for(asyncio.current_task()):
-                    await asyncio.shield(asyncio.wrap_future(leaving))
+                    await shielded(asyncio.wrap_future(leaving))
 
     async def __aenter__(self) -> Self:
         return await self._joined()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Self
 
@@ -10,6 +9,7 @@ from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import Duration
+from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transactions import BaseTracked, TransactionHandle, Until, Vote
 
@@ -95,7 +95,7 @@ class AsyncTransaction(Handle):
         return self
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        await asyncio.shield(self._active.finish(error))
+        await shielded(self._active.finish(error))
 
 
 class AsyncTrackedTransaction(BaseTracked):

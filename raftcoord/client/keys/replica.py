@@ -88,10 +88,11 @@ class Replica:
         """Start following, and wait until the copy is complete. Raises as a read does."""
         task = self._start()
         try:
-            while not self._was_complete:
-                if task.done() and not task.cancelled():
-                    task.result()
-                await self._next_update()
+            async with self._connection.deadlines.limit():
+                while not self._was_complete:
+                    if task.done() and not task.cancelled():
+                        task.result()
+                    await self._next_update()
         except BaseException:
             task.cancel()
             raise

@@ -12,10 +12,12 @@ from contextlib import suppress
 from typing import Any
 
 from raftcoord.client.leases import Lease
-from raftcoord.client.locks.locker import FirstRequest, Locker
+from raftcoord.client.locks.acquire import FirstRequest
+from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.locks.release import holder_fields, path_of
 from raftcoord.client.options import LockSpec
+from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.stream import (
     NoResponse,
@@ -78,7 +80,9 @@ class FastAcquire:
         if stream is None or not spec.is_simple or locker.connection.deadlines.is_enabled:
             return False
         paths = spec.paths
-        if not locker.registry.claim_new(owner, paths[0], self):
+        if locker.sweeper.is_cleaning(owner) or not locker.registry.claim_new(
+            owner, paths[0], self
+        ):
             return False
         lease = self._lease = locker.leases.find(spec.ttl, self)
         if lease is None:
@@ -111,7 +115,7 @@ class FastAcquire:
         lease = self._lease
         assert lease is not None
         token = _fields(outcome).get("token")
-        if token is not None:
+        if token is not None and lease.remaining() > 0:
             (spec, owner, _, key), locker = self._args, self._locker
             held = HeldLock("locks", {spec.names[0]: token}, owner, lease, spec.sharing, None, key)
             if lease.transfer(self, held, held.mark_lost):
@@ -276,14 +280,14 @@ async def release(locker: Locker, held: HeldLock, key: object = None) -> bool:
     fast = FastRelease(locker, held, key, trace_headers(), done)
     try:
         if not fast.send():
-            return await _shielded(locker.release(held, key))
+            return await _uninterrupted(locker.release(held, key))
         try:
             await ended
         except asyncio.CancelledError:
             with suppress(RaftcoordError):
-                await _shielded(fast.finish())
+                await _uninterrupted(fast.finish())
             raise
-        return fast.was_held if fast.is_released else await _shielded(fast.finish())
+        return fast.was_held if fast.is_released else await _uninterrupted(fast.finish())
     except (GeneratorExit, asyncio.CancelledError):
         raise
     except BaseException:  # perhaps from a signal handler
@@ -291,15 +295,13 @@ async def release(locker: Locker, held: HeldLock, key: object = None) -> bool:
         raise
 
 
-async def _shielded(releasing: Coroutine[Any, Any, bool]) -> bool:
+async def _uninterrupted(releasing: Coroutine[Any, Any, bool]) -> bool:
     """Await a release, delaying the caller's cancellation until it has completed."""
     task = asyncio.ensure_future(releasing)
     try:
-        return await asyncio.shield(task)
+        return await shielded(task)
     except asyncio.CancelledError:
         await asyncio.wait([task])
-        if not task.cancelled():
-            task.exception()
         raise
 
 

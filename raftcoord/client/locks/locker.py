@@ -1,67 +1,42 @@
-"""Acquire and release with retries, shared by the blocking and asyncio clients.
+"""Acquire and release, shared by the blocking and asyncio clients.
 
-A request is retried if its response is lost. That is safe because a holder is identified by
-(session, owner): the retry gets the same grant, or takes over the same place in the queue.
-Elections and multi-lock requests use an idempotency key instead. A release is repeated until the
-cluster's hold count reaches zero.
-
-A grant can also arrive when no caller expects it: the caller was cancelled, or a stalled node
-forwarded the request and died before it could withdraw it. `sweeper` releases such grants.
+`Locker` moves a lock through the states of this package's overview, and hands whatever a call
+leaves in doubt to the `sweeper`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
-from contextlib import AbstractAsyncContextManager
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from typing import Final
 from urllib.parse import quote
 
-from raftcoord.client.errors import LockTimeout, Unavailable
-from raftcoord.client.leases import Lease, LeaseManager, ignore_loss
+from raftcoord.client.errors import Unavailable
+from raftcoord.client.leases import LeaseManager, ignore_loss
+from raftcoord.client.locks.acquire import Acquire, FirstRequest
 from raftcoord.client.locks.orphans import remove_abandoned
 from raftcoord.client.locks.owners import OwnerNames
-from raftcoord.client.locks.registry import HeldLock, LockRegistry, expiry_time
-from raftcoord.client.locks.release import grant_from_error, path_of, release
+from raftcoord.client.locks.registry import HeldLock, LockRegistry
+from raftcoord.client.locks.release import path_of, release
 from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.transport.retries import Backoff, CredentialReplaced
 from raftcoord.client.transport.stream import SentRequest
-from raftcoord.client.transport.window import Traffic
 from raftcoord.errors import (
     AlreadyHeld,
-    LockHeld,
     ModeConflict,
     OutcomeUnknown,
     RaftcoordError,
-    RateLimited,
-    SessionGone,
-    rest_wanted,
 )
 
 GRACE: Final = 5.0
 """Seconds that an operation may take in addition to `wait` and the retry timeout."""
 CLAIM_POLL_INTERVAL: Final = 0.01
 """Seconds between attempts to get a registry claim."""
-
-
-class FirstRequest(NamedTuple):
-    """The first request of an acquire, sent by `fast_path`.
-
-    Args:
-        began: time of the request (`clock.now`).
-        lease: the request's session.
-        resource: placeholder attached to that session, and claimant in the registry.
-        sent: the outcome, which is not a grant.
-    """
-
-    began: float
-    lease: Lease
-    resource: object
-    sent: SentRequest
 
 
 class Locker:
@@ -105,31 +80,37 @@ class Locker:
             Deadlock, ModeConflict, LimitMismatch, LimitReached, Malformed: the request was
                 rejected.
         """
-        paths, timeout = spec.paths, self.timeout_for(wait)
-        attempt = _Acquire(self, spec, owner, wait, key, first)
+        paths, attempt = spec.paths, Acquire(self, spec, owner, wait, key, first)
+        due = attempt.until + self.timeout_for(0.0)
         try:
             async with self.connection.deadlines.limit(wait):
+                held = None
                 if first is None:
-                    await self._claim(owner, paths, timeout, attempt)
+                    # A stray wait or grant of any lock could look like a deadlock to the cluster.
+                    await self._await_sweeper(lambda: not self.sweeper.is_cleaning(owner), due)
+                    await self._await_sweeper(
+                        partial(self.registry.claim, owner, paths, attempt), due
+                    )
                 else:
                     self.registry.pass_claim(owner, paths, first.resource, attempt)
                     first.lease.transfer(first.resource, attempt, ignore_loss)
-                    timeout -= now() - first.began
-                limit, held = None if timeout == math.inf else timeout, None
                 if first is None and any(self.registry.get(owner, path) for path in paths):
-                    async with asyncio.timeout(limit):
+                    async with _timeout_at(due):
                         held = await self._reenter(spec, owner, key)
                 if held is None:
-                    async with attempt.slot(), asyncio.timeout(limit):
-                        held = await attempt.run()
-            self.registry.unclaim(owner, paths)
+                    held = await self._ask(attempt, due, has_slot=first is not None)
+            if attempt.unsure:
+                self._sweep(spec, owner, attempt)
+            else:
+                self.registry.unclaim(owner, paths)
         except BaseException as error:
-            lease, unsure = attempt.lease, attempt.unsure or isinstance(error, OutcomeUnknown)
-            if self.registry.pass_claim(owner, paths, attempt):
-                if lease is None or (isinstance(error, RaftcoordError) and not unsure):
-                    self.registry.unclaim(owner, paths)
-                else:  # the sweeper keeps the claim, so the next acquire finds no stray grant
-                    self.sweeper.clean(spec.kind, spec.names, owner, lease)
+            is_rejected = isinstance(error, RaftcoordError) and not isinstance(
+                error, OutcomeUnknown
+            )
+            if attempt.lease is not None and (attempt.unsure or not is_rejected):
+                self._sweep(spec, owner, attempt)
+            elif self.registry.pass_claim(owner, paths, attempt):
+                self.registry.unclaim(owner, paths)
             if isinstance(error, TimeoutError):
                 text = f"no response in time for {spec.names[0]}; any late grant will be released"
                 raise OutcomeUnknown(text, reason="no-answer", idempotency_key=None) from None
@@ -140,17 +121,40 @@ class Locker:
                 attempt.lease.detach(attempt)
         return held
 
+    async def _ask(self, attempt: Acquire, due: float, *, has_slot: bool) -> HeldLock:
+        """Queue for a slot, and send the requests.
+
+        Queueing counts as waiting. If the wait ends there, the acquire goes on as one without a
+        wait, which queues among the ordinary calls, and has no time limit until its turn.
+        """
+        connection, retry_timeout = self.connection, attempt.retry_timeout
+        async with AsyncExitStack() as slot:
+            if not has_slot and now() < attempt.until:
+                with suppress(TimeoutError):
+                    async with _timeout_at(attempt.until):
+                        await slot.enter_async_context(connection.slot("waiting", retry_timeout))
+                    has_slot = True
+            if not has_slot:
+                queued_at = now()
+                await slot.enter_async_context(connection.slot("ordinary", retry_timeout))
+                due += now() - queued_at
+            async with _timeout_at(due):
+                return await attempt.run()
+
+    def _sweep(self, spec: LockSpec, owner: str, attempt: Acquire) -> None:
+        """Pass the claim of an acquire to the sweeper, because a request may yet take effect."""
+        assert attempt.lease is not None
+        if self.registry.pass_claim(owner, spec.paths, attempt):
+            self.sweeper.clean(spec.kind, spec.names, owner, attempt.lease)
+
     def timeout_for(self, wait: float) -> float:
         """Return the overall timeout, in seconds, of an acquire with this `wait`."""
         return wait + self.connection.retry_timeout + GRACE
 
-    async def _claim(
-        self, owner: str, paths: Iterable[str], timeout: float, claimant: object
-    ) -> None:
-        # The sweeper may be releasing a stray grant in another thread.
-        until = now() + timeout
-        while not self.registry.claim(owner, paths, claimant):
-            if now() > until:
+    async def _await_sweeper(self, is_done: Callable[[], bool], due: float) -> None:
+        """Poll until the sweeper, which runs in another thread, lets a call go on."""
+        while not is_done():
+            if now() > due:
                 raise self.connection.unavailable("an earlier release is still pending")
             await asyncio.sleep(CLAIM_POLL_INTERVAL)
 
@@ -213,7 +217,8 @@ class Locker:
         owner, paths, claimant = held.owner, held.paths, object()
         try:
             if first is None or not self.registry.pass_claim(owner, paths, first[1], claimant):
-                await self._claim(owner, paths, self.connection.retry_timeout + GRACE, claimant)
+                due = now() + self.timeout_for(0.0)
+                await self._await_sweeper(partial(self.registry.claim, owner, paths, claimant), due)
                 self.registry.remove(held)
             if first is not None or held.lease.end_reason is None:
                 was_held = await release(self.connection, held, first and first[0]) and was_held
@@ -255,182 +260,9 @@ class Locker:
                 held.revoke(None)
 
 
-class _Acquire:
-    """Retry loop of one acquire.
-
-    Attributes:
-        lease: session of the latest request.
-        unsure: whether an earlier request may have been granted, or may still be.
-    """
-
-    def __init__(
-        self,
-        locker: Locker,
-        spec: LockSpec,
-        owner: str,
-        wait: float,
-        hold_key: object,
-        first: FirstRequest | None,
-    ) -> None:
-        self.lease = None if first is None else first.lease
-        self.unsure = False
-        self._locker = locker
-        self._spec = spec
-        self._owner = owner
-        self._wait = wait
-        self._hold_key = hold_key
-        self._first = first
-        self._until = (now() if first is None else first.began) + wait
-        # An unlimited wait also outlasts any outage of the cluster.
-        self._retry_timeout = math.inf if wait == math.inf else locker.connection.retry_timeout
-        self._retry_until: float | None = None
-        self._backoff = Backoff()
-        self._keyed = spec.kind != "locks" or len(spec.names) > 1
-        self._body: dict[str, Any] = {}
-        self._key: str | None = None
-
-    def slot(self) -> AbstractAsyncContextManager[None]:
-        """Return the slot in which `run` must be called. Queueing for it counts as waiting."""
-        traffic: Traffic = "waiting" if self._wait else "ordinary"
-        return self._locker.connection.slot(None if self._first else traffic, self._retry_timeout)
-
-    async def run(self) -> HeldLock:
-        """See `Locker.acquire`."""
-        while True:
-            lease = self.lease = await self._live_lease()
-            sent = now()
-            try:
-                value = await self._request(lease)
-            except SessionGone:
-                lease.end("the cluster ended its session")
-            except CredentialReplaced:
-                if not self.unsure:
-                    self.retire_key()
-                await self._backoff.sleep(self._until)
-            except RateLimited as error:
-                await self._wait_out_rate_limit(error)
-            except (OutcomeUnknown, AlreadyHeld) as error:
-                await self._back_off_unsure(error, lease, sent)
-            except LockHeld as error:
-                self.unsure = self.unsure or error.repeated
-                self.retire_key()
-                if now() >= self._until:
-                    raise LockTimeout(error.detail, **error.fields) from None
-            else:
-                held = await self._granted(lease, value, sent)
-                if held is not None and lease.transfer(self, held, held.mark_lost):
-                    self._locker.register(held)
-                    return held
-
-    async def _live_lease(self) -> Lease:
-        """Return a live lease, preferring the previous one, to which the lock may be granted."""
-        lease = self.lease
-        if lease is not None:
-            if self._first is not None or lease.remaining() > 0:
-                return lease
-            lease.detach(self)
-        while True:
-            try:
-                return await self._locker.leases.get(self._spec.ttl, self, len(self._spec.names))
-            except RateLimited as error:
-                await self._wait_out_rate_limit(error)
-            except Unavailable:
-                if self._retry_timeout != math.inf:
-                    raise
-                await self._backoff.sleep(math.inf)
-
-    async def _wait_out_rate_limit(self, error: RateLimited) -> None:
-        """Sleep for the delay that a rate-limiting node requested.
-
-        The retry timeout does not apply, because the node is reachable. Raises `error` if the wait
-        for the lock has expired.
-        """
-        if now() >= self._until:
-            raise error
-        await self._backoff.sleep(self._until, rest_wanted(error))
-
-    async def _request(self, lease: Lease) -> dict[str, Any]:
-        spec = self._spec
-        # An idempotency key requires an identical request, including the session.
-        is_new_session = self._body.get("session") != lease.id
-        if not self._keyed or self._key is None or is_new_session:
-            left = self._until - now() if self._wait else 0.0
-            self._body = spec.request_body(lease.id, self._owner, left)
-            if self._keyed:
-                self.retire_key()
-                self._key = self._locker.connection.lanes.take()
-            else:
-                self._body["reentrant"] = self.unsure
-        target = path_of(spec.kind, spec.names[0], "acquire")
-        if spec.kind == "elections":
-            target = path_of(spec.kind, spec.names[0], "campaign")
-        elif self._keyed:
-            target, self._body["names"] = "/v1/locks:acquire", spec.names
-        first, self._first = self._first, None
-        response = await self._locker.connection.request(
-            "POST",
-            target,
-            self._body,
-            key=self._key,
-            once=not self._keyed,
-            retry_timeout=self._retry_timeout,
-            wait=self._body.get("wait", 0.0),
-            sent=first and first.sent,
-            traffic=None,
-        )
-        value: dict[str, Any] = response.value
-        return value
-
-    async def _back_off_unsure(self, error: RaftcoordError, lease: Lease, sent: float) -> None:
-        """Back off after a request that may have been granted. Raises `error` once time runs out.
-
-        If the request had been waiting for a while, a proxy's timeout ended it. That does not
-        indicate a failure, so the retry timeout starts again.
-        """
-        self.unsure = True
-        if self._retry_until is None or (now() - sent > GRACE and now() < self._until):
-            self._retry_until = now() + self._retry_timeout
-        if now() > self._retry_until:
-            raise error
-        await self._backoff.sleep(self._retry_until, rest_wanted(error))
-        if isinstance(error, AlreadyHeld) and self._keyed:
-            # The grant is not in the registry, so no caller is using it.
-            await release(self._locker.connection, grant_from_error(self._spec.kind, error, lease))
-            self.retire_key()
-
-    def retire_key(self) -> None:
-        """Stop using the current idempotency key. The next request gets a new one."""
-        if self._key is not None:
-            self._locker.connection.lanes.retire(self._key)
-            self._key = None
-
-    async def _granted(self, lease: Lease, value: dict[str, Any], sent: float) -> HeldLock | None:
-        """Return the grant in a response, or None if it has already expired."""
-        spec, expires_at = self._spec, None
-        tokens = value.get("tokens") or {spec.names[0]: value["token"]}
-        max_hold = spec.fields.get("max_hold")
-        if max_hold is not None:
-            if self._wait or self.unsure:  # the grant's age is unknown, and it may have expired
-                self.unsure = True
-                name, token = next(iter(tokens.items()))
-                target, sent = path_of(spec.kind, name, "check"), now()
-                response = await self._locker.connection.request(
-                    "POST", target, {"token": token}, repeatable=True, traffic=None
-                )
-                checked = response.value
-                if not checked["holds"]:
-                    return None
-                sent -= checked["holder"]["held_for"]
-            expires_at = expiry_time(sent, max_hold)
-        held = HeldLock(
-            spec.kind, tokens, self._owner, lease, spec.sharing, expires_at, self._hold_key
-        )
-        if self.unsure and held.remaining() <= 0:  # an earlier grant that is about to expire
-            await release(self._locker.connection, held)
-            self.unsure = False
-            self.retire_key()
-            return None
-        return held
+def _timeout_at(due: float) -> asyncio.Timeout:
+    """Return a timeout for a time of `clock.now`, which may be infinity."""
+    return asyncio.timeout(None if due == math.inf else due - now())
 
 
 def _already_held(held: HeldLock, name: str) -> AlreadyHeld:

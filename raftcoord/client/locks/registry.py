@@ -141,7 +141,8 @@ class LockRegistry:
 
     A claim is a local mutex on (owner, path). It keeps an acquire, a release and the sweeper from
     sending requests for the same grant concurrently. A claim records its claimant, so that an
-    operation that an exception has interrupted can find out whether it has the claim.
+    operation that an exception has interrupted can find out whether it has the claim. The
+    sweeper claims as None.
     """
 
     def __init__(self) -> None:
@@ -190,6 +191,12 @@ class LockRegistry:
             }
             self._claims.update(claims)
             return bool(claims)
+
+    def has_only(self, owner: str, claimant: object) -> bool:
+        """Return whether the owner holds no lock, and no other call is acquiring one for it."""
+        with self._lock:
+            others = [key for key, it in self._claims.items() if it not in (claimant, None)]
+            return all(owner != key[0] for key in (*self._held, *others))
 
     def unclaim(self, owner: str, paths: Iterable[str]) -> None:
         with self._lock:

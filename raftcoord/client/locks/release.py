@@ -1,7 +1,8 @@
-"""Release requests, retried until the cluster confirms them."""
+"""Releases and withdrawals, retried until the cluster confirms them."""
 
 from __future__ import annotations
 
+import asyncio
 from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import quote
@@ -10,10 +11,19 @@ from raftcoord.client.leases import Lease
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.transport.retries import Backoff, requested_delay
+from raftcoord.client.transport.retries import Backoff, is_transient, requested_delay
 from raftcoord.client.transport.stream import SentRequest
-from raftcoord.errors import AlreadyHeld, NotHolder, OutcomeUnknown, RateLimited, SessionGone
+from raftcoord.errors import (
+    AlreadyHeld,
+    NotHolder,
+    OutcomeUnknown,
+    RaftcoordError,
+    RateLimited,
+    SessionGone,
+)
 
+RETRY_DELAY: Final = 1.0
+"""Seconds before a failed clean-up is retried."""
 RATE_LIMIT_TIMEOUT: Final = 30.0
 """Seconds for which a rate-limited release is retried, since other clients wait for the lock."""
 
@@ -103,7 +113,28 @@ async def _release_once(
             return int(response.value.get("count", 0))
 
 
-def grant_from_error(kind: str, error: AlreadyHeld, lease: Lease) -> HeldLock:
-    """Return the grant that an AlreadyHeld error describes."""
-    name, grant = error.fields["name"], error.fields["grant"]
-    return HeldLock(kind, {name: grant["token"]}, grant["owner"], lease)
+async def withdraw(
+    connection: ClusterConnection, kind: str, name: str, owner: str, lease: Lease
+) -> None:
+    """End an owner's wait or grant that no caller uses, and retry until the cluster confirms it.
+
+    The caller must keep its claim until then. A new acquire could otherwise adopt a grant whose
+    release is still on its way.
+    """
+    target, body = path_of(kind, name, "cancel"), {"session": lease.id, "owner": owner}
+    while lease.end_reason is None:
+        try:
+            try:
+                async with connection.deadlines.exempt():
+                    await connection.request("POST", target, body, once=True, traffic="urgent")
+            except (OutcomeUnknown, asyncio.CancelledError):
+                lease.has_lost_cancels = True
+                raise
+            except AlreadyHeld as error:
+                tokens = {name: error.fields["grant"]["token"]}
+                await release(connection, HeldLock(kind, tokens, owner, lease))
+            return
+        except RaftcoordError as error:
+            if not is_transient(error):
+                return
+        await asyncio.sleep(RETRY_DELAY)

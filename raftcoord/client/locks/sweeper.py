@@ -4,23 +4,37 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.leases import Lease
 from raftcoord.client.locks.orphans import Orphans
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
-from raftcoord.client.locks.release import grant_from_error, path_of, release
+from raftcoord.client.locks.release import RETRY_DELAY, release, withdraw
+from raftcoord.client.runtime.background import keep
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import AlreadyHeld, RaftcoordError, SessionGone
+from raftcoord.client.transport.retries import is_transient
+from raftcoord.errors import RaftcoordError
 
-CHECK_DELAYS: Final = (0.0, 1.0, 5.0, 30.0)
-"""Seconds between checks for a grant to a lost request. A node abandons a request after 5 s."""
-RETRY_DELAY: Final = 1.0
-"""Seconds before a failed check or release is retried."""
+CHECK_DELAYS: Final = (1.0, 5.0, 30.0)
+"""Seconds between the later checks for a grant to a lost request. A node abandons one after 5 s."""
+
+
+class _Stray(NamedTuple):
+    """An acquire that has ended, but whose requests may still take effect."""
+
+    kind: str
+    names: tuple[str, ...]
+    owner: str
+    lease: Lease
+
+    @property
+    def paths(self) -> list[str]:
+        return [f"{self.kind}/{name}" for name in self.names]
 
 
 class Sweeper:
@@ -37,66 +51,68 @@ class Sweeper:
         self,
         connection: ClusterConnection,
         registry: LockRegistry,
-        submit: Callable[[Coroutine[Any, Any, None]], object],
+        submit: Callable[[Coroutine[Any, Any, None]], Future[None]],
     ) -> None:
         self._connection = connection
         self._registry = registry
         self._submit = submit
+        self._cleaning: dict[str, Future[None]] = {}  # the latest clean-up of each owner
         self.orphans = Orphans(registry, submit, partial(self.retry_release, claimed=False))
 
     def clean(self, kind: str, names: Iterable[str], owner: str, lease: Lease) -> None:
         """Release any grant that the owner's lost requests got, or get in the next half minute.
 
-        The caller hands over its registry claim, which ends after the first check.
+        The caller hands over its registry claim, which ends with the first check.
         """
-        paths = [f"{kind}/{name}" for name in names]
+        stray = _Stray(kind, tuple(names), owner, lease)
         try:
-            self._submit(self._clean(kind, tuple(names), owner, lease, paths))
+            self._track(owner, self._submit(self._check_first(stray)))
         except Misused:  # the client is closed, and so is the session
-            self._registry.unclaim(owner, paths)
+            self._registry.unclaim(owner, stray.paths)
 
-    async def _clean(
-        self, kind: str, names: tuple[str, ...], owner: str, lease: Lease, paths: list[str]
-    ) -> None:
-        claimed = True
+    def is_cleaning(self, owner: str) -> bool:
+        """Return whether the cluster may still count an abandoned wait or grant as the owner's."""
+        cleaning = self._cleaning.get(owner)
+        return cleaning is not None and not cleaning.done()
+
+    def _track(self, owner: str, cleaning: Future[None]) -> None:
+        def forget(done: Future[None]) -> None:
+            if self._cleaning.get(owner) is done:
+                self._cleaning.pop(owner, None)
+
+        self._cleaning[owner] = cleaning
+        cleaning.add_done_callback(forget)
+
+    async def _check_first(self, stray: _Stray) -> None:
+        await self._check(stray)
+        keep(asyncio.create_task(self._check_later(stray)))
+
+    async def _check_later(self, stray: _Stray) -> None:
         for delay in CHECK_DELAYS:
             await asyncio.sleep(delay)
-            # Repeat a check until it gets a response. Skip it if a new acquire has the claim: that
-            # acquire adopts the grant or starts its own cleanup.
-            while lease.end_reason is None and (claimed or self._registry.claim(owner, paths)):
-                try:
-                    results = [
-                        await self._check(kind, name, owner, lease)
-                        for name, path in zip(names, paths, strict=True)
-                        if self._registry.get(owner, path) is None
-                    ]
-                finally:
-                    claimed = False
-                    self._registry.unclaim(owner, paths)
-                if all(results):
-                    break
-                await asyncio.sleep(RETRY_DELAY)
-        if claimed:
-            self._registry.unclaim(owner, paths)
+            # Skip a check if a new call has the claim: it adopts the grant or cleans up itself.
+            if self._registry.claim(stray.owner, stray.paths):
+                await self._check(stray)
 
-    async def _check(self, kind: str, name: str, owner: str, lease: Lease) -> bool:
-        """Withdraw the owner's wait or release its grant. Return whether neither is left."""
-        body = {"session": lease.id, "owner": owner}
+    async def _check(self, stray: _Stray) -> None:
+        """Withdraw whatever the program does not hold, and end the claim."""
         try:
-            async with self._connection.deadlines.exempt():
-                await self._connection.request(
-                    "POST", path_of(kind, name, "cancel"), body, traffic="urgent"
-                )
-        except AlreadyHeld as error:
-            with suppress(RaftcoordError):
-                await release(self._connection, grant_from_error(kind, error, lease))
-                return True
-            return False
-        except SessionGone:
-            return True
-        except RaftcoordError:
-            return False
-        return True
+            for name, path in zip(stray.names, stray.paths, strict=True):
+                if self._registry.get(stray.owner, path) is None:
+                    await withdraw(self._connection, stray.kind, name, stray.owner, stray.lease)
+        finally:
+            self._registry.unclaim(stray.owner, stray.paths)
+
+    async def _release(self, held: HeldLock) -> None:
+        """Release a grant, and retry until that succeeds or the lease ends."""
+        while held.lease.end_reason is None:
+            try:
+                await release(self._connection, held)
+                return
+            except RaftcoordError as error:
+                if not is_transient(error):  # the owner's other locks must not wait for ever
+                    self._cleaning.pop(held.owner, None)
+            await asyncio.sleep(RETRY_DELAY)
 
     def retry_release(self, held: HeldLock, *, claimed: bool) -> None:
         """Retry a release until it succeeds or the lease ends.
@@ -105,7 +121,9 @@ class Sweeper:
             claimed: whether the caller hands over a registry claim.
         """
         try:
-            self._submit(self._retry_release(held, claimed))
+            releasing = self._submit(self._retry_release(held, claimed))
+            if claimed:  # otherwise it may have to wait for another call, for any time
+                self._track(held.owner, releasing)
         except Misused:  # the client is closed, and so is the session
             if claimed:
                 self._registry.unclaim(held.owner, held.paths)
@@ -113,11 +131,9 @@ class Sweeper:
     async def _retry_release(self, held: HeldLock, claimed: bool) -> None:
         try:
             while held.lease.end_reason is None:
-                claimed = claimed or self._registry.claim(held.owner, held.paths)
-                if claimed:
-                    with suppress(RaftcoordError):
-                        await release(self._connection, held)
-                        return
+                if claimed := claimed or self._registry.claim(held.owner, held.paths):
+                    await self._release(held)
+                    return
                 await asyncio.sleep(RETRY_DELAY)
         finally:
             held.lease.detach(held)

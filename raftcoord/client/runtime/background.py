@@ -10,7 +10,7 @@ import os
 import selectors
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
@@ -155,14 +155,26 @@ class _FutureJob(_CoroutineJob[T]):
             self.future.set_exception(error)
 
 
-_tasks: set[asyncio.Task[None]] = set()
+_tasks: set[asyncio.Future[Any]] = set()
 """Strong references to unawaited tasks; the event loop keeps only weak ones."""
 
 
-def keep(task: asyncio.Task[None]) -> None:
+def keep(task: asyncio.Future[Any]) -> None:
     """Keep a task that nothing awaits from being garbage-collected until it ends."""
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
+
+
+async def shielded(work: Awaitable[T]) -> T:
+    """Await work that goes on if the caller is cancelled. Its exception is then dropped.
+
+    From Python 3.14 on, `asyncio.shield` would log that exception.
+    """
+    task = asyncio.ensure_future(work)
+    keep(task)
+    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    await asyncio.wait([task])
+    return task.result()
 
 
 async def _ignore_errors(undoing: Coroutine[Any, Any, object]) -> None:

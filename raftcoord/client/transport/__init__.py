@@ -2,6 +2,7 @@
 
 - `cluster`: requests and their retry loop.
 - `nodes`: leader discovery and failover.
+- `stuck_requests`: the rescue of waits at a failed node.
 - `deadlines`: the limit on the duration of a whole call.
 - `window`: the bound on concurrent calls, and their queue.
 - `watch_nodes`: the choice of a node for watches.

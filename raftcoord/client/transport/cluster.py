@@ -26,8 +26,8 @@ from raftcoord.client.transport.deadlines import Deadlines
 from raftcoord.client.transport.nodes import Nodes
 from raftcoord.client.transport.retries import (
     Backoff,
-    CredentialReplaced,
     KeyLanes,
+    WaitInterrupted,
     is_transient,
     requested_delay,
 )
@@ -133,7 +133,7 @@ class ClusterConnection:
                 renewal, so the request never raises OutcomeUnknown. A GET is always repeatable.
             once: never resend the request if it may have been executed, and add no default key.
             retry_timeout: overrides the connection's value.
-            wait: seconds for which the node may hold the request.
+            wait: seconds for which the node may hold the request. A write then needs `once`.
             version: ring version that the change is conditional on.
             if_absent: create the resource only if it does not exist; needs feature level 2.
             sent: the first attempt, if the fast path has already made it.
@@ -144,7 +144,7 @@ class ClusterConnection:
             Unavailable: no node could serve the request in time; nothing was executed.
             OutcomeUnknown: no response arrived, and retries were unsafe or failed.
             RaftcoordError: the node responded with this error.
-            CredentialReplaced: only for a write that has a `wait`.
+            WaitInterrupted: only for a write that has a `wait`.
         """
         repeatable = repeatable or method == "GET"
         retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
@@ -163,7 +163,7 @@ class ClusterConnection:
                     wait,
                     sent,
                     repeatable=repeatable,
-                    once=once and not key,
+                    once=once,
                 )
             finally:
                 if new is not None:
@@ -206,6 +206,7 @@ class ClusterConnection:
     ) -> Response:
         """Send a method, target, body and headers, with retries; see `request`."""
         until, backoff, unsure, is_replaced = 0.0, Backoff(), False, False
+        is_waiting_write = wait > 0 and not repeatable
         failure: Exception | None = None
         while True:
             first, sent = sent, None
@@ -238,8 +239,8 @@ class ClusterConnection:
                 if isinstance(failure, Unauthenticated) and await self._replace_credential(
                     presented, now() + retry_timeout
                 ):
-                    if wait and not repeatable and not unsure:
-                        raise CredentialReplaced
+                    if is_waiting_write:
+                        raise WaitInterrupted(None)
                     if not is_replaced:  # repeat at once, even if no time for retries is left
                         is_replaced = True
                         continue
@@ -251,6 +252,8 @@ class ClusterConnection:
             until = until or now() + retry_timeout
             if (unsure and once) or now() >= until:
                 self._give_up(failure, unsure=unsure)
+            if is_waiting_write:
+                raise WaitInterrupted(self.final_error(failure, unsure=False))
             await backoff.sleep(until, requested_delay(failure))
 
     async def _replace_credential(self, rejected: str | None, until: float) -> bool:
@@ -269,20 +272,22 @@ class ClusterConnection:
         """
         if earlier is not None and isinstance(failure, Unavailable):
             failure = earlier
-        error = self._final_error(failure, unsure=unsure)
+        error = self.final_error(failure, unsure=unsure)
         # Programs follow `__cause__` to its end, so an error must not be its own cause.
         raise error from (None if error is failure else failure)
 
-    def _final_error(self, failure: Exception, *, unsure: bool) -> Exception:
+    def final_error(self, failure: Exception, *, unsure: bool) -> RaftcoordError:
+        """Return the error that a program gets if this is the last failure of its request."""
         if unsure:
             text = (
                 f"the request was sent, and no node answered; it may have been executed: {failure}"
             )
             fields = {"retry_after": delay} if (delay := requested_delay(failure)) else {}
             return OutcomeUnknown(text, reason="no-answer", idempotency_key=None, **fields)
-        if isinstance(failure, NoLeader):
+        if isinstance(failure, NoLeader | NotReady) and not isinstance(failure, Unavailable):
             text = f"{', '.join(self.nodes.urls)} cannot serve requests at the moment: {failure}"
-            return Unavailable(text, reason=failure.slug, addresses=list(self.nodes.urls))
+            cause = failure.fields if isinstance(failure, NotReady) else {"reason": failure.slug}
+            return Unavailable(text, **cause | {"addresses": list(self.nodes.urls)})
         if isinstance(failure, RaftcoordError) and not isinstance(failure, OutcomeUnknown):
             return failure
         return self.unavailable(str(failure))

@@ -18,7 +18,14 @@ import msgspec
 from yarl import URL
 
 from raftcoord.client.transport.credentials import Credential
-from raftcoord.client.transport.stream import HEADERS, PARTIAL, NoResponse, OnPartial, Response
+from raftcoord.client.transport.stream import (
+    CLOSED,
+    HEADERS,
+    PARTIAL,
+    NoResponse,
+    OnPartial,
+    Response,
+)
 from raftcoord.cluster_name import HEADER, OTHER_CLUSTER
 from raftcoord.errors import LONGEST_REST
 from raftcoord.network import retry_after
@@ -133,11 +140,20 @@ class HttpConnection:
         self.url = url
         self.is_open = True
         self.is_fallback = False
-        self.load = 0
         self.cluster: str | None = None
         self._http = http
         self._tls = tls
         self._credential = credential
+        self._in_flight: dict[asyncio.Timeout, bool] = {}  # whether the request is a watch
+        self._close_reason = CLOSED
+
+    @property
+    def load(self) -> int:
+        return len(self._in_flight)
+
+    @property
+    def is_awaited(self) -> bool:
+        return not all(self._in_flight.values())
 
     async def request(
         self,
@@ -167,18 +183,22 @@ class HttpConnection:
         limit = aiohttp.ClientTimeout(total=wait + RESPONSE_TIMEOUT)
         if on_partial is not None:
             limit = aiohttp.ClientTimeout(total=None, sock_read=WATCH_IDLE_TIMEOUT)
-        self.load += 1
+        closing = asyncio.timeout(None)
+        self._in_flight[closing] = on_partial is not None
         try:
-            async with self._http.request(
-                method,
-                url,
-                data=data,
-                headers=all_headers,
-                timeout=limit,
-                ssl=self._tls,
-                allow_redirects=False,  # a redirected POST would become a GET
-                raise_for_status=False,
-            ) as response:
+            async with (
+                closing,
+                self._http.request(
+                    method,
+                    url,
+                    data=data,
+                    headers=all_headers,
+                    timeout=limit,
+                    ssl=self._tls,
+                    allow_redirects=False,  # a redirected POST would become a GET
+                    raise_for_status=False,
+                ) as response,
+            ):
                 if on_partial is not None and _media(response.headers) == _EVENTS:
                     return await _read_events(response, on_partial)
                 content = await response.read()
@@ -187,14 +207,15 @@ class HttpConnection:
             raise NoResponse(str(error), sent=False) from error
         except TimeoutError as error:
             self.is_open = False
+            late = f"no response within {wait + RESPONSE_TIMEOUT:g} s"
             raise NoResponse(
-                f"no response within {wait + RESPONSE_TIMEOUT:g} s", sent=True
+                self._close_reason if closing.expired() else late, sent=True
             ) from error
         except (aiohttp.ClientError, OSError) as error:
             self.is_open = False
             raise NoResponse(str(error) or type(error).__name__, sent=True) from error
         finally:
-            self.load -= 1
+            del self._in_flight[closing]
         parsed = parse_node_response(response.status, response.headers, content)
         if parsed is None:
             failure = not_from_node(response.status, response.headers)
@@ -205,8 +226,12 @@ class HttpConnection:
             raise NoResponse(f"{self.url}: {parsed.value.get('detail')}", sent=False)
         return parsed
 
-    async def close(self) -> None:
-        self.is_open = False
+    async def close(self, reason: str = CLOSED) -> None:
+        """See `NodeConnection`."""
+        self.is_open, self._close_reason = False, reason
+        for closing in self._in_flight:
+            if not closing.expired():
+                closing.reschedule(0.0)
 
 
 async def _read_events(response: aiohttp.ClientResponse, on_partial: OnPartial) -> Response:

@@ -31,6 +31,7 @@ from raftcoord.client.transport.stream import (
     NodeConnection,
     OtherCluster,
 )
+from raftcoord.client.transport.stuck_requests import close_when_stuck
 from raftcoord.client.transport.watch_nodes import WatchNodes
 from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
@@ -109,7 +110,9 @@ class Nodes:
         self._dialer = _load_dialer()(connector, tls, self._credential, expected)
         self.watches = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
         self._connections: list[NodeConnection] = []
+        self._chosen_at = -math.inf  # when the node of these connections was chosen
         self._connecting = asyncio.Lock()
+        self._hurry: asyncio.Future[None] | None = None  # see `_await_attempt`
         self._tasks: dict[asyncio.Task[None], None] = {}  # ordered, for the simulation
         self.is_closed = False
         self.connect_error: RaftcoordError | None = None
@@ -218,32 +221,62 @@ class Nodes:
 
         Raises the most informative error if all nodes reject the connection permanently.
         """
-        failures, successor = dict[str, Exception](), None
-        for url in urls:
-            if self.is_closed:
-                raise Misused("the client is closed", reason="closed")
-            if successor is not None and now() < self._left_until.get(url, 0.0):
-                continue  # it could not serve requests, so it may have lost its majority
-            self._avoid(url)  # beforehand, because the caller's timeout can cancel the attempt
-            try:
-                async with asyncio.timeout(min(CONNECT_TIMEOUT, max(until - now(), 0.1))):
-                    connected = await self._open(url)
-            except (*self._dialer.UNREACHABLE, RaftcoordError) as error:
-                failures[url] = error
-                if isinstance(error, OtherCluster):
-                    successor = error.successor or successor
-            else:
-                self._connections.append(connected.connection)
-                self.watches.status = connected.status
-                if self._monitored not in self._connections:
-                    self._spawn(self._follow_leader(*connected))
-                return {}
+        failures: dict[str, Exception] = {}
+        attempts: dict[asyncio.Task[Connected], str] = {}
+        try:
+            for url in urls:
+                if self.is_closed:
+                    raise Misused("the client is closed", reason="closed")
+                if _successor(failures) and now() < self._left_until.get(url, 0.0):
+                    continue  # it could not serve requests, so it may have lost its majority
+                self._avoid(url)  # beforehand, because the caller's timeout can cancel the attempt
+                seconds = min(CONNECT_TIMEOUT, max(until - now(), 0.1))
+                attempts[asyncio.create_task(self._open(url, seconds))] = url
+                if await self._await_attempt(attempts, failures):
+                    return {}
+            while attempts:
+                if await self._await_attempt(attempts, failures):
+                    return {}
+        finally:
+            for attempt in attempts:
+                if not attempt.get_loop().is_closed():  # it is, if the program has dropped it
+                    attempt.cancel()
+                    attempt.add_done_callback(self._close_unused)
+        successor = _successor(failures)
         if successor is not None:
             _log.warning("cluster %s was replaced by its successor %s", self.cluster, successor)
             self._dialer.switch_to(successor)
         elif failures and all(map(is_permanent, failures.values())):
             raise max(failures.values(), key=lambda failure: isinstance(failure, _REJECTIONS))
         return failures
+
+    async def _await_attempt(
+        self, attempts: dict[asyncio.Task[Connected], str], failures: dict[str, Exception]
+    ) -> bool:
+        """Wait until an attempt ends or a renewal is overdue. Return whether a node has accepted.
+
+        A lease may not outlast the attempt at a silent node, so the next node is then tried beside
+        it. A fixed delay, as in RFC 8305, would multiply the connections to a busy cluster.
+        """
+        self._hurry = asyncio.get_running_loop().create_future()
+        await asyncio.wait([*attempts, self._hurry], return_when=asyncio.FIRST_COMPLETED)
+        for attempt in [attempt for attempt in attempts if attempt.done()]:
+            url = attempts.pop(attempt)
+            try:
+                connected = attempt.result()
+            except (*self._dialer.UNREACHABLE, RaftcoordError) as error:
+                failures[url] = error
+                continue
+            self._use([*self._connections, connected.connection])
+            self.watches.status = connected.status
+            if self._monitored not in self._connections:
+                self._spawn(self._follow_leader(*connected))
+            return True
+        return False
+
+    def _close_unused(self, attempt: asyncio.Task[Connected]) -> None:
+        if not attempt.cancelled() and attempt.exception() is None:
+            self._spawn(attempt.result().connection.close())
 
     def _summary(self, failures: dict[str, Exception]) -> RaftcoordError:
         """Return the error to raise if no node accepts a connection in time."""
@@ -264,11 +297,26 @@ class Nodes:
             urls.insert(0, self._leader_url)
         return sorted(urls, key=lambda url: self._avoided_until.get(url, 0.0))
 
-    async def _open(self, url: str) -> Connected:
-        """Connect to a node. Raises as `Dialer.open`."""
-        connected = await self._dialer.open(url)
+    async def _open(self, url: str, seconds: float = CONNECT_TIMEOUT) -> Connected:
+        """Connect to a node within the given time. Raises as `Dialer.open`."""
+        async with asyncio.timeout(seconds):
+            connected = await self._dialer.open(url)
         self._avoided_until.pop(url, None)
+        self._spawn(close_when_stuck(self, connected.connection))
         return connected
+
+    def _use(self, connections: list[NodeConnection]) -> None:
+        """Send requests over these connections from now on."""
+        if connections[:1] != self._connections[:1]:
+            self._chosen_at = now()
+        self._connections = connections
+
+    async def is_ready(self, connection: NodeConnection) -> bool:
+        """Return whether a node responds, and does not say that it has fallen behind."""
+        try:
+            return bool((await self._dialer.status(connection)).get("ready", True))
+        except (*self._dialer.UNREACHABLE, RaftcoordError) as error:
+            return isinstance(error, _REJECTIONS)
 
     async def _follow_leader(self, connection: NodeConnection, status: dict[str, Any]) -> None:
         """Switch to the leader, now and after each leader change.
@@ -301,8 +349,7 @@ class Nodes:
         if now() < self._avoided_until.get(url, 0.0):
             return None
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT):
-                return await self._open(url)
+            return await self._open(url)
         except (*self._dialer.UNREACHABLE, RaftcoordError):
             return None
 
@@ -321,9 +368,9 @@ class Nodes:
         if connection not in self._connections:
             self._spawn(connected.connection.close())
             return
-        old, self._connections = self._connections, [connected.connection]
-        for one in old:
+        for one in self._connections:
             self._spawn(_retire(one))
+        self._use([connected.connection])
         self._spawn(self._follow_leader(*connected))
 
     def fail_over(self, connection: NodeConnection) -> None:
@@ -348,14 +395,19 @@ class Nodes:
             if now() - since >= SILENCE_LIMIT:
                 self.fail_over(connection)
 
-    def suspect(self, overdue: asyncio.Task[bool]) -> None:
+    def suspect(self, overdue: asyncio.Task[bool], sent: float) -> None:
         """Fail over, but return to the current node if it responds before another one does.
 
         If all nodes are slow, a new connection takes several round trips, and the old one none.
 
         Args:
             overdue: a request in flight; its result is whether it has succeeded.
+            sent: time at which it began (`clock.now`).
         """
+        if self._hurry is not None and not self._hurry.done():
+            self._hurry.set_result(None)
+        if self._chosen_at > sent:  # the request says nothing about a node that was chosen later
+            return
         for one in self._detach_all():
             self._spawn(self._resume_or_retire(one, overdue))
 
@@ -370,7 +422,7 @@ class Nodes:
         if self._connections or self.is_closed or overdue.cancelled() or not overdue.result():
             await _retire(connection)
             return
-        self._connections = [connection]
+        self._use([connection])
         if self._monitored is not connection:
             await self._follow_leader(connection, self.watches.status)
 
@@ -404,6 +456,12 @@ class Nodes:
         await self._dialer.close()
 
 
+def _successor(failures: dict[str, Exception]) -> str | None:
+    """Return the name of a cluster that may replace the client's, if a node has belonged to one."""
+    names = [error.successor for error in failures.values() if isinstance(error, OtherCluster)]
+    return next(filter(None, reversed(names)), None)
+
+
 def _cause(url: str, error: Exception) -> str:
     """Return the reason of a failed connection, with the node's URL."""
     if isinstance(error, RaftcoordError):
@@ -415,7 +473,7 @@ def _cause(url: str, error: Exception) -> str:
 async def _retire(connection: NodeConnection) -> None:
     """Close a replaced connection once its requests have completed."""
     try:
-        while connection.is_open and connection.load:  # noqa: ASYNC110  # a lock wait may take an hour
+        while connection.load:  # noqa: ASYNC110  # a lock wait may take an hour
             await asyncio.sleep(1.0)
     finally:
         await connection.close()

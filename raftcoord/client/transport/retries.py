@@ -29,11 +29,19 @@ MIN_DELAY, MAX_DELAY = 0.02, 1.0
 """Bounds of the delay between attempts, in seconds."""
 
 
-class CredentialReplaced(Exception):
-    """Raised when a wait has ended with its credential, and the client has a new one.
+class WaitInterrupted(Exception):
+    """Raised in place of a retry of a write that has a `wait`. Nothing was executed.
 
     The caller repeats the request, because only it can shorten the wait to the time that is left.
+
+    Attributes:
+        failure: the error to raise if the caller gives up; None if it can go on in any case, as
+            when the client has a new credential.
     """
+
+    def __init__(self, failure: RaftcoordError | None) -> None:
+        super().__init__(failure)
+        self.failure = failure
 
 
 class Backoff:

@@ -40,6 +40,7 @@ TICK = 1.0
 """Seconds between checks for timed-out requests, which share one timer."""
 HEADERS = {"User-Agent": f"raftcoord/{__version__}", "Accept-Encoding": "identity"}
 """Fixed, because the defaults vary with the Python version and the available codecs."""
+CLOSED = "the client closed the connection"
 _STREAM = "/v1/stream"
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -91,6 +92,7 @@ class NodeConnection(Protocol):
         is_open: whether the connection accepts requests.
         is_fallback: whether a WebSocket failed without being declined, so it may work later.
         load: number of requests in flight.
+        is_awaited: whether one of them is no watch.
     """
 
     url: str
@@ -101,6 +103,9 @@ class NodeConnection(Protocol):
 
     @property
     def load(self) -> int: ...
+
+    @property
+    def is_awaited(self) -> bool: ...
 
     async def request(
         self,
@@ -121,8 +126,8 @@ class NodeConnection(Protocol):
         Raises NoResponse, BodyTooLarge, and TypeError if MessagePack cannot encode the body.
         """
 
-    async def close(self) -> None:
-        """Close the connection, withdrawing the requests in flight."""
+    async def close(self, reason: str = CLOSED) -> None:
+        """Close the connection. The requests in flight are withdrawn, and raise NoResponse."""
 
 
 Outcome = Response | Exception
@@ -217,6 +222,10 @@ class Stream:
     def load(self) -> int:
         return len(self._pending)
 
+    @property
+    def is_awaited(self) -> bool:
+        return any(pending.on_partial is None for pending in self._pending.values())
+
     async def request(
         self,
         method: str,
@@ -310,7 +319,7 @@ class Stream:
 
     async def _run(self) -> None:
         parts = [self._loop.create_task(part()) for part in (self._read, self._write)]
-        reason = "the client closed the connection"
+        reason = CLOSED
         try:
             done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
             reason = next(iter(done)).result()
@@ -380,9 +389,9 @@ class Stream:
             for one in pending.values():
                 one.done(NoResponse(reason, sent=one.sent))
 
-    async def close(self) -> None:
+    async def close(self, reason: str = CLOSED) -> None:
         """See `NodeConnection`."""
-        self._end("the client closed the connection")
+        self._end(reason)
         self._running.cancel()
         await asyncio.gather(self._running, return_exceptions=True)
 

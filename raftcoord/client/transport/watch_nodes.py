@@ -92,6 +92,10 @@ class WatchNodes:
             except NoResponse:
                 self._postpone(connection.url)
                 raise
+            except asyncio.CancelledError:
+                if not has_begun:  # the caller's deadline may be shorter than the node's timeouts
+                    self._leave(connection)
+                raise
             error = error_of(response)
             is_full = _is_at_limit(error)
             if is_full or isinstance(error, NotReady | NoLeader | RevisionNotReached):
@@ -127,9 +131,10 @@ class WatchNodes:
                 tried.add(url)
                 if can_share and url == main.url:
                     return main
+                self._postpone(url)  # beforehand, because the caller's deadline can cancel this
                 if await self._open(url, seconds):
+                    self._order.sort(key=lambda each: each != url)
                     return self._own
-                self._postpone(url)
             if main.url in tried:
                 return None
             tried.add(main.url)

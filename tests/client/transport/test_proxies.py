@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftcoord.client import Unavailable
-from raftcoord.client.locks import locker, sweeper
+from raftcoord.client.locks import sweeper
 from raftcoord.client.transport import http_connection
 from raftcoord.client.transport.http_connection import parse_node_response
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
@@ -273,7 +273,7 @@ def test_the_grant_of_an_unanswered_acquire_is_released(driver: Driver, name: st
 def test_a_wait_may_be_longer_than_a_proxys_timeout(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(locker, "GRACE", 0.1)
+    monkeypatch.setattr("raftcoord.client.locks.acquire.NODE_TIMEOUT", 0.1)
 
     async def scenario(driver: Driver) -> None:
         grant = await driver.call(driver.client.lock("a").acquire())
@@ -295,7 +295,7 @@ def test_a_wait_may_be_longer_than_a_proxys_timeout(
 def test_a_grant_that_arrives_after_a_rejection_is_released(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sweeper, "CHECK_DELAYS", (0.0, 0.3, 0.3, 0.3))
+    monkeypatch.setattr(sweeper, "CHECK_DELAYS", (0.3, 0.3, 0.3))
 
     async def scenario(driver: Driver) -> None:
         proxy = proxy_of(driver)

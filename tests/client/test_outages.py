@@ -1,0 +1,172 @@
+"""Waits of the asyncio client at a simulated cluster, in faults that random seeds rarely draw."""
+
+import asyncio
+from contextlib import closing, contextmanager
+
+import pytest
+
+from chaos.simulation.clients.library import VirtualClient
+from chaos.simulation.cluster.members import HTTP_PORT
+from chaos.simulation.cluster.world import World
+from chaos.simulation.profiles import CLIENT, PROFILES, replace
+from chaos.simulation.runtime.determinism import deterministic
+from raftcoord.client import LockTimeout, Unavailable
+from raftcoord.client.runtime import jitter
+from raftcoord.client.transport import window
+
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+
+
+class Scene:
+    """A cluster of three, and clients on hosts of their own."""
+
+    def __init__(self, world):
+        self.world = world
+        self.clients = {}
+        self.run = world.run
+
+    def start(self, host, call, **options):
+        """Start `call(client)` in a task, and give it time to reach the cluster."""
+        if host not in self.clients:
+            ports = [HTTP_PORT + member.number for member in self.world.members.values()]
+            self.clients[host] = VirtualClient(ports, name=host, **options)
+        with self.world.loop.host(host):
+            task = self.world.loop.create_task(call(self.clients[host]))
+        self.run(0.5)
+        return task
+
+    def hold(self, *names):
+        """Acquire locks that outlast every fault, and return a function that releases them."""
+        grant = self.start("holder", lambda it: it.lock(*names, ttl=600).acquire()).result()
+        return lambda: self.start("holder", lambda _: grant.release())
+
+    def wait(self, host, names=("a",), wait=None, ttl=600, **options):
+        return self.start(host, lambda it: it.lock(*names, ttl=ttl, wait=wait).acquire(), **options)
+
+    def finish(self, task, seconds):
+        self.world.until(task.done, seconds, "the call ends")
+        return task.result()
+
+    def cut_off(self, member):
+        for other in self.world.members.keys() - {member}:
+            self.world.loop.net.cut(member, other)
+
+
+@contextmanager
+def cluster():
+    world = World(1, profile=replace(PROFILES[CLIENT], clients=0))
+    with deterministic(world.loop.time, 1), closing(world.loop):
+        world.begin()
+        world.run(2.0)
+        yield Scene(world)
+
+
+@pytest.fixture
+def scene():
+    with cluster() as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("is_plain", [False, True], ids=["stream", "plain"])
+@pytest.mark.parametrize("names", [("a",), ("a", "b")], ids=["one", "several"])
+@pytest.mark.parametrize("fault", ["hung disk", "cut off"])
+def test_wait_leaves_a_failed_node(scene, fault, names, is_plain):
+    release = scene.hold("a")
+    scene.start("waiter", lambda it: it.keys.get("connect"), is_plain=is_plain)
+    waiter, leader = scene.wait("waiter", names), scene.world.leader()
+    if fault == "hung disk":
+        scene.world.members[leader].env.stall(1_000)
+        scene.start("other", lambda it: it.keys.put("needs the disk", 1))
+    else:
+        scene.cut_off(leader)
+    scene.run(6)
+    release()
+    assert scene.finish(waiter, 15).remaining() > 0
+
+
+@pytest.mark.parametrize("fault", ["hung disks", "no majority"])
+def test_waits_keep_their_places_through_an_outage_of_the_whole_cluster(scene, fault):
+    release = scene.hold("a")
+    waiters = [scene.wait(f"waiter-{number}", wait=300) for number in range(4)]
+
+    def queue():
+        return dict(scene.world.members[scene.world.leader()].machine.locks.queues.waiters.rows)
+
+    before = queue()
+    for name, member in scene.world.members.items():
+        member.env.stall(40) if fault == "hung disks" else scene.cut_off(name)
+    scene.start("other", lambda it: it.keys.put("needs the disk", 1), retry_timeout=100)
+    scene.run(40)
+    scene.world.loop.net.heal_all()
+    scene.run(15)
+    assert queue().keys() == before.keys()
+    release()
+    assert [waiter.done() for waiter in waiters] == [True, False, False, False]
+
+
+@pytest.mark.parametrize("names", [("a",), ("a", "b")], ids=["one", "several"])
+def test_long_wait_outlasts_several_restarts_and_ends_on_time(scene, names):
+    world = scene.world
+    scene.hold("a")
+    began, waiter = world.loop.time(), scene.wait("waiter", names, wait=70)
+    for _ in range(4):
+        scene.run(15)
+        leader = world.leader()
+        world.stop(leader, lambda name=leader: world.loop.later(0, world.start, name))
+    with pytest.raises(LockTimeout):
+        scene.finish(waiter, 15)
+    assert world.loop.time() - began == pytest.approx(70, abs=1.5)
+
+
+def test_short_lease_outlasts_an_attempt_to_connect_to_a_silent_node(scene, monkeypatch):
+    world, leader = scene.world, scene.world.leader()
+    monkeypatch.setattr(jitter, "shuffle", list.sort)
+    scene.start("holder", lambda it: it.keys.get("connect"))
+    grant = scene.wait("holder", ttl=2).result()
+    reader = scene.clients["holder"].ring("read by the background thread")
+    world.pause(min(world.members.keys() - {leader}))
+    world.loop.net.reset("holder", leader)
+    scene.start("holder", lambda _: reader.members())
+    scene.run(5)
+    assert grant.remaining() > 0
+
+
+def test_paused_waiter_does_not_get_a_grant_that_has_expired(scene):
+    release = scene.hold("a")
+    scene.start("waiter", lambda it: it.lock("opens the session", ttl=3).acquire())
+    waiter = scene.wait("waiter", ttl=3)
+    scene.world.loop.pause("waiter")
+    release()
+    scene.run(3.0)
+    scene.world.loop.resume("waiter")
+    assert scene.finish(waiter, 10).remaining() > 0
+
+
+def test_wait_bounds_the_time_behind_other_waits_in_the_client(scene, monkeypatch):
+    monkeypatch.setattr(window, "SLOTS", 1)
+    monkeypatch.setattr("raftcoord.client.transport.cluster.SLOTS", 1)
+    scene.hold("a")
+
+    async def wait_behind_others(client):
+        others = [asyncio.create_task(client.lock("a", wait=600).acquire()) for _ in range(200)]
+        await asyncio.sleep(0.1)
+        try:
+            await client.lock("a", wait=2).acquire()
+        finally:
+            for other in others:
+                other.cancel()
+
+    with pytest.raises(LockTimeout):
+        scene.finish(scene.start("waiter", wait_behind_others), 2)
+
+
+def test_node_that_is_not_ready_makes_a_request_raise_unavailable(scene):
+    world, leader = scene.world, scene.world.leader()
+    client = VirtualClient([HTTP_PORT + world.members[leader].number], retry_timeout=1)
+    scene.clients["writer"] = client
+    scene.start("writer", lambda it: it.keys.get("connect"))
+    world.members[leader].env.stall(1_000)
+    scene.start("other", lambda it: it.keys.put("needs the disk", 1))
+    scene.run(6)
+    with pytest.raises(Unavailable):
+        scene.finish(scene.start("writer", lambda it: it.keys.put("a", 1)), 10)
