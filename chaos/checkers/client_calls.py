@@ -15,6 +15,11 @@ ATTEMPTS = 20.0
 """Seconds that a request's first and last attempt may take beyond `retry_timeout`."""
 ACQUIRE_GRACE = 5.0
 """The same for a whole acquire."""
+PROMPT, PLAIN_PROMPT = 15.0, 40.0
+"""Seconds within which a client with a working majority must notice a failed node and recover: on a
+WebSocket, and over plain HTTP, which has no pings."""
+CATCH_UP = 2.0
+"""Seconds for which a call waits until lookups show its change of a ring."""
 CLOCK_ERROR = 0.01
 """Fraction by which a node's clock may end a wait early."""
 
@@ -25,11 +30,13 @@ class Contract(NamedTuple):
     Args:
         raises: names of the exceptions that may leave it.
         requests: most requests that it makes in turn; infinity if it may run for ever.
+        catch_ups: how often it may wait for the client's copy of a ring.
         is_cleanup: whether `request_timeout` does not apply.
     """
 
     raises: tuple[str, ...] = OUTAGE
     requests: float = 1
+    catch_ups: int = 0
     is_cleanup: bool = False
 
 
@@ -43,8 +50,8 @@ CONTRACTS = {
     "open mirror": Contract(("Unavailable",)),
     "next change": Contract((), inf),
     "next key change": Contract(("RevisionForgotten",), inf),
-    "join": Contract(requests=6),
-    "leave": Contract(requests=4, is_cleanup=True),
+    "join": Contract(requests=10, catch_ups=3),
+    "leave": Contract(requests=4, catch_ups=1, is_cleanup=True),
     "decide": Contract(("TransactionDecided", *OUTAGE)),
     "roll back": Contract((), is_cleanup=True),
     "acknowledge": Contract(is_cleanup=True),
@@ -77,7 +84,8 @@ class Call(NamedTuple):
         each = self.retry_timeout + (ACQUIRE_GRACE if self.kind == "acquire" else ATTEMPTS)
         if self.has_deadline:
             each = min(each, self.request_timeout)
-        return self.wait + CONTRACTS[self.kind].requests * each
+        contract = CONTRACTS[self.kind]
+        return self.wait + contract.requests * each + contract.catch_ups * CATCH_UP
 
     def broken_promises(self, error: str | None, seconds: float) -> Iterator[str]:
         """Describe what is wrong with the call's exception, raised after `seconds`.

@@ -35,8 +35,8 @@ from chaos.running.settings import Settings
 from chaos.workloads import Probe
 from chaos.workloads.driver.agent import Agent, drive
 from chaos.workloads.driver.final_reads import read_everything
-from chaos.workloads.locks import Native
 from chaos.workloads.members import Deployments
+from chaos.workloads.native import Native
 from cluster.harness.child import STOP_TIMEOUT
 from cluster.harness.nodes import Members
 from raftcoord.local.errors import ClusterError

@@ -22,7 +22,6 @@ from chaos.simulation.profiles import (
     replace,
 )
 from chaos.workloads import WORKLOADS
-from chaos.workloads.locks import Native
 
 SECONDS = 8.0
 LOAD = 20.0
@@ -111,9 +110,8 @@ def swarm_profile(seed: int) -> Profile:
 
 
 def _workloads(rng: Random, theme: Theme) -> tuple[str, ...]:
-    """Draw one to three workloads, none of which needs the client library."""
-    names = PROFILES[theme.base].workloads or (*WORKLOADS, "keys", SAGAS)
-    offered = [name for name in names if name != Native.name]
+    """Draw one to three workloads."""
+    offered = PROFILES[theme.base].workloads or (*WORKLOADS, "keys", SAGAS)
     first = rng.choice(theme.workloads or offered)
     return tuple(dict.fromkeys((first, *rng.choices(offered, k=rng.choice((0, 1, 1, 2))))))
 

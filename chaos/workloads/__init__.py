@@ -19,8 +19,9 @@ from chaos.workloads.etcd import Etcd
 from chaos.workloads.idempotency import IdempotencyKeys
 from chaos.workloads.keys import Keys
 from chaos.workloads.library import Library
-from chaos.workloads.locks import Disconnects, Locks, Native, Probe
+from chaos.workloads.locks import Disconnects, Locks, Probe
 from chaos.workloads.members import Deployments
+from chaos.workloads.native import Native
 from chaos.workloads.rings import Handoff, RecreatedRings, Rings
 from chaos.workloads.sessions import Sessions
 from chaos.workloads.sharing import Sharing
@@ -47,20 +48,20 @@ WORKLOADS: dict[str, type[Workload]] = {
         IdempotencyKeys,
         Handoff,
         Sharing,
-        Native,
     )
 }
 """Workloads of a simulation whose profile names none. A change alters most recorded seeds."""
 DEFAULT_WORKLOADS = (
     *(name for name in WORKLOADS if name not in (Callbacks.name, Watching.name)),
+    Native.name,
     Keys.name,
     Etcd.name,
 )
 """Workloads that run against real nodes. The others need the simulation's callback receivers or its
 short-lived watches.
 """
-_REAL_ONLY: dict[str, type[Workload]] = {Deployments.name: Deployments, Etcd.name: Etcd}
-"""Workloads that the simulation cannot run: they start processes or use etcd's routes."""
+_REAL_ONLY: dict[str, type[Workload]] = {kind.name: kind for kind in (Deployments, Etcd, Native)}
+"""Workloads that the simulation cannot run: they need processes, threads or etcd's routes."""
 
 
 def workload(name: str) -> type[Workload]:

@@ -181,37 +181,3 @@ class Probe(Workload):
             await agent.ask("lock.release", name=lock, owner=agent.name, token=token)
         elif taken.outcome == "never-sent":
             await agent.pause(PROBE_BACKOFF)
-
-
-NATIVE_NAMES = ("native/1", "native/2")
-NATIVE_TTLS = (2.0, 3.0)
-NATIVE_WAITS = (0.0, 1.0, 4.0)
-NATIVE_HOLD = 5.0
-POLL_INTERVAL = 0.05
-"""Seconds between checks that the lock is still held."""
-
-
-class Native(Workload):
-    """Locks held through the client library, often for longer than one lease.
-
-    The history records the period during which the library reported the lock as held.
-    """
-
-    name = "native"
-
-    async def step(self) -> None:
-        agent, random = self.agent, self.agent.random
-        name, wait = random.choice(NATIVE_NAMES), random.choice(NATIVE_WAITS)
-        library_lock = await agent.library_lock(name, ttl=random.choice(NATIVE_TTLS), wait=wait)
-        if library_lock is None or library_lock.remaining() <= 0:
-            await agent.pause(random.uniform(0, 0.2))
-            return
-        longest = random.uniform(0, NATIVE_HOLD) if agent.chance(0.3) else random.uniform(0, 0.1)
-        held = agent.record_begin("native.hold", name=name, token=library_lock.token, wait=longest)
-        since, until = -1.0, agent.seconds() + longest
-        # If time does not advance, the workload is stopping and pauses return at once.
-        while library_lock.remaining() > 0 and since < agent.seconds() < until:
-            since = agent.seconds()
-            await agent.pause(min(until - since, library_lock.remaining(), POLL_INTERVAL))
-        agent.record_end(held, lost=library_lock.remaining() <= 0)
-        await library_lock.release()

@@ -23,7 +23,7 @@ from chaos.workloads.driver.caller import Caller
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult
 from chaos.workloads.keys import Keys
-from chaos.workloads.locks import Locks, Native, OwnLock
+from chaos.workloads.locks import Locks, OwnLock
 from chaos.workloads.workload import Workload
 
 BACK_TO_BACK = 0.5
@@ -208,9 +208,7 @@ class Clients:
         self._way = way
         self._credential = credential
         self._streams: dict[str, Streams] = {}
-        # `Native` needs threads; `programs` runs the client library instead.
-        names = [name for name in loads or WORKLOADS if name != Native.name]
-        self._kinds: list[type[Workload]] = [workload(name) for name in names]
+        self._kinds: list[type[Workload]] = [workload(name) for name in loads or WORKLOADS]
         self._count = count
         self._usual = [kind for kind in self._kinds if kind.name in LOCKSTEP_WORKLOADS]
         self._lockstep = f"c{count}" if self._usual else None

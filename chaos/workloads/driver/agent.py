@@ -5,18 +5,16 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Coroutine, Mapping
-from contextlib import suppress
+from contextlib import ExitStack
 from random import Random
 from typing import Any, TypeVar
 
 from chaos.history import Invoke, Result, Writer
-from chaos.workloads.driver.caller import REQUEST_TIMEOUT, Caller, LibraryLock
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.driver.connections import Connections
 from chaos.workloads.driver.requests import Request
 from chaos.workloads.driver.responses import ObservedResult
 from cluster.harness.connect import PLAINTEXT, ConnectOptions
-from raftcoord.client import Client, Grant
-from raftcoord.errors import RaftcoordError
 
 _T = TypeVar("_T")
 
@@ -46,6 +44,7 @@ class Agent(Caller):
     Attributes:
         urls: addresses of the nodes, for the client library.
         history: path of the history file, to which child processes may append.
+        closing: what `close` must end as well.
     """
 
     def __init__(
@@ -66,7 +65,7 @@ class Agent(Caller):
             for node in ports.values()
         ]
         self.history = writer.file
-        self._client: Client | None = None
+        self.closing = ExitStack()
         self._writer = writer
         self._pause = pause
         self._next = 0.0
@@ -74,25 +73,9 @@ class Agent(Caller):
     async def pause(self, seconds: float) -> None:
         self.stopping.wait(seconds)
 
-    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
-        if self._client is None:
-            self._client = Client(
-                self.urls,
-                patience=REQUEST_TIMEOUT,
-                ca=self.connect.ca or None,
-                credential=self.connect.credential or None,
-            )
-        try:
-            return _LibraryLock(
-                self._client.lock(self.name_prefix + name, ttl=ttl, wait=wait).acquire()
-            )
-        except RaftcoordError:
-            return None
-
     def close(self) -> None:
         self._connections.close()
-        if self._client is not None:
-            self._client.close()
+        self.closing.close()
 
     def _now(self) -> int:
         return time.monotonic_ns()
@@ -108,16 +91,3 @@ class Agent(Caller):
 
     async def _exchange(self, node: str, request: Request, timeout: float) -> ObservedResult:
         return self._connections.ask(node, request, timeout)
-
-
-class _LibraryLock:
-    """Adapter from the blocking client's `Grant` to `LibraryLock`."""
-
-    def __init__(self, grant: Grant) -> None:
-        self._grant = grant
-        self.token = grant.token
-        self.remaining = grant.remaining
-
-    async def release(self) -> None:
-        with suppress(RaftcoordError):
-            self._grant.release()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from random import Random
-from typing import Any, Protocol
+from typing import Any
 
 from chaos.history import Invoke, Operation, Result, join
 from chaos.workloads.driver.requests import Request, request_for
@@ -13,20 +13,6 @@ from chaos.workloads.driver.responses import ObservedResult
 
 REQUEST_TIMEOUT = 6.0
 """Seconds after which a caller stops waiting for a response. A node gives up after 5."""
-
-
-class LibraryLock(Protocol):
-    """A lock that the client library holds."""
-
-    @property
-    def token(self) -> int:
-        """The fencing token."""
-
-    def remaining(self) -> float:
-        """Return the seconds for which the lock is certainly still held."""
-
-    async def release(self) -> None:
-        """Release the lock."""
 
 
 class Caller(ABC):
@@ -88,10 +74,6 @@ class Caller(ABC):
         )
         self._write(result)
         return join(line, result)
-
-    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
-        """Acquire a lock through the client library; return None on timeout or failure."""
-        raise NotImplementedError
 
     def record_begin(self, kind: str, **arguments: Any) -> Invoke:
         """Record the start of an operation that is not a request."""

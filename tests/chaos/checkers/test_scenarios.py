@@ -12,6 +12,7 @@ from tests.chaos.checkers.scenarios import (
     keys,
     leases,
     locks,
+    native,
     queues,
     rings,
     transactions,
@@ -19,7 +20,18 @@ from tests.chaos.checkers.scenarios import (
 )
 
 Scenario = History | list[Operation]
-SUBJECTS = (locks, queues, elections, leases, rings, transactions, keys, etcd, whole_history)
+SUBJECTS = (
+    locks,
+    queues,
+    elections,
+    leases,
+    rings,
+    transactions,
+    keys,
+    etcd,
+    native,
+    whole_history,
+)
 VALID = [
     pytest.param(scenario, id=name)
     for subject in SUBJECTS

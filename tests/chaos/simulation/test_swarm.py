@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.simulation.cluster.sizes import Sizes, sizes_of
-from chaos.simulation.faults import FAULTS, Fault
+from chaos.simulation.faults import CLUSTER_FAULTS, Fault
 from chaos.simulation.profiles import PROFILES
 from chaos.simulation.schedule import draw
 from chaos.simulation.swarm import swarm_profile
@@ -17,12 +17,12 @@ def test_each_seed_has_few_workloads_and_all_seeds_have_every_one() -> None:
     assert max(len(profile.workloads) for profile in DRAWN) == 3
     named = {name for profile in PROFILES.values() for name in profile.workloads or WORKLOADS}
     drawn = {name for profile in DRAWN for name in profile.workloads}
-    assert set(map(workload, drawn)) == set(map(workload, named - {"native"}))
+    assert set(map(workload, drawn)) == set(map(workload, named))
 
 
 def test_each_seed_has_few_faults_and_all_seeds_have_every_one() -> None:
     mixes = [{step.fault for step in draw(seed, swarm_profile(seed))} for seed in SEEDS]
-    assert set().union(*mixes) == FAULTS.keys()
+    assert set().union(*mixes) == CLUSTER_FAULTS.keys()
     assert sum(map(len, mixes)) < 5 * len(mixes)
 
 
@@ -42,6 +42,6 @@ def test_new_fault_is_drawn_and_leaves_named_profiles_unchanged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     before = draw(1, PROFILES["three"])
-    monkeypatch.setitem(FAULTS, "rain", Fault("rain", bool, 0))
+    monkeypatch.setitem(CLUSTER_FAULTS, "rain", Fault("rain", bool, 0))
     assert any("rain" in swarm_profile(seed).faults for seed in SEEDS)
     assert draw(1, PROFILES["three"]) == before
