@@ -22,3 +22,7 @@ jobs:
         run: |
           first=$((1000000 + 5000 * GITHUB_RUN_NUMBER))
           python3 -m chaos simulate --seeds "$first..$((first + 4999))" --reach-all
+      - name: simulate the client with 2,000 new seeds
+        run: |
+          first=$((1000000 + 2000 * GITHUB_RUN_NUMBER))
+          python3 -m chaos simulate --seeds "$first..$((first + 1999))" --profile client
