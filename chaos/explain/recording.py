@@ -98,6 +98,9 @@ class Recording(Observer):
         result = "fails" if index is None else f"passes at entry {index}"
         self._add(time, member, f"read barrier {result} after {(time - asked) * 1e3:.1f} ms")
 
+    def noted(self, time: float, program: str, text: str) -> None:
+        self._add(time, "client", f"{program} {text}")
+
     def invoked(self, time: float, line: Invoke) -> None:
         text = f"{line.id} invokes {line.kind} at {line.node}: {_format(line.arguments)}"
         self._add(time, "client", text)

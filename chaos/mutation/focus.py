@@ -65,9 +65,6 @@ FOCUS: dict[str, dict[str, Any]] = {
         },
         load=80.0,
     ),
-    "partitioned-clients": _short(
-        {"cut_clients": 6, "isolate_leader": 1}, seconds=30.0, pause=2.0, way="stream"
-    ),
     "resets": _short({"reset": 4, "storm": 2, "loss_with_reset": 2, "split": 1}),
     "unknown-outcomes": _short(
         {"reset": 3, "slow_link": 2, "kill_leader": 2}, load=150.0, pause=0.2

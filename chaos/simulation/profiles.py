@@ -115,12 +115,21 @@ PROFILES = {
         CLIENT,
         seconds=45.0,
         clients=3,
-        pause=2.0,
+        pause=1.0,
         faults={"fail_node": 1},
         way="stream",
-        programs=("lock", "election"),
-        # The client's promises in an overload are not checked here.
-        sizes={"in_flight": 4_096, "waiting": 16_384, "queue": 20_000, "window": 16_320},
+        programs=(
+            *("lock", "locks", "semaphore", "election", "member", "ephemeral", "counter"),
+            *("mirror", "key-watch", "watch", "transaction", "saga", "saga-worker"),
+        ),
+        # The programs expect no overload, and no transaction that is forgotten during a fault.
+        sizes={
+            "in_flight": 4_096,
+            "waiting": 16_384,
+            "queue": 20_000,
+            "window": 16_320,
+            "retention": 3_600_000,
+        },
     ),
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import warnings
 from collections.abc import Sequence
 
 from chaos.checkers import check_history
@@ -14,7 +15,7 @@ from chaos.simulation.lasting_faults import check_progress
 from chaos.simulation.observer import Observer, TraceHash
 from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.profiles import ClientMode, Profile, replace
-from chaos.simulation.programs.users import Users
+from chaos.simulation.programs.run import ProgramRun
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis, draw
 from chaos.simulation.situations import Situations
@@ -43,7 +44,9 @@ def simulate(
         The outcome, including any violation. An exception indicates a bug in the simulation.
     """
     schedule = tuple(draw(seed, profile) if steps is None else steps)
-    with gc_paused():
+    with warnings.catch_warnings(), gc_paused():
+        if profile.programs:  # a run that is cut short drops the jobs that its clients have queued
+            warnings.filterwarnings("ignore", "coroutine .* was never awaited")
         return _simulate(seed, profile, schedule, observers, until)
 
 
@@ -56,8 +59,14 @@ def _simulate(
 ) -> Outcome:
     way = client_mode(seed, profile)
     trace, situations, started = TraceHash(), Situations(), time.monotonic()
-    users = Users(profile) if profile.programs else None
-    observers = (trace, situations, *observers, *all_judges(), *(users.observers if users else ()))
+    programs = ProgramRun(profile) if profile.programs else None
+    observers = (
+        trace,
+        situations,
+        *observers,
+        *all_judges(),
+        *(programs.observers if programs else ()),
+    )
     world = World(seed, profile=profile, observers=observers, way=way)
     if profile.start == "restore":
         restore(world, take_backup(seed, replace(FORMER, old=profile.old)))
@@ -65,7 +74,7 @@ def _simulate(
         world.begin()
         nemesis = Nemesis(world, schedule)
         undecided: dict[str, int] = {}
-        broken = _play(world, nemesis, users, until, undecided)
+        broken = _play(world, nemesis, programs, until, undecided)
         world.loop.close()
     return Outcome(
         seed=seed,
@@ -105,13 +114,13 @@ def client_mode(seed: int, profile: Profile) -> ClientMode:
 def _play(
     world: World,
     nemesis: Nemesis,
-    users: Users | None,
+    programs: ProgramRun | None,
     until: float | None,
     undecided: dict[str, int],
 ) -> Failure | None:
     try:
-        if users is not None:
-            users.play(world, nemesis, until)
+        if programs is not None:
+            programs.play(world, nemesis, until)
             return None
         if until is not None and until <= world.profile.seconds:
             world.run(until)

@@ -7,6 +7,9 @@ import threading
 from collections.abc import Iterable
 from typing import Any
 
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+
 from chaos.simulation.clients.streams import Connector
 from chaos.simulation.runtime.network import ADDRESS
 from raftcoord.client import AsyncClient
@@ -29,12 +32,26 @@ class _SharedLoop(Background):
         """Leave the remaining tasks to the end of the host."""
 
 
+class _PlainConnector(Connector):
+    """A connector behind a proxy that breaks WebSockets."""
+
+    async def _create_connection(
+        self, req: aiohttp.ClientRequest, traces: Any, timeout: aiohttp.ClientTimeout
+    ) -> ResponseHandler:
+        if req.url.path == "/v1/stream":
+            raise aiohttp.ServerDisconnectedError
+        return await super()._create_connection(req, traces, timeout)
+
+
 class _VirtualEnvironment(Environment):
+    def __init__(self, connector: type[Connector]) -> None:
+        self._connector = connector
+
     def new_background(self) -> Background:
         return _SharedLoop()
 
     def new_connector(self) -> Connector:
-        return Connector(force_close=True)
+        return self._connector(force_close=True)  # aiohttp's pool reads the real clock
 
     def process(self) -> tuple[str, int]:
         return "virtual", 1
@@ -44,11 +61,15 @@ class _VirtualEnvironment(Environment):
 
 
 class VirtualClient(AsyncClient):
-    """An `AsyncClient` of the nodes at these HTTP ports, with further options of that class."""
+    """An `AsyncClient` of the nodes at these HTTP ports.
 
-    _environment = _VirtualEnvironment()
+    Args:
+        is_plain: whether it must fall back to plain HTTP.
+        options: as for `AsyncClient`.
+    """
 
-    def __init__(self, ports: Iterable[int], **options: Any) -> None:
+    def __init__(self, ports: Iterable[int], *, is_plain: bool = False, **options: Any) -> None:
+        self._environment = _VirtualEnvironment(_PlainConnector if is_plain else Connector)
         addresses = [f"{ADDRESS}:{port}" for port in ports]
         # Explicit values keep the variables of the real process out.
         super().__init__(addresses, **{"name": "client", "cluster": "", **options})

@@ -4,7 +4,8 @@ The other workloads check what nodes respond. These check what reaches a program
 client's retries, failovers, renewals and clean-ups.
 
 - `profile`: the run that a seed draws for `--profile client`.
-- `users`: the clients, and the phases of a run; start reading here.
+- `run`: the phases of a run; start reading here.
+- `user`: a process with one client.
 - `program`: the base class, which judges each call's exception and duration.
 - `locks`, `keys`, `rings`, `transactions`: the programs, each with the checks of its objects.
 - `holdings`: the judge of what programs hold and wait for.

@@ -4,14 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from chaos.simulation.programs.program import HOLDERS, LEFTOVERS, Program
+from chaos.simulation.judges.base import CLIENT_HOLDERS, CLIENT_LEFTOVERS
 
 if TYPE_CHECKING:
     from chaos.simulation.programs.committed import Committed
     from raftcoord.client import AsyncGrant
     from raftcoord.commands import Meta
+
+
+class Program(Protocol):
+    """A program that takes locks; see the class of this name in `program`."""
+
+    name: str
+    ttl: float
+
+    @property
+    def now(self) -> float: ...
+
+    def note(self, text: str) -> None: ...
+
+    def fail(self, judge: str, text: str) -> None: ...
+
+    def is_overdue(self, since: float) -> bool: ...
+
+    def judge_loss(self, what: str) -> None: ...
 
 
 class _Held(NamedTuple):
@@ -21,19 +39,19 @@ class _Held(NamedTuple):
 
 
 class Holdings:
-    """The grants and waits of all programs. Their requests carry `meta={"program": name}`.
+    """The grants and waits of all programs. Their requests carry `meta={"program": name}`."""
 
-    Attributes:
-        wanted: program → names of the locks in the cluster that it is waiting for.
-    """
-
-    def __init__(self, committed: Committed, programs: list[Program]) -> None:
-        self.wanted: dict[Program, tuple[str, ...]] = {}
+    def __init__(self, committed: Committed) -> None:
+        self._wanted: dict[Program, tuple[str, ...]] = {}
         self._committed = committed
-        self._programs = programs
+        self._programs: dict[str, Program] = {}
         self._held: dict[int, _Held] = {}  # by token
         self._wrong_since: dict[tuple[Program, str], float] = {}
         committed.listeners.append(self._check_leases)
+
+    def want(self, program: Program, *names: str) -> None:
+        """Record that a program waits for the locks with these names in the cluster."""
+        self._programs[program.name], self._wanted[program] = program, names
 
     @contextmanager
     def holding(self, program: Program, grant: AsyncGrant) -> Iterator[None]:
@@ -41,8 +59,10 @@ class Holdings:
         tokens = list(grant.tokens.values())
         program.note(f"holds {grant.tokens}")
         if not grant.remaining():
-            program.fail(HOLDERS, f"begins its block although {grant.name} is known to be lost")
-        self.wanted.pop(program, None)
+            program.fail(
+                CLIENT_HOLDERS, f"begins its block although {grant.name} is known to be lost"
+            )
+        self._wanted.pop(program, None)
         self._held |= dict.fromkeys(tokens, _Held(program, grant, program.now))
         self._check_leases()
         try:
@@ -61,7 +81,9 @@ class Holdings:
             forced_at = self._committed.forced_at.get(token)
             if forced_at is None or program.now > max(forced_at, since) + program.ttl:
                 text = f"counts on {grant.name} for another {left:.3f} s"
-                program.fail(HOLDERS, f"{text}, but its token {token} has ended in the cluster")
+                program.fail(
+                    CLIENT_HOLDERS, f"{text}, but its token {token} has ended in the cluster"
+                )
 
     def differences(self) -> Iterator[tuple[Program, str]]:
         """Describe where the cluster and the programs disagree, as they do during each request."""
@@ -73,16 +95,15 @@ class Holdings:
         for waiter in self._committed.waiters:
             busy.add(waiter.name)
             program = self._sender(waiter.meta)
-            if program and waiter.name not in self.wanted.get(program, ()):
+            if program and waiter.name not in self._wanted.get(program, ()):
                 yield program, f"has a place in the queue of {waiter.name!r}, but does not wait"
-        for program, names in self.wanted.items():
+        for program, names in self._wanted.items():
             if busy.isdisjoint(names):
                 yield program, f"waits for {names!r}, which is free"
 
     def _sender(self, meta: Meta | None) -> Program | None:
         """Return the program that a request names. A campaign wraps its `meta`."""
-        name = meta and meta.get("meta", meta)["program"]
-        return next((program for program in self._programs if program.name == name), None)
+        return self._programs[meta.get("meta", meta)["program"]] if meta else None
 
     def check(self) -> None:
         """Fail if a difference has lasted although the client could reach a majority."""
@@ -92,10 +113,10 @@ class Holdings:
         }
         for (program, text), since in self._wrong_since.items():
             if program.is_overdue(since):
-                program.fail(LEFTOVERS, f"{text} since {since:.3f}")
+                program.fail(CLIENT_LEFTOVERS, f"{text} since {since:.3f}")
 
     def forget(self, program: Program) -> None:
         """Record that a program's call has ended. Its next wait is a new one."""
-        self.wanted.pop(program, None)
+        self._wanted.pop(program, None)
         for key in [key for key in self._wrong_since if key[0] is program and "is free" in key[1]]:
             del self._wrong_since[key]

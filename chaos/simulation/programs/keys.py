@@ -7,16 +7,17 @@ from bisect import bisect_right
 from operator import itemgetter
 from typing import TYPE_CHECKING, cast
 
-from chaos.simulation.programs.program import CALLS, FOLLOWERS, LEFTOVERS, PROMPT, Program
+from chaos.simulation.judges.base import CLIENT_CALLS, CLIENT_FOLLOWERS, CLIENT_LEFTOVERS
+from chaos.simulation.programs.program import Program
 from raftcoord.client import Unavailable
 from raftcoord.errors import RevisionForgotten
 
 if TYPE_CHECKING:
-    from chaos.simulation.programs.users import User
+    from chaos.simulation.programs.user import User
 
 COUNTERS = "count/"
-LONGEST_USE = 25.0
-"""Most seconds for which a program keeps a watch or a mirror that it closes at all."""
+LONGEST_USE = {False: 25.0, True: 1.0}
+"""Most seconds for which a program keeps a watch or a mirror, by whether it uses them briefly."""
 
 
 class Counter(Program):
@@ -42,7 +43,7 @@ class Counter(Program):
                     raise
                 self._least += 1
             if not self._least <= value <= self._most:
-                self.fail(CALLS, f"counts {value}, not {self._least} to {self._most}")
+                self.fail(CLIENT_CALLS, f"counts {value}, not {self._least} to {self._most}")
             self._least = value
 
 
@@ -83,7 +84,7 @@ class Registration(Program):
     def check(self) -> None:
         since = self._missing_since
         if self._is_written and since is not None and self.is_overdue(since):
-            self.fail(LEFTOVERS, f"has not been told that its key ended at {since:.3f}")
+            self.fail(CLIENT_LEFTOVERS, f"has not been told that its key ended at {since:.3f}")
 
 
 class Follower(Program):
@@ -91,11 +92,17 @@ class Follower(Program):
 
     Attributes:
         history: the positions so far, each with its time.
+        grace: further seconds that it may need to leave a failed node.
     """
 
     outlasts_others = True
-    history: list[tuple[float, int]]
+    grace = 0.0
     _opened_at: float | None = None
+
+    def __init__(self, user: User, number: int) -> None:
+        super().__init__(user, number)
+        self.history: list[tuple[float, int]] = []
+        self._is_brief = self.rng.random() < 0.4
 
     def position(self) -> int:
         """Return the position that the program has seen."""
@@ -109,8 +116,8 @@ class Follower(Program):
         """Record that the object is open, and schedule the end of its use."""
         self.end()
         self._opened_at = self.now
-        if self.rng.random() < 0.7:
-            self._use.reschedule(self.now + self.rng.uniform(0.0, LONGEST_USE))
+        if self._is_brief or self.rng.random() < 0.7:
+            self._use.reschedule(self.now + self.rng.uniform(0.0, LONGEST_USE[self._is_brief]))
 
     async def step(self) -> None:
         async with self.calls():
@@ -135,8 +142,8 @@ class Follower(Program):
         return self.history[first][0] if first < len(self.history) else None
 
     def check(self) -> None:
-        if (since := self._missed_since()) is not None and self.is_overdue(since, PROMPT):
-            self.fail(FOLLOWERS, f"has not seen the change of {since:.3f}")
+        if (since := self._missed_since()) is not None and self.is_overdue(since, self.grace):
+            self.fail(CLIENT_FOLLOWERS, f"has not seen the change of {since:.3f}")
 
     def unsettled(self) -> str | None:
         return None if self._missed_since() is None else "has not caught up"
@@ -147,7 +154,6 @@ class CountFollower(Follower):
 
     def __init__(self, user: User, number: int) -> None:
         super().__init__(user, number)
-        self.history = []
         self.committed.listeners.append(self._record)
 
     def _record(self) -> None:
@@ -172,7 +178,7 @@ class Mirror(CountFollower):
             self.opened()
             while True:
                 if self.position() < seen:
-                    self.fail(FOLLOWERS, f"shows the sum {self.position()} after {seen}")
+                    self.fail(CLIENT_FOLLOWERS, f"shows the sum {self.position()} after {seen}")
                 seen = self.position()
                 await asyncio.sleep(0.5)
 
@@ -185,7 +191,6 @@ class KeyWatcher(Follower):
 
     def __init__(self, user: User, number: int) -> None:
         super().__init__(user, number)
-        self.history = []
         self._key = f"{COUNTERS}c1.{Counter.kind}-0"
         self.committed.listeners.append(self._record)
 
@@ -212,7 +217,7 @@ class KeyWatcher(Follower):
                     self._value, is_first = self._current(), True
                     continue
                 if value > self._value + 1 or (value <= self._value and not is_first):
-                    self.fail(FOLLOWERS, f"gets the value {value} after {self._value}")
+                    self.fail(CLIENT_FOLLOWERS, f"gets the value {value} after {self._value}")
                 self._value, is_first = value, False
 
 
@@ -220,6 +225,7 @@ class LockWatcher(Follower):
     """A monitor that sees each grant of a lock."""
 
     kind = "watch"
+    grace = 10.0  # a node that is cut off ends such a watch after up to 20 s; see api.md
     _token = 0
 
     def __init__(self, user: User, number: int) -> None:
@@ -251,5 +257,5 @@ class LockWatcher(Follower):
         """Check that a grant is the next one. The first may precede the end of the opening."""
         following = self.history[bisect_right(self.history, self._token, key=itemgetter(1)) :][:1]
         if not (is_first and token <= self._token) and token not in map(itemgetter(1), following):
-            self.fail(FOLLOWERS, f"gets the token {token} after {self._token}")
+            self.fail(CLIENT_FOLLOWERS, f"gets the token {token} after {self._token}")
         self._token = token

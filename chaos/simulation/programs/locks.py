@@ -25,12 +25,14 @@ class OneLock(Program):
         return (self.rng.choice(NAMES),), {}
 
     async def step(self) -> None:
-        holdings = self.user.users.holdings
+        holdings = self.scene.holdings
         (names, options), wait = self.choose(), self.rng.choice(WAITS)
         options |= {"ttl": self.ttl, "wait": wait, "meta": {"program": self.name}}
+        if self.rng.random() < 0.1:  # it never expires, but the client must ask for the grant's age
+            options["max_hold"] = 3_600
         async with self.calls(partial(holdings.forget, self)):
             self.begin("acquire", wait)
-            holdings.wanted[self] = names
+            holdings.want(self, *names)
             async with self.client.lock(*names, **options) as grant:
                 self.end()
                 try:
@@ -64,17 +66,17 @@ class Candidate(Program):
     kind = "election"
 
     async def step(self) -> None:
-        holdings, meta = self.user.users.holdings, {"program": self.name}
+        holdings, meta = self.scene.holdings, {"program": self.name}
         async with self.calls(partial(holdings.forget, self)):
             self.begin("run")
-            holdings.wanted[self] = (ELECTION_PREFIX + "leader",)
+            holdings.want(self, ELECTION_PREFIX + "leader")
             await self.client.election("leader").run(self._lead, ttl=self.ttl, meta=meta)
 
     async def _lead(self, term: AsyncTerm) -> None:
-        holdings = self.user.users.holdings
+        holdings = self.scene.holdings
         try:
             with holdings.holding(self, term):
                 await term.proclaim(self.name)
                 await self.work(LONGEST_HOLD)
         finally:
-            holdings.wanted[self] = (ELECTION_PREFIX + "leader",)
+            holdings.want(self, ELECTION_PREFIX + "leader")

@@ -10,26 +10,17 @@ from random import Random
 from typing import TYPE_CHECKING, ClassVar
 
 from chaos.checkers.client_calls import OUTAGE, Call
+from chaos.simulation.judges.base import CLIENT_CALLS, CLIENT_LEASES
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.rules.liveness import smallest_ttl
 from raftcoord.server.config.sections import RaftConfig
 
 if TYPE_CHECKING:
-    from chaos.simulation.programs.users import User
+    from chaos.simulation.programs.user import User
 
-CALLS, HOLDERS, KEPT, LEFTOVERS, FOLLOWERS = (
-    "client calls",
-    "client holders",
-    "client leases",
-    "client leftovers",
-    "client followers",
-)
-"""Names under which the programs report violations."""
 FAILOVER_TTL = smallest_ttl(election_timeout=RaftConfig().election_timeout, sync=0.0)
 """The shortest ttl that must outlast the failure of a leader."""
 TTLS = (2.0, 3.0, 5.0, FAILOVER_TTL, FAILOVER_TTL, FAILOVER_TTL, 15.0)
-PROMPT = 15.0
-"""Seconds within which a client with a working majority must notice a failed node, and recover."""
 TIMER_SLACK = 0.05
 """Seconds by which a call may end late."""
 
@@ -47,7 +38,8 @@ class Program:
     pause: ClassVar[float] = 1.0
 
     def __init__(self, user: User, number: int) -> None:
-        self.user, self.client, self.committed = user, user.client, user.users.committed
+        self.user, self.client, self.committed = user, user.client, user.scene.committed
+        self.scene = user.scene
         self.name = f"{user.name}.{self.kind}-{number}"
         self.rng = Random(f"{user.world.seed}/{self.name}")
         self.ttl = self.rng.choice(TTLS)
@@ -74,7 +66,8 @@ class Program:
     async def run(self) -> None:
         """Repeat `step` until cancelled."""
         while True:
-            await asyncio.sleep(self.rng.expovariate(1 / self.pause))
+            is_eager = self.rng.random() < 0.3
+            await asyncio.sleep(0.0001 if is_eager else self.rng.expovariate(1 / self.pause))
             await self.step()
 
     async def work(self, longest: float) -> None:
@@ -91,17 +84,18 @@ class Program:
         """End the run with a violation, without an exception that the client could catch."""
         self.user.world.fail(Violation(judge, f"{self.name} {text}"))
 
-    def is_overdue(self, since: float, allowed: float = PROMPT) -> bool:
-        """Return whether the client has had a majority for `allowed` seconds after `since`."""
-        return self.now > max(since, self.user.users.reach.since(self.user.name)) + allowed
+    def is_overdue(self, since: float, more: float = 0.0) -> bool:
+        """Return whether the client has had a majority after `since` for long enough to recover."""
+        user = self.user
+        return self.now > max(since, user.scene.reach.since(user.name)) + user.prompt + more
 
     def judge_loss(self, what: str) -> None:
         """Fail if a lease has just ended although the client could have renewed it."""
-        since = self.user.users.reach.since(self.user.name, same_leader=self.ttl < FAILOVER_TTL)
+        since = self.scene.reach.since(self.user.name, same_leader=self.ttl < FAILOVER_TTL)
         self.note(f"loses {what}")
         if since < self.now - self.ttl:
             text = f"with a ttl of {self.ttl:g} s, but has had a majority since {since:.3f}"
-            self.fail(KEPT, f"loses {what} {text}")
+            self.fail(CLIENT_LEASES, f"loses {what} {text}")
 
     # Calls.
 
@@ -145,21 +139,21 @@ class Program:
         call, self._call = self._call, None
         if call is None:
             return
-        name = error and type(error).__name__
+        name = None if error is None else type(error).__name__
         self.note(f"{call.kind}: {f'{name}: {error}' if error else 'ok'}")
         outcome = "ok" if error is None else "unknown" if name in OUTAGE else "refused"
         self.user.world.clients.counts[outcome] += 1
         for text in call.broken_promises(name, self.now - self._began):
-            self.fail(CALLS, f"calls {call.kind}, which {text}: {error}")
+            self.fail(CLIENT_CALLS, f"calls {call.kind}, which {text}: {error}")
         if name not in OUTAGE:
             self._failing_since.pop(call.kind, None)
             return
         # A short `request_timeout` may end calls while the client is finding a working node.
         first = self._failing_since.setdefault(call.kind, self._began)
-        since = self.user.users.reach.since(self.user.name)
-        if self._began > (max(first, since) + PROMPT if call.has_deadline else since):
+        since = self.scene.reach.since(self.user.name)
+        if self._began > (max(first, since) + self.user.prompt if call.has_deadline else since):
             text = f"although it has had a majority since {since:.3f}: {error}"
-            self.fail(CALLS, f"gets {name} from {call.kind}, {text}")
+            self.fail(CLIENT_CALLS, f"gets {name} from {call.kind}, {text}")
 
     def check_duration(self) -> None:
         """Fail if the current call has exceeded its limit, unless its process was paused."""
@@ -167,4 +161,6 @@ class Program:
         if call is not None and self.user.paused_for() == self._paused_before:
             took = self.now - self._began
             if took > call.limit + TIMER_SLACK:
-                self.fail(CALLS, f"is in {call.kind} for {took:.3f} s; the limit is {call.limit:g}")
+                self.fail(
+                    CLIENT_CALLS, f"is in {call.kind} for {took:.3f} s; the limit is {call.limit:g}"
+                )

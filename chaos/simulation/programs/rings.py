@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from chaos.simulation.programs.program import HOLDERS, LEFTOVERS, PROMPT, Program
+from chaos.simulation.judges.base import CLIENT_HOLDERS, CLIENT_LEFTOVERS
+from chaos.simulation.programs.program import Program
 from raftcoord.client import AsyncMember, NotOwner
 
 if TYPE_CHECKING:
-    from chaos.simulation.programs.users import User
+    from chaos.simulation.programs.user import User
 
 KEYS = tuple(f"key-{number}" for number in range(6))
 LONGEST_MEMBERSHIP = 30.0
@@ -29,7 +29,6 @@ class Member(Program):
 
     def __init__(self, user: User, number: int) -> None:
         super().__init__(user, number)
-        self.member: AsyncMember | None = None
         self._left_at: float | None = None
         self.committed.listeners.append(self._notice_new_session)
 
@@ -38,17 +37,18 @@ class Member(Program):
         async with self.calls(self._left):
             if not self._is_configured:
                 self.begin("join")
-                await ring.configure(handoff=True)
+                await ring.configure(handoff=True, virtual_nodes=8)
                 self._is_configured = True
             self.begin("join")
             self._left_at = None
             async with ring.join(self.name, ttl=self.ttl) as member:
                 self.end()
-                self.member, self._session = member, self.committed.members.get(self.name)
+                self.scene.members[self.name] = member
+                self._session = self.committed.members.get(self.name)
                 try:
                     await self._serve(member)
                 finally:
-                    self.member = None
+                    del self.scene.members[self.name]
                     self.begin("leave")
 
     def _left(self) -> None:
@@ -56,9 +56,9 @@ class Member(Program):
 
     async def _serve(self, member: AsyncMember) -> None:
         until = self.now + self.rng.uniform(0.0, LONGEST_MEMBERSHIP)
-        while self.now < until or self.user.users.is_finishing:
+        while self.now < until or self.scene.is_finishing:
             if member.lost.is_set():
-                self.fail(HOLDERS, "is told that it was removed or replaced")
+                self.fail(CLIENT_HOLDERS, "is told that it was removed or replaced")
             with suppress(NotOwner):
                 async with member.serving(self.rng.choice(KEYS)):
                     self.check()
@@ -67,24 +67,22 @@ class Member(Program):
 
     def _notice_new_session(self) -> None:
         session = self.committed.members.get(self.name)
-        if self.member is not None and self._session not in (None, session):
+        if self.name in self.scene.members and self._session not in (None, session):
             self.judge_loss("its place in the ring")
         self._session = session
 
-    def _owners(self, key: str) -> Iterator[str]:
-        for program in self.user.users.programs:
-            if isinstance(program, Member) and program.member and program.member.range_of(key):
-                yield program.name
+    def _owners(self, key: str) -> list[str]:
+        return [name for name, member in self.scene.members.items() if member.range_of(key)]
 
     def check(self) -> None:
         for key in KEYS:
-            if self.member and self.member.range_of(key) and len(list(self._owners(key))) > 1:
-                self.fail(HOLDERS, f"may serve {key}, as may all of {list(self._owners(key))}")
+            if len(owners := self._owners(key)) > 1:
+                self.fail(CLIENT_HOLDERS, f"finds that all of {owners} may serve {key}")
         since = self._left_at
         is_listed = self.name in self.committed.members
-        if since and is_listed and self.is_overdue(since, PROMPT + self.ttl):
-            self.fail(LEFTOVERS, f"is still in the ring, which it left at {since:.3f}")
+        if since and is_listed and self.is_overdue(since, self.ttl):
+            self.fail(CLIENT_LEFTOVERS, f"is still in the ring, which it left at {since:.3f}")
 
     def unsettled(self) -> str | None:
-        unserved = [key for key in KEYS if not any(self._owners(key))]
+        unserved = [key for key in KEYS if not self._owners(key)]
         return f"sees no member that serves {unserved[0]}" if unserved else None

@@ -5,12 +5,13 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING
 
-from chaos.simulation.programs.program import CALLS, Program
+from chaos.simulation.judges.base import CLIENT_CALLS
+from chaos.simulation.programs.program import Program
 from raftcoord.client import AsyncTransaction, Message, Saga, StepRefused
 from raftcoord.errors import TransactionDecided
 
 if TYPE_CHECKING:
-    from chaos.simulation.programs.users import User
+    from chaos.simulation.programs.user import User
 
 PARTICIPANTS = ("orders", "stock")
 LONGEST_STEP = 4.0
@@ -60,7 +61,9 @@ class Coordinator(Program):
 
     def _expect(self, number: int, decision: str) -> None:
         if (decided := self.committed.decisions[number]) != decision:
-            self.fail(CALLS, f"is told {decision} for transaction {number}, which has {decided}")
+            self.fail(
+                CLIENT_CALLS, f"is told {decision} for transaction {number}, which has {decided}"
+            )
 
 
 class SagaProgram(Program):
@@ -76,11 +79,11 @@ class SagaProgram(Program):
         await self.work(LONGEST_STEP)
         if (chance := self.rng.random()) < 0.1:
             raise StepRefused if chance < 0.05 else ConnectionError
-        self.user.users.effects.add((message.transaction, message.participant, "done"))
+        self.scene.effects.add((message.transaction, message.participant, "done"))
 
     async def _undo(self, message: Message) -> None:
         await self.work(LONGEST_STEP)
-        self.user.users.effects.add((message.transaction, message.participant, "undone"))
+        self.scene.effects.add((message.transaction, message.participant, "undone"))
 
 
 class Shop(SagaProgram):
@@ -98,7 +101,7 @@ class Shop(SagaProgram):
             self.begin("run saga")
             order = await self.saga.run(self.client, key=f"{self.name}/{next(self._orders)}")
             if order.decision != self.committed.decisions[order.id]:
-                self.fail(CALLS, f"is told {order.decision} for saga {order.id}")
+                self.fail(CLIENT_CALLS, f"is told {order.decision} for saga {order.id}")
 
 
 class SagaWorker(SagaProgram):
@@ -111,18 +114,18 @@ class SagaWorker(SagaProgram):
         async with self.calls():
             self.begin("run")
             await self.saga.work(self.client)
-            self.fail(CALLS, "returns from Saga.work")
+            self.fail(CLIENT_CALLS, "returns from Saga.work")
 
     def check(self) -> None:
-        effects, decisions = self.user.users.effects, self.committed.decisions
+        effects, decisions = self.scene.effects, self.committed.decisions
         for number, name, effect in effects:
             if effect == "undone" and decisions[number] != "abort":
-                self.fail(CALLS, f"finds {name} of saga {number} undone without an abort")
+                self.fail(CLIENT_CALLS, f"finds {name} of saga {number} undone without an abort")
 
     def unsettled(self) -> str | None:
         if self.committed.unfinished:
             return f"has not finished {min(self.committed.unfinished)}"
-        effects = self.user.users.effects
+        effects = self.scene.effects
         for number, name, _ in sorted(effects):
             is_committed = self.committed.decisions[number] == "commit"
             for each in PARTICIPANTS if is_committed else (name,):

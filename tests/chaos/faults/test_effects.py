@@ -79,6 +79,11 @@ TEMPORARY: dict[str, Effect] = {
     "mute": lambda c: len(c.cuts()) == 2 and len({source for source, _ in c.cuts()}) == 1,
     "cut_link": lambda c: len(c.cuts()) == 2,
     "cut_clients": lambda c: any({"c1", "c2"} & set(direction) for direction in c.cuts()),
+    "silence_client": lambda c: any({"c1", "c2"} & set(direction) for direction in c.cuts()),
+    "refuse_client": lambda c: c.world.loop.net.refused,
+    "pause_client": lambda c: any(map(c.world.loop.is_paused, ("c1", "c2"))),
+    "fail_node": lambda c: len(paused(c)) == 1,
+    "long_outage": lambda c: len(paused(c)) + 3 - len(c.nodes()) >= 2,
     "flapping": lambda c: c.cuts() and c.notes.count("over") > 1,
     "slow_disk": lambda c: any(host.env.sync > c.world.sync for host in c.hosts.values()),
     "stalled_disk": lambda c: any(host.env.is_stalled for host in c.hosts.values()),
@@ -102,6 +107,8 @@ EFFECTS: dict[str, Effect] = TEMPORARY | {
     "stop_leader": lambda c: c.exited("SIGTERM") == [c.leader],
     "rolling_restart": lambda c: len(set(c.exited("SIGTERM"))) == 3,
     "slow_link": delayed,
+    "slow_client": delayed,
+    "force_release": lambda c: "not-holder" in c.slugs and c.notes,
     "slow_network": delayed,
     "narrow_link": delayed,
     "loss": delayed,
@@ -158,7 +165,8 @@ AFTER = {"flip_snapshot": "snapshot", "downgrade": "upgrade"}
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_fault_has_its_effect_and_the_cluster_recovers(fault: str) -> None:
-    cluster, effect = Cluster(PROFILES.get(fault, "three")), EFFECTS[fault]
+    workload = "chaos.workloads.locks:OwnLock" if fault == "force_release" else "rings"
+    cluster, effect = Cluster(PROFILES.get(fault, "three"), workload), EFFECTS[fault]
     with cluster.running():
         if fault in AFTER:
             cluster.inject(AFTER[fault], EFFECTS[AFTER[fault]])

@@ -22,6 +22,7 @@ RUNS = (
     ("three", "stream", "restore", 3.0),
     ("five", "http", "init", 3.0),
     ("three", "direct", "auto", 3.0),
+    ("client", "stream", "init", None),
 )
 """Profile, protocol, start and `until`: the slow recovery phase is needed only once."""
 PROGRAM = f"""
@@ -40,6 +41,7 @@ ALLOWED = {
     ("chaos.simulation.simulate", "monotonic"),  # measures the real duration of the run
     ("raftcoord.client.transport.nodes", "uniform"),  # seeded by `deterministic`
     ("raftcoord.client.transport.retries", "uniform"),
+    ("raftcoord.client.sagas.worker", "uniform"),
 }
 
 
