@@ -237,7 +237,8 @@ def test_compose_file_matches_the_image() -> None:
 
 
 def test_image_uses_the_newest_python_that_ci_tests() -> None:
-    tested = re.findall(r"\b3\.(\d+):(?:runtime|tests)\b", (ROOT / ".ci" / "install").read_text())
+    (versions,) = re.findall(r"for version in (.*);", (ROOT / ".ci" / "install").read_text())
+    tested = re.findall(r"\b3\.(\d+)\b", versions)
     bases = {rest.split()[0] for word, rest in image() if word == "FROM"}
     assert bases == {f"python:3.{max(map(int, tested))}-slim"}
 

@@ -24,7 +24,6 @@ class Counter(Program):
     """A service that increments and reads its own counter, so that each write can be accounted."""
 
     kind = "counter"
-    pause = 0.5
     _least = _most = 0
 
     async def step(self) -> None:

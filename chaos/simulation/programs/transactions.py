@@ -26,6 +26,7 @@ class Coordinator(Program):
     """A service that commits across two participants."""
 
     kind = "transaction"
+    pause = 2.0
 
     async def step(self) -> None:
         transaction = self.client.transaction(PARTICIPANTS, ttl=self.ttl, timeout=600)

@@ -259,7 +259,8 @@ class Nodes:
         it. A fixed delay, as in RFC 8305, would multiply the connections to a busy cluster.
         """
         self._hurry = asyncio.get_running_loop().create_future()
-        await asyncio.wait([*attempts, self._hurry], return_when=asyncio.FIRST_COMPLETED)
+        awaited: list[asyncio.Future[Any]] = [*attempts, self._hurry]
+        await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
         for attempt in [attempt for attempt in attempts if attempt.done()]:
             url = attempts.pop(attempt)
             try:
