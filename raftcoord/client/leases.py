@@ -107,7 +107,7 @@ class Lease:
         self._process = os.getpid()
         self._lock = threading.Lock()
         self._resources: dict[object, tuple[OnLost, int]] = {}
-        self._slots = 0
+        self._used = 0
         self._idle_since = started
         self._due = math.inf
         self._stalls: dict[float, float] = {}  # seconds, by the time at which the stall ended
@@ -168,22 +168,22 @@ class Lease:
             self.end_reason = self.end_reason or "its session was idle"
             return True
 
-    def attach(self, resource: object, on_lost: OnLost = ignore_loss, slots: int = 1) -> bool:
+    def attach(self, resource: object, on_lost: OnLost = ignore_loss, size: int = 1) -> bool:
         """Attach a resource. Return False if the lease has ended or is full.
 
         Args:
             on_lost: called if the lease ends while the resource is attached.
-            slots: how much the resource counts towards `MAX_RESOURCES`.
+            size: how much the resource counts towards `MAX_RESOURCES`.
         """
         with self._lock:
-            if self.end_reason is not None or self._slots + slots > MAX_RESOURCES:
+            if self.end_reason is not None or self._used + size > MAX_RESOURCES:
                 return False
-            self._resources[resource] = (on_lost, slots)
-            self._slots += slots
+            self._resources[resource] = (on_lost, size)
+            self._used += size
             return True
 
     def transfer(self, resource: object, other: object, on_lost: OnLost) -> bool:
-        """Give the slots of one resource to another. Return False if the lease has ended."""
+        """Replace a resource by another of the same size. Return False if the lease has ended."""
         with self._lock:
             if self.end_reason is None:
                 self._resources[other] = (on_lost, self._resources.pop(resource)[1])
@@ -192,8 +192,8 @@ class Lease:
     def detach(self, resource: object) -> None:
         """Detach a resource, if it is attached."""
         with self._lock:
-            _, slots = self._resources.pop(resource, (ignore_loss, 0))
-            self._slots -= slots
+            _, size = self._resources.pop(resource, (ignore_loss, 0))
+            self._used -= size
             if not self._resources:
                 self._idle_since = now()
 
@@ -296,21 +296,21 @@ class LeaseManager:
         self.is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
-    def find(self, ttl: float, resource: object, slots: int = 1) -> Lease | None:
+    def find(self, ttl: float, resource: object, size: int = 1) -> Lease | None:
         """Attach the resource to an open session for this TTL and return that, or None."""
         ttl = session_ttl(ttl, self._by_ttl.keys())
         for lease in self._by_ttl.get(ttl, ()):  # thread-safe: the list is replaced, never mutated
-            if lease.remaining() > 0 and lease.attach(resource, slots=slots):
+            if lease.remaining() > 0 and lease.attach(resource, size=size):
                 return lease
         return None
 
-    async def get(self, ttl: float, resource: object, slots: int = 1) -> Lease:
+    async def get(self, ttl: float, resource: object, size: int = 1) -> Lease:
         """Attach the resource to a session for this TTL, opening one if needed, and return it.
 
         Works in any event loop. Raises as `ClusterConnection.request`.
         """
         while True:
-            lease = self.find(ttl, resource, slots)
+            lease = self.find(ttl, resource, size)
             if lease is not None:
                 return lease
             ttl = session_ttl(ttl, self._by_ttl.keys())

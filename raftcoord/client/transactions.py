@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 from collections.abc import Iterable, Mapping
@@ -371,9 +372,14 @@ async def fetch_transaction(
         async with connection.slot("waiting" if now() < deadline else "ordinary"):
             left = min(max(deadline - now(), 0.0), MAX_POLL)
             query = f"?wait={left:.3f}{condition}" if left else ""
-            response = await connection.request(
-                "GET", f"/v1/transactions/{number}{query}", wait=left, traffic=None
-            )
+            try:
+                # A retry would begin the whole wait again.
+                async with asyncio.timeout(left + connection.retry_timeout if left else None):
+                    response = await connection.request(
+                        "GET", f"/v1/transactions/{number}{query}", wait=left, traffic=None
+                    )
+            except TimeoutError:
+                continue
         value: TransactionState = response.value
         if has_reached(value, until) or now() >= deadline:
             return value

@@ -118,6 +118,33 @@ def test_long_wait_outlasts_several_restarts_and_ends_on_time(scene, names):
     assert world.loop.time() - began == pytest.approx(70, abs=1.5)
 
 
+def test_resent_wait_for_a_decision_does_not_begin_anew(scene):
+    async def wait_for_decision(client):
+        async with client.transaction(["a"], timeout=600) as transaction:
+            state = await client.transaction_state(transaction.id, wait=50)
+            await transaction.rollback()
+        return state["decision"]
+
+    waiter = scene.start("waiter", wait_for_decision)
+    scene.run(45)
+    scene.world.loop.net.reset_all()
+    assert scene.finish(waiter, 16) is None
+
+
+def test_reentry_does_not_wait_for_the_clean_up_of_another_lock(scene):
+    async def reenter(client):
+        outer = client.lock("outer", ttl=600, reentrant=True)
+        await outer.acquire()
+        for name in scene.world.members:
+            scene.world.loop.net.cut("waiter", name)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await client.lock("inner", ttl=600).acquire()
+        return await outer.acquire()
+
+    assert scene.start("waiter", reenter).result().remaining() > 0
+
+
 def test_short_lease_outlasts_an_attempt_to_connect_to_a_silent_node(scene, monkeypatch):
     world, leader = scene.world, scene.world.leader()
     monkeypatch.setattr(jitter, "shuffle", list.sort)

@@ -104,7 +104,7 @@ class EphemeralKeys:
                 lease.detach(resource)
 
     def _hold(self, key: str, holding: _Holding, pending: object) -> None:
-        """Record a put, unless a later one is known. It takes over the slot of `pending`."""
+        """Record a put, unless a later one is known. It takes over the place of `pending`."""
         lease = holding.lease
         with self._lock:
             formers = self._held.get(key, ())
@@ -121,11 +121,11 @@ class EphemeralKeys:
             self._submit(self._check_regularly())
 
     def forget(self, key: str, version: int) -> None:
-        """Free the slot of a key that had left its session at this version."""
+        """Free the place of a key that had left its session at this version."""
         self._remove(key, lambda holding: holding.version <= version)
 
     def _remove(self, key: str, is_over: Callable[[_Holding], bool]) -> list[_Holding]:
-        """Remove some holdings of a key, free their slots, and return them."""
+        """Remove some holdings of a key, free their places, and return them."""
         with self._lock:
             holdings = self._held.get(key, ())
             removed = [one for one in holdings if is_over(one)]
@@ -149,7 +149,7 @@ class EphemeralKeys:
     # Keys that other clients have changed.
 
     async def _check_regularly(self) -> None:
-        """Forget the keys that have left their session, or their slots would pile up."""
+        """Forget the keys that have left their session, or their places would pile up."""
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             for key, holdings in self._held.copy().items():

@@ -9,7 +9,8 @@ An *owner* is a thread, a pool's job or a task. One acquire by an owner passes t
    has been sent, so a cancellation only frees the claim.
 3. **Asking** (`acquire`). It attaches to a *lease*, the client's view of one session, and sends
    requests until one is granted. A lost response, a failed node and an ended session all lead to
-   another request. A definite rejection ends the acquire. Any other end leaves it *in doubt*.
+   another request. Campaigns and several locks need an idempotency key for that, the next of a
+   *lane* (`transport.retries`). A rejection ends the acquire; any other end leaves it *in doubt*.
 4. **Held** (`registry`). The claim is free. The cluster's grant is one `HeldLock`, with a `Hold`
    for each reentrant acquire; the program gets a `Grant`, its handle of one hold. The lock is
    *lost* when its lease ends, its `max_hold` expires, or an operator releases it.

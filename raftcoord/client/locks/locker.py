@@ -86,11 +86,7 @@ class Locker:
             async with self.connection.deadlines.limit(wait):
                 held = None
                 if first is None:
-                    # A stray wait or grant of any lock could look like a deadlock to the cluster.
-                    await self._await_sweeper(lambda: not self.sweeper.is_cleaning(owner), due)
-                    await self._await_sweeper(
-                        partial(self.registry.claim, owner, paths, attempt), due
-                    )
+                    await self._poll(partial(self._claim_if_clean, owner, paths, attempt), due)
                 else:
                     self.registry.pass_claim(owner, paths, first.resource, attempt)
                     first.lease.transfer(first.resource, attempt, ignore_loss)
@@ -104,10 +100,8 @@ class Locker:
             else:
                 self.registry.unclaim(owner, paths)
         except BaseException as error:
-            is_rejected = isinstance(error, RaftcoordError) and not isinstance(
-                error, OutcomeUnknown
-            )
-            if attempt.lease is not None and (attempt.unsure or not is_rejected):
+            is_unsure = attempt.unsure or isinstance(error, OutcomeUnknown)
+            if attempt.lease is not None and (is_unsure or not isinstance(error, RaftcoordError)):
                 self._sweep(spec, owner, attempt)
             elif self.registry.pass_claim(owner, paths, attempt):
                 self.registry.unclaim(owner, paths)
@@ -151,9 +145,17 @@ class Locker:
         """Return the overall timeout, in seconds, of an acquire with this `wait`."""
         return wait + self.connection.retry_timeout + GRACE
 
-    async def _await_sweeper(self, is_done: Callable[[], bool], due: float) -> None:
-        """Poll until the sweeper, which runs in another thread, lets a call go on."""
-        while not is_done():
+    def _claim_if_clean(self, owner: str, paths: list[str], attempt: Acquire) -> bool:
+        """Claim the paths, unless a stray wait or grant could look like a deadlock to the cluster.
+
+        A reentrant acquire sends no request, so it need not wait.
+        """
+        is_clean = not self.sweeper.is_cleaning(owner) or self.registry.get(owner, paths[0])
+        return bool(is_clean) and self.registry.claim(owner, paths, attempt)
+
+    async def _poll(self, claim: Callable[[], bool], due: float) -> None:
+        """Try to get a claim until the sweeper, which runs in another thread, has given way."""
+        while not claim():
             if now() > due:
                 raise self.connection.unavailable("an earlier release is still pending")
             await asyncio.sleep(CLAIM_POLL_INTERVAL)
@@ -218,7 +220,7 @@ class Locker:
         try:
             if first is None or not self.registry.pass_claim(owner, paths, first[1], claimant):
                 due = now() + self.timeout_for(0.0)
-                await self._await_sweeper(partial(self.registry.claim, owner, paths, claimant), due)
+                await self._poll(partial(self.registry.claim, owner, paths, claimant), due)
                 self.registry.remove(held)
             if first is not None or held.lease.end_reason is None:
                 was_held = await release(self.connection, held, first and first[0]) and was_held
