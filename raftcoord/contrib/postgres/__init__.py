@@ -8,13 +8,14 @@ Each database prepares its part (`PREPARE TRANSACTION`), the cluster decides, an
 commits or rolls back. If a client dies in between, `recover` finishes the prepared parts.
 
 `participant` and `step` apply the requests of a saga exactly once, in a web service and in a
-`Saga`. `send` and `saga` tie a message or a saga to a local commit.
+`Saga`. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
+transactions of a former lock holder.
 
-- `transactions`, `participants`, `steps`, `outbox`, `recovery`: the public functions.
+- `transactions`, `participants`, `steps`, `outbox`, `fences`, `recovery`: the public functions.
 - `branches`: one database's part of a transaction.
 - `relay`, `queue`: delivery of the outbox.
 - `responses`: a step's HTTP response.
-- `drivers`: psycopg, psycopg2 and asyncpg behind one interface, for steps and the outbox.
+- `drivers`: psycopg, psycopg2 and asyncpg behind one interface, for steps, outbox and fences.
 - `wrappers`, `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
 - `begin_hooks`: SQLAlchemy's hooks at the start of a transaction.
 - `databases`, `schema`: connection checks and the tables.
@@ -24,6 +25,7 @@ commits or rolls back. If a client dies in between, `recover` finishes the prepa
 from typing import TYPE_CHECKING
 
 from raftcoord.client.runtime import imports
+from raftcoord.contrib.postgres.fences import async_fence, fence
 from raftcoord.contrib.postgres.outbox import async_saga, async_send, saga, send
 from raftcoord.contrib.postgres.participants import Participant, participant
 from raftcoord.contrib.postgres.responses import StepResponse
@@ -56,10 +58,12 @@ __all__ = [
     "Participant",
     "Step",
     "StepResponse",
+    "async_fence",
     "async_saga",
     "async_send",
     "async_step",
     "branch",
+    "fence",
     "participant",
     "recover",
     "saga",

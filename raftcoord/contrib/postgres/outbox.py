@@ -26,6 +26,7 @@ from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
 from raftcoord.contrib.postgres import drivers, schema
 from raftcoord.contrib.postgres.drivers.base import BaseDriver
+from raftcoord.contrib.postgres.wrappers import has_not_begun
 from raftcoord.errors import Malformed
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import body_of
@@ -168,7 +169,7 @@ def _add(connection: Any, row: _Row) -> str:
     with db.explain_rights(row.table):
         db.run(row.create)
         _require_transaction(db)
-        if _has_not_begun(connection):
+        if has_not_begun(connection):
             connection.begin()
         db.run(row.insert, *row.values)
     return str(row.values[0])
@@ -179,7 +180,7 @@ async def _async_add(connection: Any, row: _Row) -> str:
     with db.explain_rights(row.table):
         await db.run(row.create)
         _require_transaction(db)
-        if _has_not_begun(connection):
+        if has_not_begun(connection):
             await connection.begin()
         await db.run(row.insert, *row.values)
     return str(row.values[0])
@@ -190,11 +191,6 @@ def _require_transaction(db: BaseDriver) -> None:
     if not db.in_transaction():
         text = "autocommit would commit the message alone: send it inside a transaction block"
         raise Misused(text, reason="autocommit")
-
-
-def _has_not_begun(connection: Any) -> bool:
-    """Return whether this is a SQLAlchemy connection that needs begin() before a commit()."""
-    return hasattr(connection, "in_transaction") and not connection.in_transaction()
 
 
 def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> _Row:

@@ -2,7 +2,8 @@
 
 The rights do not depend on which role comes first. Every role that could have created the schema
 may create tables in it, and every role that could have created a table may use it. Other roles get
-no rights on steps and the outbox: a row in the outbox becomes a request that the cluster signs.
+no rights on steps, fences and the outbox: a row in the outbox becomes a request that the cluster
+signs.
 
 The statements contain no percent sign, which some drivers would take for a placeholder.
 """
@@ -66,16 +67,20 @@ def _share_table(table: LiteralString) -> LiteralString:
 
 
 def _if_missing(
-    table: LiteralString, columns: LiteralString, finish: LiteralString
+    table: LiteralString,
+    columns: LiteralString,
+    finish: LiteralString,
+    unless: LiteralString = "false",
 ) -> LiteralString:
     """Return a statement that creates a table if needed, within the caller's transaction.
 
     Args:
         finish: statements that add the new table's index, rows and rights.
+        unless: condition under which the table stays missing.
     """
     return f"""
 do $$ declare creator text; begin
-    if to_regclass('raftcoord.{table}') is not null then return; end if;{_LOCK}
+    if to_regclass('raftcoord.{table}') is not null or {unless} then return; end if;{_LOCK}
     if to_regclass('raftcoord.{table}') is not null then return; end if;
     if to_regnamespace('raftcoord') is null then
         execute 'create schema raftcoord authorization '
@@ -137,26 +142,41 @@ QUEUE: Final = _if_missing(
 )
 """Sagas and ordered messages. `name` is the order, and `began` the first attempt to pass it on."""
 
+_FENCE_COLUMNS: Final = """
+        kind text, name text, token bigint not null, at timestamptz not null default now(),
+        primary key (kind, name)"""
+FENCES: Final = _if_missing("fences", _FENCE_COLUMNS, _share_table("fences"))
+"""The highest token of each lock, election or other name. `at` is the last use."""
+
+# A role without CREATE may execute SETUP at each start, on the tables of version 0.2.
+_FENCES_IF_ALLOWED: Final = _if_missing(
+    "fences",
+    _FENCE_COLUMNS,
+    _share_table("fences"),
+    unless="not has_schema_privilege('raftcoord', 'create')",
+)
+
 
 def _if_grantable(table: LiteralString) -> LiteralString:
-    condition = f"has_table_privilege('raftcoord.{table}', 'insert with grant option')"
+    condition = f"has_table_privilege(to_regclass('raftcoord.{table}'), 'insert with grant option')"
     return f"if {condition} then{_share_table(table)}\n    end if;"
 
 
-SETUP: Final = f"""{BRANCHES}{STEPS}{OUTBOX}{QUEUE}
+SETUP: Final = f"""{BRANCHES}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}
 do $$ declare creator text; begin{_LOCK}
     if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
     end if;
     {_if_grantable("steps")}
     {_if_grantable("outbox")}
     {_if_grantable("queue")}
+    {_if_grantable("fences")}
 end $$;
 """
 """SQL that creates the missing tables, and adds missing rights on objects that the role owns.
 
 A superuser creates the schema for the database's owner, and the tables for the schema's owner.
 Every role can use the tables of `transaction`. A grant of CREATE to PUBLIC gives no rights on the
-tables of steps and the outbox.
+tables of steps, fences and the outbox.
 """
 
 # The lock is only tried: its holder may be a prepared part that waits for a later recovery.
@@ -167,7 +187,7 @@ do $$ declare creator text; begin
     then
         if to_regclass('raftcoord.database') is not null
             and coalesce(to_regclass('raftcoord.steps'), to_regclass('raftcoord.outbox')) is null
-            and to_regclass('raftcoord.queue') is null
+            and coalesce(to_regclass('raftcoord.queue'), to_regclass('raftcoord.fences')) is null
             and pg_try_advisory_xact_lock({_LOCK_KEY})
         then{_SHARE_SCHEMA}
         end if;
@@ -176,6 +196,6 @@ end $$;
 """
 """SQL that shares a schema which the recovery of version 0.1 created for its own role alone.
 
-It leaves a schema alone that has steps, an outbox, or a grant of CREATE: an operator may have
-chosen its rights.
+It leaves a schema alone that has steps, fences, an outbox, or a grant of CREATE: an operator may
+have chosen its rights.
 """

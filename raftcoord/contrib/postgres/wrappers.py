@@ -112,6 +112,11 @@ def is_session(connection: Any) -> bool:
     return hasattr(type(connection), "get_bind")
 
 
+def has_not_begun(connection: Any) -> bool:
+    """Return whether this is a SQLAlchemy connection that needs begin() before a commit()."""
+    return hasattr(connection, "in_transaction") and not connection.in_transaction()
+
+
 def is_async(connection: Any) -> bool:
     """Return whether this connection or session is asynchronous."""
     methods = (getattr(connection, name, None) for name in ("commit", "fetch"))

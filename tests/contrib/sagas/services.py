@@ -40,6 +40,10 @@ class Service:
         send = postgres.async_send if self._is_async else postgres.send
         return await self.finish(send(self.connection, MAIL, **options))
 
+    async def fence(self, *grant: Any, **options: Any) -> None:
+        fence = postgres.async_fence if self._is_async else postgres.fence
+        await self.finish(fence(self.connection, *grant, **options))
+
     @asynccontextmanager
     async def step(self, message: Message) -> AsyncIterator[postgres.Step]:
         if self._is_async:

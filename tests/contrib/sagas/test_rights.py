@@ -57,6 +57,11 @@ def step(client: Client | None, db: Connection) -> None:
         pass
 
 
+def fence(client: Client | None, db: Connection) -> None:
+    with db.transaction():
+        postgres.fence(db, name="stock", token=1)
+
+
 def transaction(client: Client, db: Connection) -> None:
     with postgres.transaction(client, {"shop": db}):
         pass
@@ -68,10 +73,10 @@ def setup(client: Client | None, db: Connection) -> None:
 
 def assert_only_applications_work(client: Client, connect: Connect) -> None:
     for db in map(connect, APPLICATIONS):
-        for use in (send, step, transaction, postgres.recover, setup):
+        for use in (send, step, fence, transaction, postgres.recover, setup):
             use(client, db)
     guest = connect("guest")
-    for use in (send, step):
+    for use in (send, step, fence):
         with pytest.raises(Misused, match="permission denied"):
             use(client, guest)
 
@@ -99,6 +104,7 @@ def run_released(release: Release, code: str, dsn: str, cluster: MemoryCluster) 
         ("owner", step),
         ("member", transaction),
         ("Web App", send),
+        ("Web App", fence),
     ],
 )
 def test_any_role_may_come_first(
@@ -176,6 +182,19 @@ def test_setup_shares_the_released_tables_and_keeps_their_rows(
     setup(None, admin)
     assert admin.execute(query).fetchall() == [row]
     assert_only_applications_work(raftcoord_client, connect)
+
+
+def test_a_role_without_create_keeps_using_the_released_tables(
+    shop: str, connect: Connect, raftcoord_cluster: MemoryCluster
+) -> None:
+    run_released(V0_2_0, "db.execute(postgres.SETUP)", shop, raftcoord_cluster)
+    admin, guest = connect(USER), connect("guest")
+    setup(None, guest)
+    with pytest.raises(Misused, match="SETUP") as caught:
+        fence(None, guest)
+    setup(None, admin)
+    admin.execute(caught.value.detail.split("`")[1])
+    fence(None, guest)
 
 
 @each_release_with_tables

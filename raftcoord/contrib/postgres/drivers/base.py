@@ -65,11 +65,16 @@ class BaseDriver(ABC):
     def replicated(self) -> AbstractContextManager[None]:
         """Enclose a transaction, and raise if its commit stopped waiting for a standby."""
 
+    def check_writable(self) -> None:
+        """Raise Misused, with advice, if the connection has a `problem`."""
+        if (reason := self.problem()) is not None:
+            raise Misused(PROBLEMS[reason], reason=reason)
+
     def check_idle(self) -> None:
         """Raise Misused, with advice, unless the connection can begin a transaction that writes."""
-        reason = self.problem() or ("in-transaction" if self.in_transaction() else None)
-        if reason is not None:
-            raise Misused(PROBLEMS[reason], reason=reason)
+        self.check_writable()
+        if self.in_transaction():
+            raise Misused(PROBLEMS["in-transaction"], reason="in-transaction")
 
     @contextmanager
     def explain_rights(self, table: str) -> Iterator[None]:
