@@ -42,6 +42,7 @@ def work(client: Client, name: str, open_shard: Callable[[str, int], Shard]) -> 
 
     `open_shard` gets the shard's name and a fencing token. A worker that stalls for longer than
     TTL loses its shards without noticing, so the storage must reject a token below its highest.
+    Present the token before the first read, and again with each write.
     An exception from a shard, such as that rejection, closes all shards and ends the call.
     """
     opened: dict[str, Shard] = {}

@@ -66,6 +66,7 @@ nav:
   - Guides:
       - guides/http.md
       - guides/locks.md
+      - guides/fencing.md
       - guides/elections.md
       - guides/slots.md
       - guides/schedules.md

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import getpass
 import json
-import shutil
-import subprocess
 import sys
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,7 +16,7 @@ from yarl import URL
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
-from tests.contrib.environment import uv
+from tests.contrib.mysql_server import running_mysql
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 SCHEMA = """\
@@ -37,29 +32,8 @@ CALLBACKS = '[callbacks]\nallow = ["{}"]\nprivate = ["127.0.0.1/32"]\nsecret_fil
 @pytest.fixture(scope="module")
 def mysql() -> Iterator[str]:
     """Install dtmcli, run MySQL, and yield the path of its socket."""
-    run = partial(subprocess.run, check=True, timeout=600)
-    with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
-        program = shutil.which("mysqld")
-        if program is None:
-            if not shutil.which("micromamba"):
-                pytest.skip("there is neither mysqld nor micromamba to install it")
-            create = ["micromamba", "create", "-y", "-q", "-p", f"{folder}/mysql"]
-            run([*create, "-c", "conda-forge", "mysql-server=9.6.0"])
-            program = f"{folder}/mysql/bin/mysqld"
-        target = "--python", sys.executable, "--target", f"{folder}/python"
-        uv("pip", "install", "--no-deps", *target, "dtmcli", "pymysql")
-        patch.syspath_prepend(f"{folder}/python")
-        schema, socket = Path(folder, "schema.sql"), Path(folder, "socket")
-        schema.write_text(SCHEMA)
-        mysqld = [program, "--no-defaults", f"--user={getpass.getuser()}", "-h", f"{folder}/data"]
-        run([*mysqld, "--initialize-insecure", f"--init-file={schema}"])
-        options = ["--skip-networking", "--mysqlx=OFF", f"--socket={socket}"]
-        with subprocess.Popen([*mysqld, *options]) as server:
-            try:
-                wait_for(socket.exists, "MySQL", 120)
-                yield str(socket)
-            finally:
-                server.kill()
+    with running_mysql(SCHEMA, "dtmcli") as socket:
+        yield socket
 
 
 class Branch(BaseHTTPRequestHandler):

@@ -69,20 +69,23 @@ from django.db import connection
 from django.test import Client as Browser
 from django.urls import path
 urlpatterns = [path("take/<name>", take)]
-def work():
-    for _ in range(5):
-        assert Browser().post("/take/bolt").status_code == 200
+def request():
+    status = Browser().post("/take/bolt").status_code
     connection.close()
+    return status
 """
 FLASK = """
-def work():
-    for _ in range(5):
-        assert app.test_client().post("/take/bolt").status_code == 200
+def request():
+    return app.test_client().post("/take/bolt").status_code
 """
 TRANSACTIONS = """
-def work():
-    for _ in range(5):
+from raftcoord.client import GuardFailed
+def request():
+    try:
         take("bolt")
+    except GuardFailed:
+        return 409
+    return 200
 """
 DJANGO_DATABASES = """
 from django.db import connections, transaction
@@ -112,8 +115,13 @@ with Client("localhost:8080") as client:
 AT_ONCE = """
 from concurrent.futures import ThreadPoolExecutor
 with ThreadPoolExecutor(4) as threads:
-    for done in [threads.submit(work) for _ in range(4)]:
-        done.result()
+    assert set(threads.map(lambda _: request(), range(20))) == {200}
+"""
+OVERTAKEN = """
+import psycopg
+with psycopg.connect("dbname=shop") as successor:
+    postgres.fence(successor, name="parts/bolt", token=2**60, kind="lock")
+assert request() == 409
 """
 RQ = """
 from fakeredis import FakeRedis
@@ -186,7 +194,7 @@ def test_no_update_under_a_lock_is_lost(
     (environment.folder / "shop").mkdir(exist_ok=True)
     (environment.folder / "shop" / "models.py").write_text(MODELS)
     code = before.replace("FOLDER", str(shop.folder)) + examples(PAGE)[number] + then + AT_ONCE
-    code = code.replace("localhost:8080", raftcoord_cluster.address)
+    code = code.replace("localhost:8080", raftcoord_cluster.address) + OVERTAKEN
     environment.run("-c", code, PGHOST=str(shop.folder), PGUSER=USER)
     with psycopg.connect(shop.dsn, dbname="shop") as connection:
         assert connection.execute("select pieces from parts").fetchall() == [(100 - taken,)]

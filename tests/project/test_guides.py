@@ -19,6 +19,7 @@ PAGES = re.findall(r" ((?:index|start/\w+|guides/\w+)\.md)", (DOCS / "site/mkdoc
 RUN_ELSEWHERE = {
     "start/install.md": "tests/project/test_first_use.py",
     "guides/examples.md": "tests/project/test_first_use.py",
+    "guides/fencing.md": "tests/contrib/test_fencing_guide.py",
     "guides/frameworks.md": "tests/contrib/test_frameworks.py",
     "guides/schedules.md": "tests/contrib/test_frameworks.py",
     "guides/postgresql.md": "tests/contrib/test_postgres.py",

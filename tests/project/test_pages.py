@@ -66,7 +66,7 @@ def test_site_builds(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     routes = (site / "reference/routes/index.html").read_text()
     assert all(path in routes for path in ("/v1/locks/{name}/acquire", "hold_at_least"))
-    assert 'class="mermaid"' in (site / "start/concepts/index.html").read_text()
+    assert 'class="mermaid"' in (site / "guides/fencing/index.html").read_text()
     locks = (site / "reference/python/locks/index.html").read_text()
     assert 'id="raftcoord.client.Lock.acquire"' in locks, "inherited methods are missing"
     assert "../raftcoord/" not in locks, "a link leaves the site"

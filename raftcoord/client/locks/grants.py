@@ -53,7 +53,8 @@ class BaseGrant(Handle):
         """The fencing token of the lock, or of the first of several.
 
         It is greater than the token of every earlier holder. A paused process may believe that it
-        still holds an expired lock; the protected resource can detect that by comparing tokens.
+        still holds an expired lock. Present the token to your storage before you read, and again
+        with each write, so that it can reject lower ones; see docs/guides/fencing.md.
         """
         return self._held.tokens[self._names[0]]
 
