@@ -304,6 +304,7 @@ class Raft:
             core.net.connection(name)
             for name, follower in core.followers.items()
             if core.same_incarnation(follower.node) and follower.heard_at > since
+            if follower.echoed_round  # `heard_at` begins at the election, without a response
         ]
         if len(links) < len(core.followers):
             return

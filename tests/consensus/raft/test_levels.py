@@ -162,6 +162,7 @@ def test_a_member_that_is_downgraded_before_it_heard_stops_when_it_meets_the_oth
             world.pump(rounds=30)
     while not world.leaders:
         world.pump(rounds=1)
+    world.exchange()  # every member responds to the new leader
     assert set(levels_of(world).values()) == {OLD_LEVEL}
     leader = world.leaders
     deaf = next(name for name in "ABC" if name != leader)
@@ -213,3 +214,15 @@ def test_a_snapshot_of_a_higher_level_is_refused() -> None:
     machine = upgraded().members["A"].machine
     with pytest.raises(NodeTooOld, match=f"the snapshot has {TOO_OLD_MESSAGE}"):
         Machine(OLD).restore(machine.pack())
+
+
+def test_new_leader_does_not_raise_the_level_before_every_member_has_responded() -> None:
+    """The silent member may have been rolled back since its connection reported its level."""
+    world = mixed()
+    for name in "ABC":
+        upgrade(world, name)
+    world.elect("B", "BC")
+    world.pump("BC", rounds=5)
+    assert set(levels_of(world).values()) == {OLD_LEVEL}
+    world.pump()
+    assert set(levels_of(world).values()) == {NEW_LEVEL}
