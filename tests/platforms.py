@@ -1,8 +1,15 @@
-"""Skips for tests that need a particular operating system."""
+"""Support for tests that need a particular operating system."""
 
 import sys
 
 import pytest
+
+AS_DARWIN = """
+import os
+real = os.uname()
+os.uname = lambda: os.uname_result(("Darwin", *real[1:]))
+"""
+"""A sitecustomize.py with which the product takes the paths that it takes on macOS."""
 
 
 def require_linux(what):

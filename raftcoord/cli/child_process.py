@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import secrets
+import shlex
 import signal
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
@@ -10,8 +12,10 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 
 from raftcoord.cli.common import warn
+from raftcoord.cli.descendants import Descendants
 from raftcoord.client import Grant
 from raftcoord.client.runtime.clock import now
+from raftcoord.local.processes import PYTHON, SOURCE
 
 LOST = 76
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
@@ -24,34 +28,46 @@ TERM_GRACE = 5.0
 _NOT_FORWARDED = frozenset(
     (signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGTSTP)
 )
+_ENDING = frozenset((signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM))
 _STDIN = 0
 _BACKGROUND_IO = (signal.SIGTTIN, signal.SIGTTOU)
-_WATCHDOG = 'read -r group && { read -r _; kill -s KILL -- "-$group" 2> /dev/null; }'
-"""Shell script that kills the command's process group when this process ends, even by SIGKILL."""
-_Register = Callable[[subprocess.Popen[bytes]], None]
+_WATCHDOG = """
+read -r group && read -r _
+[ "$group" ] && kill -s STOP -- "-$group" || group=
+eval "$SWEEP" '"$group"' && exit
+[ "$group" ] && kill -s KILL -- "-$group"
+"""
+"""Shell script that kills the command's descendants when this process ends, even by SIGKILL.
+
+Its command line names neither Python nor raftcoord, so that killing those by name spares it.
+"""
 
 
 def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
     """Run a command in its own process group, forward signals to it, and return its exit status.
 
-    The command has ended when this returns or raises, so the caller may release the lock.
+    The command and its descendants have ended when this returns or raises, so the caller may
+    release the lock.
     """
     environment = {**os.environ, "RAFTCOORD_LOCK": grant.name, "RAFTCOORD_TOKEN": str(grant.token)}
+    mark = f"_RAFTCOORD_RUN_{secrets.token_hex(8)}"  # a nested `lock run` adds its own
+    environment[mark] = "1"
     # Set up both before starting the command, so that it never runs unprotected.
-    with _watchdog() as watchdog, _forwarding_signals() as forward:
+    with _watchdog(mark) as watchdog, _forwarding_signals() as forward:
         try:
             process = subprocess.Popen(command, env=environment, process_group=0)
         except OSError as error:
             warn(f"{command[0]} cannot be run: {error.strerror}")
             return NOT_EXECUTABLE if isinstance(error, PermissionError) else NOT_FOUND
+        descendants = Descendants(mark, os.getsid(0), process.pid)
         try:
-            watchdog(process)
-            forward(process)
-            with _Terminal(process, grant) as terminal:
-                lost = _watch(process, grant, ttl, terminal)
+            watchdog(process.pid)
+            forward(descendants)
+            with _Terminal(process, descendants, grant) as terminal:
+                lost = _watch(process, descendants, grant, ttl, terminal)
         finally:
             # Also ends the command after an error here: the caller is about to release the lock.
-            _signal(process, signal.SIGKILL)
+            descendants.kill()
             process.wait()
     if lost:
         why = grant._held.loss_reason()
@@ -61,7 +77,13 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
     return 128 - code if code < 0 else code
 
 
-def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal: _Terminal) -> bool:
+def _watch(
+    process: subprocess.Popen[bytes],
+    descendants: Descendants,
+    grant: Grant,
+    ttl: float,
+    terminal: _Terminal,
+) -> bool:
     """Wait for the command to exit. Return whether it was terminated because of a lost lock."""
     kill_at = 0.0
     while True:
@@ -77,26 +99,24 @@ def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal:
         # Renewals are sent every third of the TTL, so with one third left two have failed.
         if not kill_at and (is_forced or left < ttl / 3):
             kill_at = now() + (TERM_GRACE if is_forced else max(left, 0.0))
-            _signal(process, signal.SIGTERM)
+            descendants.signal_others(signal.SIGTERM)
+            descendants.signal_group(signal.SIGTERM)
         if left <= 0 if not is_forced else now() >= kill_at:
-            _signal(process, signal.SIGKILL)
+            descendants.kill()
             process.wait()
             return True
 
 
-def _signal(process: subprocess.Popen[bytes], number: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(process.pid, number)
-
-
 @contextmanager
-def _watchdog() -> Iterator[_Register]:
+def _watchdog(mark: str) -> Iterator[Callable[[int], None]]:
     """Start a watchdog that kills the command if this process dies and stops renewing the lock.
 
-    Yields a function that registers the command.
+    Yields a function that registers the command's process group.
     """
+    sweep = shlex.join([*PYTHON, "-m", Descendants.__module__, mark, str(os.getsid(0))])
     watchdog = subprocess.Popen(
         ["/bin/sh", "-c", _WATCHDOG],
+        env={**os.environ, "SWEEP": f"cd {shlex.quote(str(SOURCE))}; {sweep}"},
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
@@ -104,10 +124,10 @@ def _watchdog() -> Iterator[_Register]:
         bufsize=0,
     )
 
-    def register(process: subprocess.Popen[bytes]) -> None:
+    def register(group: int) -> None:
         assert watchdog.stdin is not None
         with suppress(OSError):  # the watchdog was killed; continue without it
-            watchdog.stdin.write(b"%d\n" % process.pid)
+            watchdog.stdin.write(b"%d\n" % group)
 
     try:
         yield register
@@ -117,26 +137,28 @@ def _watchdog() -> Iterator[_Register]:
 
 
 @contextmanager
-def _forwarding_signals() -> Iterator[_Register]:
-    """Forward signals to the command, buffering any that arrive before it has started.
+def _forwarding_signals() -> Iterator[Callable[[Descendants], None]]:
+    """Forward signals to the command's group, buffering any that arrive before it has started.
 
     Ignored signals stay ignored, here and in the command: `nohup` and shells that start a job in
     the background rely on that.
     """
-    process: subprocess.Popen[bytes] | None = None
+    descendants: Descendants | None = None
     early: list[int] = []
 
     def forward(number: int, frame: FrameType | None) -> None:
-        if process is None:
+        if descendants is None:
             early.append(number)
-        else:
-            _signal(process, number)
+            return
+        if number in _ENDING:
+            descendants.search()  # while their parents live
+        descendants.signal_group(number)
 
-    def register(command: subprocess.Popen[bytes]) -> None:
-        nonlocal process
-        process = command
+    def register(started: Descendants) -> None:
+        nonlocal descendants
+        descendants = started
         for number in early:
-            _signal(command, number)
+            forward(number, None)
 
     before = {}
     for number in signal.valid_signals() - _NOT_FORWARDED:
@@ -158,8 +180,11 @@ class _Terminal:
     too, which returns control to the shell.
     """
 
-    def __init__(self, process: subprocess.Popen[bytes], grant: Grant) -> None:
+    def __init__(
+        self, process: subprocess.Popen[bytes], descendants: Descendants, grant: Grant
+    ) -> None:
         self._process = process
+        self._descendants = descendants
         self._grant = grant
         self._own = os.getpgrp()
         self._is_tty = os.isatty(_STDIN)
@@ -178,11 +203,14 @@ class _Terminal:
         """Suspend this process if the command was suspended, and resume both together."""
         if self._is_suspended():
             self._reclaim_foreground()
+            # The terminal has stopped only the command's group. Others would outlive the lease.
+            self._descendants.signal_others(signal.SIGSTOP)
             os.kill(0, signal.SIGSTOP)
             # Resumed by SIGCONT. The lease was not renewed in the meantime.
             if self._grant.remaining() > KILL_MARGIN:
                 self._pass_foreground(self._process.pid)
-                _signal(self._process, signal.SIGCONT)
+                self._descendants.signal_others(signal.SIGCONT)
+                self._descendants.signal_group(signal.SIGCONT)
 
     def _is_suspended(self, flags: int = 0) -> bool:
         """Return whether the command is suspended.
@@ -202,7 +230,7 @@ class _Terminal:
                     or self._foreground() != self._process.pid
                 ):
                     return True
-                _signal(self._process, signal.SIGCONT)
+                self._descendants.signal_group(signal.SIGCONT)
         return False
 
     def _foreground(self) -> int:

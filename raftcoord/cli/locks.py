@@ -166,8 +166,8 @@ def run(
 
     The command gets the lock name in RAFTCOORD_LOCK and the fencing token in RAFTCOORD_TOKEN. If
     the lock is about to be lost, the command receives SIGTERM, then SIGKILL before another client
-    can acquire the lock. Processes left in its process group are killed with it; processes started
-    with `setsid` are not.
+    can acquire the lock. The processes that it has started are killed with it, also those in other
+    process groups, as under `timeout`; processes started with `setsid` are not.
 
     That also holds if `lock run` itself is killed. After a forced release, the command is
     terminated within a third of --ttl. Signals are forwarded; ignored ones stay ignored, so `nohup`

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -79,17 +79,32 @@ def birth(pid: int) -> str | None:
     return None if state.startswith("Z") else started.strip() or None
 
 
-def _stat(pid: int) -> list[str]:
+def _stat(pid: int | str) -> list[str]:
     """Return the fields of /proc/PID/stat from the state on. Raises OSError."""
     with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
         # The name in parentheses may contain any character, so count the fields after it (proc(5)).
         return file.read().rpartition(b")")[2].decode().split()
 
 
-def descendants(leader: int) -> list[Identity]:
-    """Return the descendants of a session leader and the orphans in its session, parents first."""
+def is_blocked(pid: int) -> bool:
+    """Return whether all threads of a process wait for an event. Only Linux can tell in time."""
+    try:
+        threads = os.listdir(f"/proc/{pid}/task")
+        return all(_stat(f"{pid}/task/{thread}")[0] == "S" for thread in threads)
+    except OSError:
+        return False
+
+
+def descendants(leader: int, without: Collection[int] = ()) -> list[Identity]:
+    """Return the descendants of a process and the orphans in the session it leads, parents first.
+
+    Args:
+        without: processes to omit, with their descendants.
+    """
     children = defaultdict(list)
-    for pid, parent in _parents().items():
+    for pid, parent in parents().items():
+        if pid in without:
+            continue
         with contextlib.suppress(OSError):
             is_orphan = parent == 1 and pid != leader and os.getsid(pid) == leader
             children[leader if is_orphan else parent].append(pid)
@@ -106,16 +121,16 @@ def descendants(leader: int) -> list[Identity]:
     return found
 
 
-def _parents() -> dict[int, int]:
+def parents() -> dict[int, int]:
     """Return the id of each process's parent."""
     if not LINUX:
         table = subprocess.check_output(["ps", "-A", "-o", "pid=", "-o", "ppid="], text=True)
         return {int(pid): int(parent) for pid, parent in map(str.split, table.splitlines())}
-    parents = {}
+    found = {}
     for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
         with contextlib.suppress(OSError):
-            parents[pid] = int(_stat(pid)[1])
-    return parents
+            found[pid] = int(_stat(pid)[1])
+    return found
 
 
 def node_environment() -> dict[str, str]:

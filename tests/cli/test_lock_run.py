@@ -5,11 +5,14 @@ from __future__ import annotations
 import os
 import pty
 import select
+import shlex
+import shutil
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +20,11 @@ import pytest
 
 from raftcoord.cli.child_process import _Terminal
 from raftcoord.client import Client
-from raftcoord.local.processes import birth
+from raftcoord.local.processes import Identity, birth
+from tests import debian
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.cluster.harness import wait_for
+from tests.platforms import AS_DARWIN, require_linux
 from tests.project.runner import ROOT
 
 MAIN = [sys.executable, "-m", "raftcoord"]
@@ -210,13 +215,15 @@ class Shell:
     def type(self, text: str) -> None:
         os.write(self._terminal, text.encode())
 
-    def shows(self, text: str) -> None:
+    def shows(self, text: str) -> str:
+        """Wait for a text, and return the output before it."""
         end = time.monotonic() + WAIT_TIMEOUT
         while text not in self.text:
             readable, _, _ = select.select([self._terminal], [], [], max(end - time.monotonic(), 0))
             assert readable, self.text
             self.text += os.read(self._terminal, 4_096).decode(errors="replace")
-        self.text = self.text.partition(text)[2]
+        before, _, self.text = self.text.partition(text)
+        return before
 
     def close(self) -> None:
         os.kill(self.pid, signal.SIGHUP)
@@ -275,6 +282,98 @@ def test_killing_lock_run_kills_the_command(here: InspectedCluster) -> None:
     wait_for(lambda: birth(command) != begun_at, "it is gone")
 
 
+STEP = "sh -c 'echo $$; exec sleep 600 >/dev/null'"
+SCRIPTS = {
+    "child": f"timeout 600 {STEP}; :",
+    "child without environment": f"env -i timeout 600 {STEP}; :",
+    "orphan": f"(timeout 600 {STEP} &); read line",
+}
+"""Scripts whose step runs in a process group of its own, and prints its id."""
+
+
+@pytest.fixture(params=["Linux", "Darwin"])
+def system(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, str]:
+    """Provide the environment of a `lock run` that reads /proc, or of one that asks `ps`."""
+    if request.param == "Darwin":
+        debian.program(lambda: shutil.which("ps"), "ps", "procps")
+        (tmp_path / "sitecustomize.py").write_text(AS_DARWIN)
+    return {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
+
+
+@contextmanager
+def running_step(
+    here: InspectedCluster, script: str, environment: dict[str, str]
+) -> Iterator[tuple[subprocess.Popen[bytes], Identity]]:
+    """Provide `lock run` with a script, and the process whose id the script prints."""
+    words = ["lock", "run", "a", "--ttl", "6", "--nodes", here.address, "--", "sh", "-c", script]
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([*MAIN, *words], env=environment, **pipes) as process:
+        assert process.stdout is not None
+        step = Identity.of(int(process.stdout.readline()))
+        try:
+            assert step.is_alive()
+            yield process, step
+        finally:
+            process.kill()
+            step.send(signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    ("script", "end"),
+    [
+        ("child", "forced release"),
+        ("child without environment", "SIGTERM"),
+        ("orphan", "exit"),
+        ("orphan", "SIGKILL"),
+    ],
+)
+def test_a_step_in_another_process_group_ends_with_the_command(
+    here: InspectedCluster, system: dict[str, str], script: str, end: str
+) -> None:
+    with running_step(here, SCRIPTS[script], system) as (process, step):
+        if end == "forced release":
+            with Client(here.address) as operator:
+                operator._core.request("DELETE", "/v1/locks/a")
+        elif end == "exit":
+            assert process.stdin is not None
+            process.stdin.close()
+        else:
+            process.send_signal(signal.Signals[end])
+        process.wait(WAIT_TIMEOUT)
+        if end == "SIGKILL":
+            wait_for(lambda: not step.is_alive(), "the watchdog")
+        assert not step.is_alive()
+
+
+def test_daemons_and_other_processes_of_the_session_are_spared(
+    here: InspectedCluster, system: dict[str, str]
+) -> None:
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as bystander,
+        running_step(here, f"setsid {STEP} & read line", system) as (process, daemon),
+    ):
+        process.terminate()
+        process.wait(WAIT_TIMEOUT)
+        assert daemon.is_alive()
+        assert bystander.poll() is None
+
+
+def test_a_step_in_another_process_group_is_suspended_with_the_job(
+    here: InspectedCluster, shell: Shell
+) -> None:
+    require_linux("the state of a process")
+    script = "timeout 600 sh -c 'echo step-$((1 + 1)) $$ .; exec sleep 600' & read x"
+    shell.type(f"{RUN} a --ttl 600 -- sh -c {shlex.quote('read x; ' + script)}\n")
+    shell.type("\n")  # a successful read shows that the command has the terminal
+    shell.shows("step-2")
+    status = Path(f"/proc/{int(shell.shows('.'))}/status")
+    shell.type("\x1a")
+    shell.shows("Stopped")
+    wait_for(lambda: "State:\tT" in status.read_text(), "the suspension of the step")
+    shell.type("fg\n")
+    wait_for(lambda: "State:\tT" not in status.read_text(), "the step to continue")
+
+
 def test_a_lock_that_is_taken_by_force_ends_the_command(here: InspectedCluster) -> None:
     with lock_run(here, "--ttl", "2", "--", "sleep", "60") as process:
         here.until(lambda server: len(server.machine.locks.get("a").holders) == 1)
@@ -305,6 +404,6 @@ def test_a_command_suspended_before_terminal_setup_stays_suspended() -> None:
         process.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOWAIT)
         nothing: Any = None
-        with _Terminal(process, nothing):
+        with _Terminal(process, nothing, nothing):
             assert os.waitid(os.P_PID, process.pid, os.WCONTINUED | os.WNOHANG) is None
         process.kill()

@@ -14,12 +14,7 @@ from raftcoord.local.data.layout import ClusterLayout
 from raftcoord.local.processes import Identity
 from tests import debian
 from tests.cluster.harness import LocalCluster, wait_for
-
-AS_DARWIN = """
-import os
-real = os.uname()
-os.uname = lambda: os.uname_result(("Darwin", *real[1:]))
-"""
+from tests.platforms import AS_DARWIN
 
 
 @pytest.fixture(autouse=True)
