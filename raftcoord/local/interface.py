@@ -211,6 +211,7 @@ DATA = Parameter("--data", "the cluster's folder (default: .cluster)", _folder, 
 YES = Parameter("--yes", "skip the confirmation")
 NODE = Parameter("node", "the node's number (2 or n2)", _node, required=True)
 NODE_OR_LEADER = replace(NODE, help=f"{NODE.help}, or `{LEADER}`", parse=_node_or_leader)
+CALLBACKS = Parameter("--callbacks", "allow saga participants on this machine's ports")
 ONLY_NODE = Parameter("node", "only this node (2 or n2)", _node)
 
 NODE_COMMANDS = {
@@ -235,7 +236,7 @@ COMMANDS = {
             Parameter("--nodes", "how many nodes (default: 3)", _count, "COUNT"),
             Parameter("--restore", "begin with a backup (raftcoord snapshot save)", Path, "FILE"),
             Parameter("--secure", "encrypt everything, with certificates made here"),
-            Parameter("--callbacks", "allow saga participants on this machine's ports"),
+            CALLBACKS,
             Parameter("--report", None, _integer),
         ),
         "The nodes listen on 127.0.0.1, on consecutive ports. The cluster's folder keeps their"
@@ -302,6 +303,8 @@ COMMANDS = {
             Parameter(
                 "--faults", f"some of {', '.join(KINDS)} (default: all)", _faults, "KIND,..."
             ),
+            Parameter("--port", "the first node's port (default: a free one)", _port, "PORT"),
+            CALLBACKS,
             Parameter(
                 "program",
                 "your program and its arguments, after --",
@@ -310,8 +313,12 @@ COMMANDS = {
                 variadic=True,
             ),
         ),
-        "The copies and the check find three temporary nodes in RAFTCOORD_NODES. A copy that exits"
-        " is restarted. The check runs after the copies have stopped. Exit status: 0 the check"
-        " passed; 1 it failed; 2 nothing was tested; 130 interrupted.",
+        "The copies and the check find three temporary nodes in RAFTCOORD_NODES, and with"
+        " --callbacks the key that signs callbacks in CALLBACK_SECRET. Each copy finds its number,"
+        " from 1, in RAFTCOORD_COPY. A copy that exits is restarted. The first lose-majority"
+        " outlasts a default client's retries, and adds about 15 s to the run. The check runs after"
+        " the copies have stopped. Exit status: 0 the check passed; 1 it failed; 2 nothing was"
+        " tested, also if the program took locks and freeze-holder overtook no holder at work; 130"
+        " interrupted.",
     ),
 }

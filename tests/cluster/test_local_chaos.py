@@ -4,28 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import islice
 from pathlib import Path
+from threading import Thread
 
 import pytest
 from click.testing import CliRunner
 
 from cluster.harness.waiting import wait_for
 from raftcoord.cli import main
-from raftcoord.local.chaos.leases import Lease, local_pid, read_leases
+from raftcoord.client import Client, receive
+from raftcoord.local.chaos.leases import Lease, has_issued_tokens, local_pid, read_leases
 from raftcoord.local.chaos.process_tree import ProcessTree
 from raftcoord.local.chaos.schedule import KINDS, schedule
+from raftcoord.local.data.layout import free_port
 from raftcoord.local.processes import descendants
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import Screen
 
 Start = Callable[..., Screen]
 HTTP_WORKER = """
-import json, os, sys, time, urllib.request
+import contextlib, json, os, sys, threading, time, urllib.request
 
 def post(path, **body):
     url = os.environ["RAFTCOORD_NODES"].split(",")[0] + "/v1/" + path
@@ -41,6 +46,32 @@ while True:
     except OSError:
         pass
     time.sleep(0.4)
+"""
+OWN_RIVAL = (
+    HTTP_WORKER.partition("session =")[0]
+    + """
+holder, waiter = (post("sessions", ttl=ttl, meta={"pid": os.getpid()})["id"] for ttl in (2, 600))
+post("locks/job/acquire", owner="holder", session=holder, wait=60)
+wait = lambda: post("locks/job/acquire", owner="waiter", session=waiter, wait=300)
+threading.Thread(target=wait).start()
+while True:
+    with contextlib.suppress(OSError):
+        post(f"sessions/{holder}/keepalive")
+    time.sleep(0.4)
+"""
+)
+"""One process with a holder and a waiter, whose session outlasts the freeze."""
+CALLER = """
+import pathlib, sys, time
+from raftcoord.client import Client, Unavailable
+
+with Client() as client:
+    while True:
+        try:
+            with client.lock("job"):
+                time.sleep(0.2)
+        except Unavailable:
+            pathlib.Path(sys.argv[1]).touch()
 """
 
 
@@ -105,14 +136,25 @@ def test_leases_include_elections_and_rings() -> None:
     assert {lease.subject: lease.pid for lease in leases} == dict.fromkeys(subjects, os.getpid())
 
 
+def test_a_released_lock_counts_as_taken() -> None:
+    for locks in (0, 1):
+        with MemoryCluster() as cluster, cluster.client() as client:
+            for _ in range(locks):
+                client.lock("job").acquire().release()
+            port = int(cluster.address.rpartition(":")[2])
+            assert asyncio.run(has_issued_tokens(port)) == bool(locks)
+            assert asyncio.run(read_leases(port)) == []
+
+
 def test_daemon_is_frozen_and_killed_with_its_copy(tmp_path: Path) -> None:
     script = f"setsid sh -c ': > {tmp_path}/ready; exec sleep 60' &"
     tree = ProcessTree(["sh", "-c", script], os.environ, may_daemonize=True)
     try:
         wait_for(lambda: (tmp_path / "ready").exists() and len(tree.processes()) == 1, "a daemon")
         (daemon,) = tree.processes()
-        tree.freeze()
-        wait_for(lambda: is_frozen(daemon.pid), "the freeze")
+        with tree.frozen():
+            wait_for(lambda: is_frozen(daemon.pid), "the freeze")
+            tree.kill()
     finally:
         tree.kill()
     assert not daemon.is_alive()
@@ -130,10 +172,67 @@ def test_every_fault_is_healed_before_the_check(start: Start) -> None:
     faults = f"--faults={','.join(KINDS[1:])}"
     program = ["sleep", "100"]
     screen = start(check, faults, "--seconds=16", "--seed=0", "--copies=1", "--", *program)
-    assert screen.end(90) == 0, screen.text
+    assert screen.end(120) == 0, screen.text
     for event in ("killed copy 1", "killed the leader", "froze the leader", "has no majority"):
         assert event in screen.text
+    assert float(re.findall(r"longest outage: (.*) s", screen.text)[0]) > 15
     assert "no holder was ever overtaken" in screen.text
+
+
+def test_first_outage_outlasts_the_retries_of_a_default_client(
+    start: Start, tmp_path: Path
+) -> None:
+    program = [sys.executable, "-c", CALLER, str(tmp_path / "raised")]
+    screen = start("--faults=lose-majority", "--seconds=600", "--copies=2", "--", *program)
+    screen.shows("restarted node", 90)
+    wait_for((tmp_path / "raised").exists, "Unavailable")
+
+
+def test_pass_without_a_running_successor_is_exit_2_if_locks_were_taken(start: Start) -> None:
+    options = ["--faults=freeze-holder", "--copies=1"]
+    rivals = ["--seconds=12", "--", sys.executable, "-c", OWN_RIVAL]
+    passed, failed = (start(*options, f"--check={check}", *rivals) for check in ("true", "false"))
+    without_locks = start(*options, "--check=true", "--seconds=1", "--", "sleep", "100")
+    assert [screen.end(90) for screen in (passed, failed, without_locks)] == [2, 1, 0], passed.text
+    assert "nothing was tested: the program took locks, but no holder was ever" in passed.text
+
+
+def test_worker_is_overtaken_by_another_of_its_copy(start: Start) -> None:
+    program = ["sh", "-c", '"$@" & "$@"; :', "sh", sys.executable, "-c", HTTP_WORKER, "0"]
+    screen = start("--faults=freeze-holder", "--copies=1", "--seconds=600", "--", *program)
+    screen.shows("copy 1 got token", 60)
+    takeover = re.search(r"holds job .* process (\d+)\n.* got token .* process (\d+)", screen.text)
+    assert takeover is not None
+    assert takeover[1] != takeover[2]
+
+
+def test_copies_get_their_number_the_port_and_the_secret_of_callbacks(
+    start: Start, tmp_path: Path
+) -> None:
+    port = free_port(3)
+    script = 'cd "$0"; echo "$CALLBACK_SECRET" > $$; mv $$ "copy-$RAFTCOORD_COPY"; sleep 600'
+    options = [f"--port={port}", "--callbacks", "--faults=freeze-holder", "--seconds=600"]
+    start(*options, "--copies=2", "--", "sh", "-c", script, str(tmp_path)).shows("started 2 x")
+    wait_for(lambda: all((tmp_path / f"copy-{n}").exists() for n in (1, 2)), "the copies")
+
+    class Participant(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            receive(self.headers, body, (tmp_path / "copy-1").read_text())
+            self.send_response_only(200)
+            self.end_headers()
+
+    with (
+        HTTPServer(("127.0.0.1", 0), Participant) as service,
+        Client(f"127.0.0.1:{port}") as client,
+    ):
+        Thread(target=service.serve_forever, daemon=True).start()
+        saga = client.saga({"stock": f"http://127.0.0.1:{service.server_port}/"})
+        assert saga.wait(60) == "commit"
+        service.shutdown()
+    second = start(f"--port={port}", "--", "true")
+    assert second.end() == 2
+    assert f"port {port}, which n1 needs for its callers, is in use" in second.text
 
 
 @pytest.mark.parametrize(
@@ -166,7 +265,7 @@ def test_signals_leave_no_frozen_child_behind(start: Start, tmp_path: Path, name
     screen = start("--faults=freeze-holder", "--copies=1", "--", *program)
     screen.shows("froze copy 1, which holds job with token 1")
     processes = descendants(screen.process.pid)
-    assert sum(is_frozen(process.pid) for process in processes) == 2
+    assert sum(is_frozen(process.pid) for process in processes) == 1
     for name in names.split():
         screen.process.send_signal(signal.Signals[name])
     status = screen.end()

@@ -35,6 +35,7 @@ SHORTCUTS = {
     ". .venv/bin/activate": "echo 'import signal; signal.pause()' >worker.py; touch check.py",
     "time.sleep(10)": "pass",
     "local chaos --check": "local chaos --seconds 1 --faults kill-leader --check",
+    """raftcoord local chaos --copies 2 --check "python check.py" -- sh""": "sh -n",
     "--rounds 5": "--rounds 1 --kinds kill-leader --clients 1",
     "--seeds 1..10": "--seeds 1 --jobs 1",
 }

@@ -2,6 +2,7 @@
 
 - `run`: the steps of a run, and its verdict.
 - `schedule`, `faults`: the order of the faults, and their execution.
-- `leases`: what the program holds in the cluster.
+- `catching`, `overtaking`: the two halves of the fault that freezes a holder.
+- `observer`, `leases`: the cluster's leader, and what the program holds there.
 - `copies`, `process_tree`: the program's processes.
 """

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from raftcoord.local.chaos.process_tree import ProcessTree
 from raftcoord.local.child import LOG_TAIL
+from raftcoord.local.processes import Identity
 from raftcoord.local.supervision.monitor import Say
 
 RESTART_DELAY = 0.5
@@ -31,7 +32,8 @@ class Copy:
         self.name = f"copy {number}"
         self.exits = 0
         self.has_started = False
-        self._command, self._environment, self._say = command, environment, say
+        self._command, self._say = command, say
+        self._environment = {**environment, "RAFTCOORD_COPY": str(number)}
         self._reader, self._writer = os.pipe()
         os.set_blocking(self._reader, False)
         asyncio.get_running_loop().add_reader(self._reader, self._read)
@@ -74,3 +76,8 @@ class Copy:
         asyncio.get_running_loop().remove_reader(self._reader)
         os.close(self._reader)
         os.close(self._writer)
+
+
+def by_pid(copies: Sequence[Copy]) -> dict[int | None, tuple[Copy, Identity]]:
+    """Return the running processes of the copies, each with its copy."""
+    return {process.pid: (copy, process) for copy in copies for process in copy.tree.processes()}

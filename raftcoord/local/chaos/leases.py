@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import socket
 import time
 from dataclasses import dataclass, field
@@ -11,6 +13,14 @@ from raftcoord.local.http import NoResponse, request
 
 MOST_SESSIONS = 32
 """Sessions whose memberships and keys are read. Each costs a request."""
+
+
+@dataclass(frozen=True)
+class Session:
+    """A session. Its attributes are those of its leases."""
+
+    expires_at: float
+    pid: int | None
 
 
 @dataclass(frozen=True)
@@ -48,21 +58,43 @@ def local_pid(meta: dict[str, Any]) -> int | None:
     return pid if is_local and isinstance(pid, int) else None
 
 
+async def _call(port: int, method: str, path: str, body: Any = None) -> Any:
+    reply = await request(port, method, f"/v1/{path}", body, timeout=3)
+    if reply.status not in (200, 404):  # a listed session may have ended
+        raise NoResponse(f"{method} /v1/{path} returned {reply.status}")
+    return reply.body
+
+
+async def has_issued_tokens(port: int) -> bool:
+    """Return whether a new cluster has granted a lock or elected a leader. Raises NoResponse.
+
+    Polling can miss every short hold. But all tokens come from one counter, which begins at 1.
+    """
+    lock, holder = "locks/raftcoord-chaos", {"owner": "raftcoord-chaos"}
+    grant = await _call(port, "POST", f"{lock}/acquire", holder | {"ttl": 10, "reentrant": True})
+    with contextlib.suppress(NoResponse):  # a retry would take a second token
+        await _call(port, "POST", f"{lock}/release", holder | {"token": grant["token"]})
+    return bool(grant["token"] > 1)
+
+
+async def read_sessions(port: int) -> dict[int, Session]:
+    """Read the sessions from the node on `port`, by id. Raises NoResponse."""
+    listed = (await _call(port, "GET", "sessions?limit=1000"))["sessions"]
+    now = time.monotonic()
+    return {
+        one["id"]: Session(now + one["expires_in"], local_pid(one.get("meta") or {}))
+        for one in listed
+    }
+
+
 async def read_leases(port: int) -> list[Lease]:
     """Read the leases from the node on `port`. Raises NoResponse."""
-
-    async def get(path: str) -> Any:
-        reply = await request(port, "GET", f"/v1/{path}", timeout=3)
-        if reply.status not in (200, 404):  # a listed session may have ended
-            raise NoResponse(f"GET /v1/{path} returned {reply.status}")
-        return reply.body
-
-    sessions = (await get("sessions?limit=1000"))["sessions"]
-    listed_at = time.monotonic()
-    pids = {None: None} | {one["id"]: local_pid(one.get("meta") or {}) for one in sessions}
+    get = functools.partial(_call, port, "GET")
+    sessions = await read_sessions(port)
+    pids = {None: None} | {number: session.pid for number, session in sessions.items()}
     leases = []
-    for session in sessions[:MOST_SESSIONS]:
-        number, expires_at = session["id"], listed_at + session["expires_in"]
+    for number in list(sessions)[:MOST_SESSIONS]:
+        expires_at = sessions[number].expires_at
         held = await get(f"sessions/{number}/holdings")
         subjects = [f"a part of ring {member['ring']}" for member in held.get("members", ())]
         subjects += [f"key {key}" for key in held.get("keys", ())]

@@ -19,7 +19,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from raftcoord.local.processes import LINUX, PYTHON, SOURCE, Identity, descendants
 
@@ -65,13 +65,34 @@ class ProcessTree:
         # Until `poll` has seen the reaper exit, its id cannot be reused.
         return descendants(self._reaper.pid) if self.exit_code is None else []
 
-    def freeze(self) -> None:
-        """Stop all processes, including those that are forked meanwhile."""
-        seen: set[Identity] = set()
-        while fresh := [process for process in self.processes() if process not in seen]:
-            seen.update(fresh)
-            if not _signal(fresh, signal.SIGSTOP):
-                return
+    @contextlib.contextmanager
+    def frozen(
+        self, root: Identity | None = None, *, spared: Collection[int] = ()
+    ) -> Iterator[frozenset[int]]:
+        """Stop processes, including those that are forked meanwhile, and provide their ids.
+
+        Args:
+            root: one of `processes`, to stop with its descendants; None for the whole tree.
+            spared: descendants of `root` that keep running, and so do theirs.
+        """
+
+        def chosen() -> list[Identity]:
+            if root is None:
+                return self.processes()
+            below = descendants(root.pid, spared)
+            return below if root.is_alive() else []
+
+        try:
+            # The root stops before the first scan, which takes longer than a short section.
+            stopped = {root} if root and _signal([root], signal.SIGSTOP) else set()
+            while fresh := [process for process in chosen() if process not in stopped]:
+                stopped.update(fresh)
+                if not _signal(fresh, signal.SIGSTOP):
+                    break
+            yield frozenset(process.pid for process in stopped)
+        finally:
+            # A parent such as `sudo` or `lock run` suspends itself when its child stops.
+            self.signal(signal.SIGCONT)
 
     def signal(self, number: signal.Signals) -> None:
         """Signal all processes, in an order that keeps a parent from reacting to its child."""

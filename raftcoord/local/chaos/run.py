@@ -18,13 +18,15 @@ from pathlib import Path
 from typing import Any
 
 from raftcoord.local.chaos.copies import Copy
-from raftcoord.local.chaos.faults import Nemesis, until
+from raftcoord.local.chaos.faults import Nemesis
+from raftcoord.local.chaos.leases import has_issued_tokens
+from raftcoord.local.chaos.observer import until
 from raftcoord.local.chaos.process_tree import NOT_EXECUTABLE, NOT_FOUND, ProcessTree
 from raftcoord.local.chaos.schedule import FREEZE_HOLDER, KINDS
 from raftcoord.local.commands.demo import INTERRUPTED
 from raftcoord.local.commands.up import node_program
 from raftcoord.local.data.folder import DataFolder, held
-from raftcoord.local.data.layout import ClusterLayout, free_port
+from raftcoord.local.data.layout import ClusterLayout, check_ports, free_port
 from raftcoord.local.data.state import State
 from raftcoord.local.errors import ClusterError
 from raftcoord.local.processes import node_environment
@@ -35,6 +37,11 @@ PASSED, FAILED, NOT_TESTED = 0, 1, 2
 START_ATTEMPTS = 3
 TERM_GRACE = 5.0
 """Seconds between SIGTERM and SIGKILL when the copies are stopped."""
+ENOUGH_BY_CHANCE = 30
+"""Overtaken holders that count as a test of fencing although none is known to have been at work.
+
+With sections of 2 ms and no fencing, about one in eight loses an update.
+"""
 
 
 @dataclass(frozen=True)
@@ -48,6 +55,8 @@ class ChaosOptions:
     check_timeout: float
     seed: int | None
     faults: Sequence[str] | None
+    port: int | None
+    callbacks: bool
 
 
 def chaos(options: ChaosOptions) -> int:
@@ -57,7 +66,9 @@ def chaos(options: ChaosOptions) -> int:
             tempfile.TemporaryDirectory(prefix="raftcoord-chaos-") as name,
             held(ClusterLayout(Path(name))) as folder,
         ):
-            folder.prepare(State.fresh(3, free_port(3)))
+            port = options.port or free_port(3)
+            check_ports(folder.places.nodes(3, port), "choose others with --port, or omit it")
+            folder.prepare(State.fresh(3, port), callbacks=options.callbacks)
             return asyncio.run(ChaosRun(folder, options).run())
     except (ClusterError, OSError) as error:
         with contextlib.suppress(OSError):
@@ -79,6 +90,8 @@ class ChaosRun:
         self._urls = ",".join(node.url for node in folder.nodes())
         # The user's RAFTCOORD_ variables hold the credentials of another cluster.
         self._environment = node_environment() | {"RAFTCOORD_NODES": self._urls}
+        if options.callbacks:
+            self._environment["CALLBACK_SECRET"] = folder.places.callback_secret.read_text().strip()
         self._status = INTERRUPTED
 
     async def run(self) -> int:
@@ -118,18 +131,28 @@ class ChaosRun:
             await until(lambda: all(copy.tree.exit_code is not None for copy in copies), TERM_GRACE)
         self._say(f"stopped the copies; exits of their own: {sum(copy.exits for copy in copies)}")
         self._summarize(nemesis)
-        self._status = await self._check()
+        holders = nemesis.holders
+        gap = gap_in_fencing_test(self._kinds, holders.overtaken, holders.overtaken_at_work)
+        if gap:
+            self._say(gap)
+        # Ask before the check, which may take locks too.
+        is_void = (
+            gap and FREEZE_HOLDER in self._kinds and await nemesis.observer.ask(has_issued_tokens)
+        )
+        status = await self._check()
+        if status == PASSED and is_void:
+            raise ClusterError(f"the program took locks, but {gap}")
+        self._status = status
 
     def _summarize(self, nemesis: Nemesis) -> None:
         counts = ", ".join(f"{nemesis.injected[kind]} {kind}" for kind in self._kinds)
         self._say(f"faults: {counts}")
-        if nemesis.overtaken:
-            self._say(f"holders overtaken while frozen: {nemesis.overtaken}")
-            return
-        advice = f"add {FREEZE_HOLDER} to --faults"
-        if FREEZE_HOLDER in self._kinds:
-            advice = "copies must compete for a lease, with a ttl well below --seconds"
-        self._say(f"no holder was ever overtaken, so fencing was not tested; {advice}")
+        outage, holders = nemesis.longest_outage, nemesis.holders
+        self._say(f"longest outage: {outage:.1f} s" if outage else "longest outage: none")
+        if holders.overtaken:
+            unsure = holders.overtaken - holders.overtaken_at_work
+            note = f" ({unsure} possibly before their work began)" if unsure else ""
+            self._say(f"holders overtaken while frozen: {holders.overtaken}{note}")
 
     async def _check(self) -> int:
         command, timeout = self._options.check, self._options.check_timeout
@@ -158,6 +181,20 @@ class ChaosRun:
             # A reader that leaves, as `head` does, must not change the verdict.
             with open(os.devnull, "wb") as null:
                 os.dup2(null.fileno(), sys.stdout.fileno())
+
+
+def gap_in_fencing_test(kinds: Sequence[str], overtaken: int, at_work: int) -> str | None:
+    """Return why a run has not tested fencing, with a remedy; None if it has."""
+    if at_work or overtaken >= ENOUGH_BY_CHANCE:
+        return None
+    cause = "no holder was ever overtaken"
+    advice = "processes must compete for a lease, with a ttl well below --seconds"
+    if FREEZE_HOLDER not in kinds:
+        advice = f"add {FREEZE_HOLDER} to --faults"
+    elif overtaken:
+        cause = "the sections were too short to freeze a holder at its work"
+        advice = "for this test, sleep 0.2 s between the read and the write"
+    return f"{cause}, so fencing was not tested; {advice}"
 
 
 def _cannot_start(copies: list[Copy], attempts: int) -> bool:

@@ -1,0 +1,129 @@
+"""The fault `freeze-holder`: a holder stays frozen until a rival has its lease."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import time
+from random import Random
+
+from raftcoord.local.chaos.catching import IN_FLIGHT, Catch, Catcher
+from raftcoord.local.chaos.copies import Copy, by_pid
+from raftcoord.local.chaos.leases import Lease, Session, read_leases, read_sessions
+from raftcoord.local.chaos.observer import POLL_INTERVAL, Observer
+from raftcoord.local.supervision.monitor import Say
+
+SEARCH_TIMEOUT = 10.0
+"""Seconds to look for a holder, for its successor, and for the successor's release."""
+FAST_POLL_INTERVAL = 0.01
+"""Seconds between polls around a takeover, which must be seen before the successor writes."""
+MOMENTS = ((0.0, 0.0), (0.05, 0.15), (1.0, 2.0), None)
+"""When holders continue, in turn: seconds after the takeover, or None for the successor's release.
+
+The early ones put the stale write between the successor's read and its write, where a check of the
+token at the write alone accepts it. The late ones let it overwrite the successor's work.
+"""
+
+
+class Overtaker:
+    """The source of long pauses for holders.
+
+    Attributes:
+        overtaken: how often the lease of a frozen holder has passed to a running client.
+        overtaken_at_work: how many of those holders are known to have read their grant.
+    """
+
+    def __init__(self, observer: Observer, copies: list[Copy], say: Say) -> None:
+        self.overtaken = self.overtaken_at_work = 0
+        self._observer, self._copies, self._say = observer, copies, say
+        self._catcher = Catcher(observer, copies)
+        self._moments = itertools.cycle(MOMENTS)
+
+    async def freeze_holder(self, rng: Random, duration: float, seconds: float) -> None:
+        """Freeze a holder until it is overtaken, or else any copy for `duration`.
+
+        Args:
+            seconds: the longest wait for the successor.
+        """
+        deadline = time.monotonic() + seconds
+        search = self._catcher.catches(rng, min(SEARCH_TIMEOUT, seconds / 2))
+        async with contextlib.aclosing(search) as catches:
+            async for catch in catches:
+                name, lease = catch.copy.name, catch.lease
+                if catch.is_named:
+                    self._say(f"froze {name}, which holds {lease}, in process {lease.pid}")
+                else:
+                    self._say(f"froze {name} at random; it may hold {lease}")
+                was_holder = await self._await_takeover(catch, rng, deadline)
+                self._say(f"{name} continues")
+                if was_holder:
+                    return
+        copy = rng.choice(self._copies)
+        with copy.tree.frozen():
+            self._say(f"froze {copy.name} at random, because no copy was caught holding anything")
+            await asyncio.sleep(duration)
+        self._say(f"{copy.name} continues")
+
+    async def _await_takeover(self, catch: Catch, rng: Random, deadline: float) -> bool:
+        """Wait until a holder should continue. Return False if it turns out not to be frozen."""
+        lease, sessions = catch.lease, await self._observer.ask(read_sessions)
+        before: list[Lease] = []
+        while lease in (leases := await self._observer.ask(read_leases)):
+            latest = leases[leases.index(lease)]
+            # If the holder is named, a later expiry is no renewal, but the work of a new leader.
+            if not catch.is_named and latest.expires_at > lease.expires_at + IN_FLIGHT:
+                return False
+            if time.monotonic() > deadline:
+                self._say(f"the run is too short to wait until the lease on {lease.subject} ends")
+                return True
+            lease, before = latest, leases
+            left = lease.expires_at - time.monotonic()
+            await asyncio.sleep(max(min(left, IN_FLIGHT), FAST_POLL_INTERVAL))
+        if time.monotonic() < lease.expires_at - IN_FLIGHT:
+            return False
+        search_end = min(deadline, time.monotonic() + SEARCH_TIMEOUT)
+        while True:
+            running = [rival for rival in leases if self._is_running(rival, catch, sessions)]
+            if successor := lease.successor(before, running):
+                break
+            if time.monotonic() > search_end:
+                self._say(f"the lease on {lease.subject} expired, but no rival was seen with it")
+                return True
+            await asyncio.sleep(FAST_POLL_INTERVAL)
+            leases = await self._observer.ask(read_leases)
+        self._record(catch, successor)
+        await self._await_moment(successor, rng, deadline)
+        return True
+
+    def _is_running(self, rival: Lease, catch: Catch, sessions: dict[int, Session]) -> bool:
+        """Return whether a lease's holder runs. The cluster also grants locks to frozen waiters.
+
+        Args:
+            sessions: those that existed just after the freeze.
+        """
+        if catch.is_named:
+            return rival.pid not in catch.frozen
+        if rival.session is None:
+            return len(self._copies) > 1
+        earlier = sessions.get(rival.session)
+        return earlier is None or rival.expires_at > earlier.expires_at + IN_FLIGHT
+
+    def _record(self, catch: Catch, successor: Lease) -> None:
+        self.overtaken += 1
+        self.overtaken_at_work += catch.is_at_work
+        gain = successor.subject if successor.token is None else f"token {successor.token}"
+        if owner := by_pid(self._copies).get(successor.pid):
+            self._say(f"{owner[0].name} got {gain}, in process {successor.pid}")
+        else:
+            self._say(f"another client got {gain}")
+
+    async def _await_moment(self, successor: Lease, rng: Random, deadline: float) -> None:
+        if delay := next(self._moments):
+            await asyncio.sleep(rng.uniform(*delay))
+            return
+        deadline = min(deadline, time.monotonic() + SEARCH_TIMEOUT)
+        while successor in await self._observer.ask(read_leases):
+            if time.monotonic() > deadline:  # a leader may never resign
+                return
+            await asyncio.sleep(POLL_INTERVAL)

@@ -1,0 +1,107 @@
+"""The fault `freeze-holder` of `raftcoord local chaos`, with real copies and a scripted cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator, Callable
+from random import Random
+from typing import Any
+
+import pytest
+
+from raftcoord.local.chaos.catching import Catcher
+from raftcoord.local.chaos.copies import Copy
+from raftcoord.local.chaos.leases import Lease, Session, read_sessions
+from raftcoord.local.chaos.observer import until
+from raftcoord.local.chaos.overtaking import Overtaker
+from raftcoord.local.chaos.run import ENOUGH_BY_CHANCE, gap_in_fencing_test
+from raftcoord.local.chaos.schedule import KINDS
+from raftcoord.local.processes import descendants
+from tests.cluster.test_local_chaos import is_frozen
+from tests.platforms import require_linux
+
+TIMEOUT = 60
+
+
+@pytest.fixture(autouse=True)
+def _linux() -> None:
+    require_linux("the state of a process")
+
+
+def scripted(clients: list[int], leases: Callable[[], list[Lease]]) -> Any:
+    """Return an observer of a cluster in which each of these processes has a session."""
+
+    class Scripted:
+        async def ask(self, query: object) -> object:
+            await asyncio.sleep(0.01)
+            return {pid: Session(0, pid) for pid in clients} if query is read_sessions else leases()
+
+    return Scripted()
+
+
+@contextlib.asynccontextmanager
+async def running(script: str, count: int) -> AsyncIterator[tuple[Copy, list[int]]]:
+    """Provide a copy, and the ids of its `count` processes, parents first."""
+    with contextlib.closing(Copy(1, ["sh", "-c", script], os.environ, print)) as copy:
+        assert await until(lambda: len(copy.tree.processes()) == count, TIMEOUT)
+        yield copy, [process.pid for process in copy.tree.processes()]
+
+
+def test_holder_is_frozen_with_its_helpers_but_without_rivals() -> None:
+    async def main() -> None:
+        async with running("(sleep 600 & sleep 600; :); :", 4) as (copy, pids):
+            parent, holder, helper, rival = pids
+            assert {process.pid for process in descendants(holder)} == {helper, rival}
+            observer = scripted([holder, rival], lambda: [Lease("job", 1, holder, 0, holder)])
+            search = Catcher(observer, [copy]).catches(Random(1), TIMEOUT)
+            async with contextlib.aclosing(search):
+                assert (await anext(search)).is_at_work
+                assert await until(lambda: is_frozen(holder) and is_frozen(helper), TIMEOUT)
+                assert not any(map(is_frozen, (parent, rival)))
+            assert not any(map(is_frozen, pids))
+
+    asyncio.run(main())
+
+
+def test_holder_that_no_list_shows_in_time_is_found_by_freezing_it() -> None:
+    async def main() -> None:
+        async with running("while :; do :; done", 1) as (copy, [pid]):
+            lease = Lease("job", 1, pid, 0, pid)
+            observer = scripted([pid], lambda: [lease] if is_frozen(pid) else [])
+            search = Catcher(observer, [copy]).catches(Random(1), TIMEOUT)
+            async with contextlib.aclosing(search):
+                catch = await anext(search)
+            assert (catch.lease, catch.is_at_work) == (lease, False)
+
+    asyncio.run(main())
+
+
+def test_holders_that_may_not_have_begun_their_work_count_only_in_numbers() -> None:
+    assert "too short" in str(gap_in_fencing_test(KINDS, overtaken=5, at_work=0))
+    assert gap_in_fencing_test(KINDS, overtaken=1, at_work=1) is None
+    assert gap_in_fencing_test(KINDS, overtaken=ENOUGH_BY_CHANCE, at_work=0) is None
+
+
+def test_only_every_fourth_holder_waits_for_the_release_of_its_successor() -> None:
+    events: list[str] = []
+    successor: list[list[Lease]] = []
+
+    def say(event: str) -> None:
+        events.append(event)
+        if event.startswith("froze"):
+            successor[:] = [[], *[[Lease("job", 2, None, 0, None)]] * 3]
+
+    async def main() -> None:
+        async with running("exec sleep 600", 1) as (copy, [pid]):
+            held = [Lease("job", 1, pid, 0, pid)]
+            observer = scripted([pid], lambda: successor.pop() if successor else held)
+            overtaker, unread = Overtaker(observer, [copy], say), []
+            for _ in range(5):
+                await overtaker.freeze_holder(Random(1), 1, TIMEOUT)
+                unread.append(len(successor))
+                successor.clear()
+            assert (unread, overtaker.overtaken) == ([3, 3, 3, 0, 3], 5), events
+
+    asyncio.run(main())
