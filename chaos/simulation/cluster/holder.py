@@ -102,6 +102,23 @@ class Holder:
         links = [(it.core.leader.id, name) for name, it in nodes.items() if it and it.core.leader]
         return max((world.loop.net.queueing_delay(*link) for link in links), default=0.0)
 
+    def _journal_files(self) -> dict[str, int]:
+        """Return the number of the file that each running member of the majority appends to."""
+        nodes = {name: self._world.hosts[name].node for name in self._majority}
+        return {name: it.core.log._segment.number for name, it in nodes.items() if it}
+
+    def _time_for_files(self, before: dict[str, int]) -> float:
+        """Return the most seconds that a member has needed for new files since `before`.
+
+        The first is within the bound. A follower that lags by more takes two syncs for each.
+        """
+        seconds = [
+            2 * env.sync[1] * (number - before.get(name, number) - 1)
+            for name, number in self._journal_files().items()
+            if (env := self._world.hosts[name].env)
+        ]
+        return max([0.0, *seconds])
+
     def _violation(self, text: str) -> Violation:
         names = " ".join(self._majority)
         return Violation("progress", f"the majority {names} {text}; {self._world.describe()}")
@@ -110,16 +127,19 @@ class Holder:
         """Run the cluster for `seconds`, and close the session. Raises the first violation."""
         world = self._world
         progress, committed_at, delay = self._progress(), world.loop.time(), 0.0
+        files = self._journal_files()
         for _ in range(round(seconds / POLL)):
             world.run(POLL)
             if self._receives_snapshot():  # that takes as long as the state is large
                 committed_at = world.loop.time()
             delay = max(delay, self._queueing_delay())
-            self.longest_outage = max(self.longest_outage, world.loop.time() - committed_at - delay)
+            outage = world.loop.time() - committed_at - delay - self._time_for_files(files)
+            self.longest_outage = max(self.longest_outage, outage)
             if self.longest_outage > self._bound:
                 raise self._violation(f"commits no renewal for {self._bound:.2f} s")
             if self._progress() > progress:
                 progress, committed_at, delay = self._progress(), world.loop.time(), 0.0
+                files = self._journal_files()
         for agent in self._agents:
             agent.stop()
         world.until(lambda: all(it.done() for it in self._tasks), self._bound, "the holder stops")

@@ -1,9 +1,10 @@
 """The time within which a cluster makes progress while a majority is slow but alive.
 
 The bounds hold while a majority of voters can reach each other and sync, however the others
-behave. If one of that majority needs a snapshot, its transfer comes on top, and so does the time
-for which a leader's messages queue on a link without enough bandwidth. The simulation demands the
-bounds in every run. All arguments and results are seconds:
+behave. Three waits come on top: the transfer of a snapshot to one of that majority, two syncs for
+each further journal file if one lags by several, and the time for which a leader's messages queue
+on a link without enough bandwidth. The simulation demands the bounds in every run. All arguments
+and results are seconds:
 
 - `sync`: the slowest journal sync in that majority.
 - `round_trip`: the slowest round trip within it, at most `election_timeout`.
