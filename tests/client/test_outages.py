@@ -1,7 +1,7 @@
 """Waits of the asyncio client at a simulated cluster, in faults that random seeds rarely draw."""
 
 import asyncio
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 
@@ -52,19 +52,18 @@ class Scene:
             self.world.loop.net.cut(member, other)
 
 
-@contextmanager
-def cluster():
+@pytest.fixture
+def scene():
     world = World(1, profile=replace(PROFILES[CLIENT], clients=0))
     with deterministic(world.loop.time, 1), closing(world.loop):
         world.begin()
         world.run(2.0)
-        yield Scene(world)
-
-
-@pytest.fixture
-def scene():
-    with cluster() as opened:
-        yield opened
+        yield (opened := Scene(world))
+        for host in opened.clients:  # otherwise the garbage collector would end their tasks
+            tasks = [task for task in world.loop.tasks() if task.host.name == host]
+            for task in tasks:
+                task.cancel()
+        world.loop.run_until(world.loop.time(), check=False)
 
 
 @pytest.mark.parametrize("is_plain", [False, True], ids=["stream", "plain"])
