@@ -251,7 +251,7 @@ async def send_keepalive(
     """Renew a session in the cluster, ahead of all queued calls. Raises UnknownSession."""
     target = f"/v1/sessions/{lease.id}/keepalive"
     return await connection.request(
-        "POST", target, repeatable=True, retry_timeout=retry_timeout, traffic=None
+        "POST", target, repeatable=True, retry_timeout=retry_timeout, traffic=None, patient=True
     )
 
 

@@ -157,6 +157,17 @@ def test_short_lease_outlasts_an_attempt_to_connect_to_a_silent_node(scene, monk
     assert grant.remaining() > 0
 
 
+def test_renewal_reconnects_although_the_handshake_outlasts_its_attempt(scene):
+    net = scene.world.loop.net
+    for name in scene.world.members:
+        net.place_apart("holder", name, 0.1)
+    grant = scene.finish(scene.wait("holder", ttl=3), 5)
+    for name in scene.world.members:
+        net.reset("holder", name)
+    scene.run(6)
+    assert grant.remaining() > 0
+
+
 def test_paused_waiter_does_not_get_a_grant_that_has_expired(scene):
     release = scene.hold("a")
     scene.start("waiter", lambda it: it.lock("opens the session", ttl=3).acquire())

@@ -1,7 +1,7 @@
 """Since when each client has been able to reach a working majority.
 
 Most promises of the client hold only then (docs/operate/failures.md). The majority must be the same
-throughout; the other members may do anything, and connections may be reset.
+throughout; the other members may do anything.
 """
 
 from __future__ import annotations
@@ -53,6 +53,8 @@ class Reach(Observer):
         }
 
     def fault(self, time: float, name: str, detail: str) -> None:
+        if name == "storm":  # its resets can follow each other faster than a handshake
+            self._since.clear()
         self.tick(time, self._world)
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:

@@ -120,6 +120,7 @@ class ClusterConnection:
         if_absent: bool = False,
         sent: SentRequest | None = None,
         traffic: Traffic | None = "ordinary",
+        patient: bool = False,
     ) -> Response:
         """Send a request, retrying if that is safe, and return its successful response.
 
@@ -139,6 +140,7 @@ class ClusterConnection:
             sent: the first attempt, if the fast path has already made it.
             traffic: the window in which the request queues. None sends it at once and sets no
                 deadline, for the upkeep of a session and for a caller that has a `slot`.
+            patient: a short `retry_timeout` does not cut an attempt to connect short.
 
         Raises:
             Unavailable: no node could serve the request in time; nothing was executed.
@@ -164,6 +166,7 @@ class ClusterConnection:
                     sent,
                     repeatable=repeatable,
                     once=once,
+                    patient=patient,
                 )
             finally:
                 if new is not None:
@@ -189,10 +192,10 @@ class ClusterConnection:
         async with self.deadlines.limit(), slot:
             yield
 
-    async def _connect(self, until: float) -> NodeConnection:
+    async def _connect(self, until: float, *, patient: bool) -> NodeConnection:
         if self.deadlines.is_enabled:
-            await self.nodes.connect_in_background(until)
-        return await self.nodes.connect(until)
+            await self.nodes.connect_in_background(until, patient=patient)
+        return await self.nodes.connect(until, patient=patient)
 
     async def _send(
         self,
@@ -203,6 +206,7 @@ class ClusterConnection:
         *,
         repeatable: bool,
         once: bool,
+        patient: bool,
     ) -> Response:
         """Send a method, target, body and headers, with retries; see `request`."""
         until, backoff, unsure, is_replaced = 0.0, Backoff(), False, False
@@ -212,7 +216,9 @@ class ClusterConnection:
             first, sent = sent, None
             try:
                 connection = first.connection if first else self.nodes.available()
-                connection = connection or await self._connect(until or now() + retry_timeout)
+                connection = connection or await self._connect(
+                    until or now() + retry_timeout, patient=patient
+                )
             except RaftcoordError as error:
                 if self.nodes.is_closed:
                     raise

@@ -138,8 +138,11 @@ class Nodes:
                 return connection
         return None
 
-    async def connect(self, until: float) -> NodeConnection:
+    async def connect(self, until: float, *, patient: bool = False) -> NodeConnection:
         """Return a connection to a node, the leader if possible.
+
+        Args:
+            patient: give each node its whole CONNECT_TIMEOUT, even after `until`.
 
         Raises:
             Unavailable: no node was reachable before `until`.
@@ -153,16 +156,16 @@ class Nodes:
         except TimeoutError:
             raise self._too_late() from None
         try:
-            return await self._keep_connecting(until)
+            return await self._keep_connecting(until, CONNECT_TIMEOUT if patient else 0.1)
         finally:
             self._connecting.release()
 
-    async def connect_in_background(self, until: float) -> None:
+    async def connect_in_background(self, until: float, *, patient: bool) -> None:
         """Start a `connect` that outlives the caller, whose deadline may be too short for it."""
 
         async def connect() -> None:
             try:
-                await self.connect(until)
+                await self.connect(until, patient=patient)
             except RaftcoordError as error:
                 self.connect_error = copy(error)  # for callers with no time left to try
             finally:
@@ -177,8 +180,8 @@ class Nodes:
         """Return the error of a request whose time ran out while other requests were connecting."""
         return copy(self.connect_error) or self.unavailable("there was no time to connect")
 
-    async def _keep_connecting(self, until: float) -> NodeConnection:
-        """See `connect`. One request at a time runs this."""
+    async def _keep_connecting(self, until: float, least: float) -> NodeConnection:
+        """See `connect`. One request at a time runs this, and tries a node for `least` seconds."""
         backoff = Backoff()
         while True:
             if self.is_closed:
@@ -198,7 +201,7 @@ class Nodes:
             urls = [connection.url for connection in self._connections[:1]] + self._in_order()
             presented = self._credential.value
             try:
-                failures = await self._connect_any(list(dict.fromkeys(urls)), until)
+                failures = await self._connect_any(list(dict.fromkeys(urls)), until, least)
             except Unauthenticated as error:
                 if not await self._replace_credential(presented, until):
                     raise
@@ -213,7 +216,9 @@ class Nodes:
                 raise copy(self.connect_error)  # copied: each raise extends the traceback
             await backoff.sleep(until, max(map(requested_delay, failures.values())))
 
-    async def _connect_any(self, urls: list[str], until: float) -> dict[str, Exception]:
+    async def _connect_any(
+        self, urls: list[str], until: float, least: float
+    ) -> dict[str, Exception]:
         """Connect to the first node that accepts; otherwise return each node's failure.
 
         If none accepts and a successor cluster has replaced this one, later requests go to the
@@ -230,7 +235,7 @@ class Nodes:
                 if _successor(failures) and now() < self._left_until.get(url, 0.0):
                     continue  # it could not serve requests, so it may have lost its majority
                 self._avoid(url)  # beforehand, because the caller's timeout can cancel the attempt
-                seconds = min(CONNECT_TIMEOUT, max(until - now(), 0.1))
+                seconds = min(CONNECT_TIMEOUT, max(until - now(), least))
                 attempts[asyncio.create_task(self._open(url, seconds))] = url
                 if await self._await_attempt(attempts, failures):
                     return {}
