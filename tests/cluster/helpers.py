@@ -43,3 +43,7 @@ def roles(cluster: LocalCluster) -> list[int]:
 
 
 BUILD = [sys.executable, str(Path(__file__).with_name("build_node.py"))]
+
+
+def is_frozen(pid: int) -> bool:
+    return "State:\tT" in Path(f"/proc/{pid}/status").read_text()

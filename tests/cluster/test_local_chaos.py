@@ -27,6 +27,7 @@ from raftcoord.local.data.layout import free_port
 from raftcoord.local.processes import descendants
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import Screen
+from tests.cluster.helpers import is_frozen
 
 Start = Callable[..., Screen]
 HTTP_WORKER = """
@@ -88,10 +89,6 @@ def start(tmp_path: Path) -> Iterator[Start]:
     for screen in screens:
         screen.process.kill()
         screen.end()
-
-
-def is_frozen(pid: int) -> bool:
-    return "State:\tT" in Path(f"/proc/{pid}/status").read_text()
 
 
 def test_schedule_begins_with_every_kind_and_depends_on_the_seed() -> None:

@@ -19,7 +19,7 @@ from raftcoord.local.chaos.overtaking import Overtaker
 from raftcoord.local.chaos.run import ENOUGH_BY_CHANCE, gap_in_fencing_test
 from raftcoord.local.chaos.schedule import KINDS
 from raftcoord.local.processes import descendants
-from tests.cluster.test_local_chaos import is_frozen
+from tests.cluster.helpers import is_frozen
 from tests.platforms import require_linux
 
 TIMEOUT = 60

@@ -184,7 +184,7 @@ async def rollback(driver: Driver, made: Any) -> None:
     await driver.call(made.rollback())
 
 
-@operation(lambda server: server.machine.rings.get("r").version == 1)
+@operation(lambda server: "r" in server.machine.rings.table.rows)
 async def configure(driver: Driver, _: Any) -> None:
     assert await driver.call(driver.client.ring("r").configure(replicas=2)) == 1
 
