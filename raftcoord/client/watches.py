@@ -27,6 +27,8 @@ from raftcoord.errors import ClusterError, LimitReached, SlowReader
 
 MAX_BUFFERED, MAX_BUFFERED_BYTES = 10_000, 16 << 20
 """Number and size of unread changes above which a watch pauses until its reader has caught up."""
+OPEN_GRACE: Final = 15.0
+"""Seconds beyond the retry timeout for opening a watch, whose attempt may try each node in turn."""
 RESYNC: Final = "resync"
 _T = TypeVar("_T")
 
@@ -172,9 +174,7 @@ class EventSource(ABC, Generic[_T]):
                 target += self._start
             previous = self._last_message_at
             try:
-                error: Exception = error_of(
-                    await self._connection.listen(target, self._on_message, headers)
-                )
+                error: Exception = error_of(await self._request(target, headers))
             except (NoResponse, ClusterError, LimitReached) as failure:
                 error = failure
             finally:
@@ -192,6 +192,23 @@ class EventSource(ABC, Generic[_T]):
             if now() > until:
                 raise self._connection.final_error(error, unsure=False)
             await backoff.sleep(until, requested_delay(error))
+
+    async def _request(self, target: str, headers: dict[str, str]) -> Response:
+        """Run `ClusterConnection.listen`, within a time limit until the watch is established."""
+        seconds = self._last_message_at + self._connection.retry_timeout + OPEN_GRACE - now()
+        is_limited = self._last_event_id is None and seconds != math.inf
+        opening = asyncio.timeout(seconds if is_limited else None)
+
+        def on_message(response: Response) -> None:
+            if opening.when() is not None and not opening.expired():
+                opening.reschedule(None)
+            self._on_message(response)
+
+        try:
+            async with opening:
+                return await self._connection.listen(target, on_message, headers)
+        except TimeoutError:
+            raise NoResponse("no node accepted the watch in time", sent=True) from None
 
     def _on_message(self, response: Response) -> None:
         kind, self._last_event_id, data = (response.value[key] for key in ("event", "id", "data"))

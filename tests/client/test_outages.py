@@ -168,6 +168,25 @@ def test_renewal_reconnects_although_the_handshake_outlasts_its_attempt(scene):
     assert grant.remaining() > 0
 
 
+def test_opening_of_a_watch_ends_in_time_however_many_nodes_are_silent(scene, monkeypatch):
+    world, silent = scene.world, range(1, 20)
+    for port in silent:
+        with world.loop.host("silent"):
+            world.loop.create_task(world.loop.create_server(asyncio.Protocol, port=port))
+    working = HTTP_PORT + world.members[world.leader()].number
+    scene.clients["watcher"] = VirtualClient([working, *silent], retry_timeout=1)
+    monkeypatch.setattr(jitter, "shuffle", lambda urls: None)
+    scene.start("watcher", lambda it: it.keys.get("connect")).result()
+    monkeypatch.setattr(jitter, "shuffle", list.reverse)
+
+    async def watch(client):
+        async with client.watch():
+            pass
+
+    with pytest.raises(Unavailable):
+        scene.finish(scene.start("watcher", watch), 1 + 20)
+
+
 def test_paused_waiter_does_not_get_a_grant_that_has_expired(scene):
     release = scene.hold("a")
     scene.start("waiter", lambda it: it.lock("opens the session", ttl=3).acquire())
