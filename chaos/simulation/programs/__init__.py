@@ -1,14 +1,14 @@
-"""Small programs that use the public `AsyncClient`, judged by what the manual promises them.
+"""Small programs that use the public `AsyncClient`, checked against the client's reference.
 
-The other workloads check what nodes respond. These check what reaches a program through the
-client's retries, failovers, renewals and clean-ups.
+The workloads check the nodes' responses. These programs check the results of the client's calls,
+after its retries, failovers, renewals and clean-ups.
 
 - `profile`: the run that a seed draws for `--profile client`.
 - `run`: the phases of a run; start reading here.
 - `user`: a process with one client.
 - `program`: the base class, which judges each call's exception and duration.
 - `locks`, `keys`, `rings`, `transactions`: the programs, each with the checks of its objects.
-- `holdings`: the judge of what programs hold and wait for.
-- `committed`: what the log has decided, which the programs cannot see.
+- `holdings`: the judge of the programs' grants and waits.
+- `committed`: the cluster's committed state, with which the judges compare.
 - `reach`: since when a client has been able to reach a working majority.
 """

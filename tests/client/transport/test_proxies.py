@@ -184,7 +184,12 @@ async def rollback(driver: Driver, made: Any) -> None:
     await driver.call(made.rollback())
 
 
-@operation(lambda server: "r" in server.machine.rings.table.rows)
+def is_configured_once(server: InMemoryServer) -> bool:
+    rings = server.machine.rings
+    return "r" in rings.table.rows and rings.get("r").version == 1
+
+
+@operation(is_configured_once)
 async def configure(driver: Driver, _: Any) -> None:
     assert await driver.call(driver.client.ring("r").configure(replicas=2)) == 1
 
