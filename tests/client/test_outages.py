@@ -226,3 +226,40 @@ def test_node_that_is_not_ready_makes_a_request_raise_unavailable(scene):
     scene.run(6)
     with pytest.raises(Unavailable):
         scene.finish(scene.start("writer", lambda it: it.keys.put("a", 1)), 10)
+
+
+@pytest.mark.parametrize("is_plain", [False, True], ids=["stream", "plain"])
+def test_acquire_behind_a_clean_up_leaves_a_silent_leader_in_time(scene, is_plain):
+    async def give_up_and_retry(client):
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await client.lock("a", ttl=600).acquire()
+        return await client.lock("b", ttl=600, wait=0).acquire()
+
+    scene.start("waiter", lambda it: it.lock("connects", ttl=600).acquire(), is_plain=is_plain)
+    scene.world.pause(scene.world.leader())
+    assert scene.finish(scene.start("waiter", give_up_and_retry), 20).remaining() > 0
+
+
+def test_election_runs_again_if_only_proclaim_has_shown_the_end_of_the_term(scene):
+    net, terms = scene.world.loop.net, []
+
+    async def work(term):
+        terms.append(term.token)
+        if len(terms) == 1:
+            await asyncio.sleep(2)
+            try:
+                await term.proclaim("late")
+            finally:
+                for name in scene.world.members:
+                    net.cut("candidate", name)
+
+    async def depose(client):
+        await client._binding.connection.request("DELETE", "/v1/elections/e")
+
+    running = scene.start("candidate", lambda it: it.election("e").run(work, ttl=600))
+    scene.start("operator", depose).result()
+    scene.run(40)
+    net.heal_all()
+    scene.finish(running, 30)
+    assert len(terms) == 2

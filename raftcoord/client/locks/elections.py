@@ -13,7 +13,14 @@ from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.release import path_of
 from raftcoord.client.options import Duration, check_fields
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import GuardFailed, OutcomeUnknown, RaftcoordError, SlotTaken
+from raftcoord.errors import (
+    GuardFailed,
+    NotHolder,
+    OutcomeUnknown,
+    RaftcoordError,
+    SessionGone,
+    SlotTaken,
+)
 from raftcoord.results import ElectionState
 
 _log = logging.getLogger("raftcoord.client")
@@ -53,7 +60,12 @@ async def proclaim(connection: ClusterConnection, term: BaseGrant, value: Any) -
     check_fields({"value": value})
     held = term._held
     body = {"owner": held.owner, "token": term.token, "session": held.lease.id, "value": value}
-    await connection.request("POST", path_of("elections", term.name, "proclaim"), body)
+    try:
+        await connection.request("POST", path_of("elections", term.name, "proclaim"), body)
+    except (NotHolder, SessionGone) as error:
+        if term.remaining() > 0:  # in an outage, no renewal or resignation would show the loss
+            held.mark_lost(error.detail)
+        raise
 
 
 async def fetch_state(connection: ClusterConnection, name: str) -> ElectionState:

@@ -23,6 +23,7 @@ from raftcoord.client.transport.http_connection import (
 )
 from raftcoord.client.transport.stream import (
     CONNECT_TIMEOUT,
+    STATUS,
     NodeConnection,
     NoResponse,
     OtherCluster,
@@ -141,7 +142,7 @@ class Dialer:
         is_new = self._expected.name is not None and not self._expected.was_reached
         if is_new and isinstance(error_of(rejection), Unauthenticated):
             with suppress(NoResponse):
-                status = (await plain.request("GET", "/v1/status")).value
+                status = (await plain.request("GET", STATUS)).value
                 if "leader_http" in status:
                     require_cluster(self._expected, plain.url, status)
 
@@ -156,7 +157,7 @@ class Dialer:
     async def status(self, connection: NodeConnection) -> dict[str, Any]:
         """Return the status of a node. Raises as `open`."""
         try:
-            response = await connection.request("GET", "/v1/status")
+            response = await connection.request("GET", STATUS)
             if response.status == TOO_MANY_REQUESTS and self._expected.name is None:
                 return _UNKNOWN  # it is a node, and there is no cluster name to compare yet
             delay = STATUS_RETRY_DELAY
@@ -164,7 +165,7 @@ class Dialer:
                 wanted = rest_wanted(error_of(response))
                 await asyncio.sleep(max(delay, wanted) * jitter.uniform(1.0, 2.0))
                 delay *= 2
-                response = await connection.request("GET", "/v1/status")
+                response = await connection.request("GET", STATUS)
         except NotFromNode as error:
             # If the client has reached the cluster before, the failure is temporary.
             if error.is_temporary or self.cluster is not None:

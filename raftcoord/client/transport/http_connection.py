@@ -20,8 +20,10 @@ from yarl import URL
 from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.stream import (
     CLOSED,
+    CONNECT_TIMEOUT,
     HEADERS,
     PARTIAL,
+    STATUS,
     NoResponse,
     OnPartial,
     Response,
@@ -180,7 +182,9 @@ class HttpConnection:
             data = _encode(body)
         # The target is already encoded, and %2F must not be decoded.
         url = URL(self.url + target, encoded=True)
-        limit = aiohttp.ClientTimeout(total=wait + RESPONSE_TIMEOUT)
+        # A status request is the ping of plain HTTP. It gets as long as when it opens a connection.
+        seconds = CONNECT_TIMEOUT if target == STATUS else wait + RESPONSE_TIMEOUT
+        limit = aiohttp.ClientTimeout(total=seconds)
         if on_partial is not None:
             limit = aiohttp.ClientTimeout(total=None, sock_read=WATCH_IDLE_TIMEOUT)
         closing = asyncio.timeout(None)
@@ -207,7 +211,7 @@ class HttpConnection:
             raise NoResponse(str(error), sent=False) from error
         except TimeoutError as error:
             self.is_open = False
-            late = f"no response within {wait + RESPONSE_TIMEOUT:g} s"
+            late = f"no response within {seconds:g} s"
             raise NoResponse(
                 self._close_reason if closing.expired() else late, sent=True
             ) from error

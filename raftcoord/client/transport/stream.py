@@ -41,6 +41,7 @@ TICK = 1.0
 HEADERS = {"User-Agent": f"raftcoord/{__version__}", "Accept-Encoding": "identity"}
 """Fixed, because the defaults vary with the Python version and the available codecs."""
 CLOSED = "the client closed the connection"
+STATUS = "/v1/status"
 _STREAM = "/v1/stream"
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -18,6 +18,7 @@ resent. In an outage of the whole cluster no node is ready, so they stay.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final, Protocol
 
 from raftcoord.client.runtime.clock import now
@@ -52,12 +53,19 @@ async def _is_left_behind(nodes: Nodes, connection: NodeConnection) -> bool:
     if await nodes.is_ready(connection):
         return False
     nodes.fail_over(connection)
+    began = now()
     try:
-        other = await nodes.connect(now() + CONNECT_TIMEOUT)
+        other = await nodes.connect(began + CONNECT_TIMEOUT)
     except RaftcoordError:
         return False
     if not await nodes.is_ready(other):
         nodes.fail_over(other)
         return False
-    await asyncio.sleep(CATCH_UP)
-    return not await nodes.is_ready(connection)
+    seconds = CATCH_UP + now() - began  # the links to all nodes may be slow
+    with suppress(TimeoutError):  # a node that is still silent is not catching up
+        for pause in (0.0, CATCH_UP):
+            await asyncio.sleep(pause)
+            async with asyncio.timeout(seconds):
+                if await nodes.is_ready(connection):
+                    return False
+    return True
