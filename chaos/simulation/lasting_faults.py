@@ -56,6 +56,7 @@ def check_progress(world: World, nemesis: Nemesis) -> None:
     sync, round_trip = rng.choice(world.profile.lasting_syncs), rng.choice(ROUND_TRIPS)
     if world.sizes.crowded:  # the workloads' slow requests would occupy the few places
         sync = round_trip = 0.0
+        world.sizes = world.sizes.widen_window()
     bound = outage_time(
         election_timeout=RaftConfig().election_timeout,
         sync=max(sync, world.sync[1]),

@@ -125,6 +125,17 @@ class Sizes(Struct, frozen=True):
                 stack.enter_context(patch.object(owner, name, value))
             yield
 
+    def widen_window(self) -> Sizes:
+        """Put the product's window in force for the rest of `in_force`, and return the new sizes.
+
+        A command may stay open for its whole timeout, as when a leader rejects its retries. The
+        product then has thousands of request numbers left for renewals, and a small window two.
+        """
+        wide = msgspec.structs.replace(self, window=Sizes().window)
+        vars(bounds)["STORED_ANSWERS"] += wide.window - pending_commands.WINDOW
+        pending_commands.WINDOW = wide.window
+        return wide
+
 
 _CHUNKS = (snapshot_transfer.CHUNK, 512, 2_048)
 _CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
