@@ -40,7 +40,9 @@ class Retention(Judge):
             return
         core = self.world.hosts[leader].node.core
         follower, first = core.followers.get(member), core.entries[0][1]
-        is_its_snapshot = follower is not None and follower.catches_up_from == index
-        if is_its_snapshot and first > index and core.term not in self._excused_terms:
+        if follower is None or follower.catches_up_from != index:
+            return
+        # A follower keeps the later entries that it has acknowledged, and needs only those after.
+        if first > max(index, follower.match_index) and core.term not in self._excused_terms:
             text = f"{member} installs entry {index}, but the log of {leader} begins at {first}"
             raise Violation(LIVENESS, text)
