@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from tests.project.runner import FAILED_CHECKS
 
 pytest_plugins = [
+    "tests.platforms",
     "tests.project.constraints",
     "tests.project.skips",
     "tests.project.tiers",
@@ -28,7 +29,7 @@ pytest_plugins = [
 # SIGHUP, and a shell script ignores SIGINT in its background jobs.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
-if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda *_: None)
 
 os.environ.pop("RAFTCOORD_CLUSTER_NAME", None)  # the tests' clusters have names of their own

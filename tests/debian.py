@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import subprocess
@@ -21,9 +20,11 @@ T = TypeVar("T")
 
 def program(find: Callable[[], T | None], what: str, package: str) -> T:
     """Return `find()`, after installing the package if needed. Skip the test if that fails."""
-    if not os.environ.get(INSTALL) or os.geteuid() or not shutil.which("apt-get"):
+    if not os.environ.get(INSTALL) or not shutil.which("apt-get") or os.geteuid():
         found = find()
     else:
+        import fcntl  # not available on Windows
+
         # Other test processes must wait, because `find` would also find a half-installed package.
         with (Path(tempfile.gettempdir()) / "raftcoord-apt.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)

@@ -34,6 +34,7 @@ from chaos.workloads import DEFAULT_WORKLOADS, workload
 from chaos.workloads.etcd import Etcd
 from cluster.harness.connect import PLAINTEXT, ConnectOptions
 from cluster.harness.nodes import Members
+from raftcoord import system
 from raftcoord.client.transport.addresses import CA, CREDENTIAL
 from raftcoord.local.data.folder import held
 from raftcoord.local.data.layout import LAST_PORT, ClusterLayout
@@ -226,6 +227,11 @@ def _settings(options: argparse.Namespace) -> Settings:
         min_steps = len(kinds)
         rounds = options.rounds or (min_steps if options.minutes is None else None)
         steps = islice(schedule.draw(seed, kinds), rounds)
+    if options.secure and not system.LINUX and any(kind.uses_links for kind in kinds.values()):
+        raise ValueError(
+            "with --secure, network faults need Linux's /proc; choose other --kinds, such as"
+            " kill-leader,pause-leader"
+        )
     for file in filter(None, (options.report, options.history)):
         # Fail now rather than after the run.
         if file.is_dir() or not (file.parent.is_dir() or file.parent == options.data):

@@ -15,7 +15,8 @@ from typing import ClassVar
 
 from raftcoord.local.child import LoggedProcess
 from raftcoord.local.errors import ClusterError
-from raftcoord.local.processes import LINUX, describe_end
+from raftcoord.local.processes import describe_end
+from raftcoord.system import LINUX
 
 STOP_TIMEOUT = 10.0
 """Seconds that a process has to exit before it is killed."""

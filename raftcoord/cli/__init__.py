@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from raftcoord import __version__
+from raftcoord import __version__, system
 
 COMMANDS = {
     "access": ("access", "Manage identities, roles and credentials."),
@@ -122,6 +122,9 @@ class Commands(click.Group):
     def main(self, *args: Any, **extra: Any) -> Any:
         """Run the command line and map exceptions to exit codes."""
         open_standard_streams()
+        system.adapt_output()
+        # On Windows, click would expand *, ~ and $NAME even in quoted names and values.
+        extra["windows_expand_args"] = False
         if not extra.get("standalone_mode", True):
             return super().main(*args, **extra)
         try:

@@ -192,7 +192,7 @@ class _Terminal:
     def __enter__(self) -> _Terminal:
         self._ignored = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         self._pass_foreground(self._process.pid)
-        self._is_suspended(os.WNOWAIT)
+        self._began_suspended = self._is_suspended()
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -201,7 +201,8 @@ class _Terminal:
 
     def follow_suspension(self) -> None:
         """Suspend this process if the command was suspended, and resume both together."""
-        if self._is_suspended():
+        if self._began_suspended or self._is_suspended():
+            self._began_suspended = False
             self._reclaim_foreground()
             # The terminal has stopped only the command's group. Others would outlive the lease.
             self._descendants.signal_others(signal.SIGSTOP)
@@ -212,26 +213,26 @@ class _Terminal:
                 self._descendants.signal_others(signal.SIGCONT)
                 self._descendants.signal_group(signal.SIGCONT)
 
-    def _is_suspended(self, flags: int = 0) -> bool:
-        """Return whether the command is suspended.
+    def _is_suspended(self) -> bool:
+        """Return whether the command has been suspended since the last call.
 
         A command that stopped only because it used the terminal before it was in the foreground is
         resumed instead.
         """
-        # Without waitid(2), as in Python 3.12 on macOS, polling would consume the exit status.
-        with suppress(ChildProcessError):
-            if not hasattr(os, "waitid"):
-                return False
-            flags |= os.WSTOPPED | os.WNOHANG
-            stopped = os.waitid(os.P_PID, self._process.pid, flags)
-            if stopped is not None:
-                if (
-                    stopped.si_status not in _BACKGROUND_IO
-                    or self._foreground() != self._process.pid
-                ):
-                    return True
-                self._descendants.signal_group(signal.SIGCONT)
-        return False
+        # waitid(2) could leave an exit status for Popen, but macOS lacks it before Python 3.13.
+        try:
+            pid, status = os.waitpid(self._process.pid, os.WUNTRACED | os.WNOHANG)
+        except ChildProcessError:  # the command has ended, and SIGCHLD is ignored
+            return False
+        if not pid:
+            return False
+        if not os.WIFSTOPPED(status):
+            self._process.returncode = os.waitstatus_to_exitcode(status)
+            return False
+        if os.WSTOPSIG(status) in _BACKGROUND_IO and self._foreground() == pid:
+            self._descendants.signal_group(signal.SIGCONT)
+            return False
+        return True
 
     def _foreground(self) -> int:
         with suppress(OSError):

@@ -17,13 +17,13 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
+from raftcoord import system
 from raftcoord.local import processes
 from raftcoord.local.processes import Identity
 
@@ -57,7 +57,7 @@ class Descendants:
             }:
                 found |= more
             identities = [Identity.of(pid) for pid in found]
-        except (OSError, subprocess.SubprocessError):  # the system has no /proc or no `ps`
+        except OSError:  # the system has no /proc or no `ps`
             return {}
         # An id may have been reused between the scan and the reading of its start time.
         latest = self._groups_in_session(found)
@@ -112,16 +112,15 @@ def _send(process: Identity, number: signal.Signals) -> bool:
 
 def _with_variable(name: str, pids: Collection[int]) -> set[int]:
     """Return the processes that were started with an environment variable."""
-    entry = f"{name}=".encode()
-    if not processes.LINUX:
-        command = ["ps", "eww", "-o", "pid=", "-o", "command=", "-p", ",".join(map(str, pids))]
-        lines = subprocess.run(command, capture_output=True, check=False).stdout.splitlines()
-        marked = {line.split()[0] for line in lines if entry in line}
-        return {pid for pid in pids if b"%d" % pid in marked}
+    entry = f"{name}="
+    if not system.LINUX:
+        table = processes.ps("eww", "-o", "pid=", "-o", "command=", "-p", ",".join(map(str, pids)))
+        marked = {line.split()[0] for line in table.split("\n") if entry in line}
+        return {pid for pid in pids if str(pid) in marked}
     found = set()
     for pid in pids:
         with suppress(OSError):
-            if entry in Path(f"/proc/{pid}/environ").read_bytes():
+            if entry.encode() in Path(f"/proc/{pid}/environ").read_bytes():
                 found.add(pid)
     return found
 

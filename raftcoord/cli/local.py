@@ -14,7 +14,7 @@ from raftcoord.local.interface import COMMANDS, Command, Parameter
 
 def _command(name: str, command: Command) -> click.Command:
     def run(**values: Any) -> None:
-        require_posix("fcntl", "flock")
+        require_posix()
         try:
             status = command.run(INSTALLED, **values)
         except ClusterError as problem:

@@ -181,7 +181,7 @@ def run(
     """
     if not command:
         raise click.UsageError("there is no command; put it after --, as in: lock run NAME -- ls")
-    require_posix("signal", "SIGKILL")
+    require_posix()
     from raftcoord.cli.child_process import run_with  # uses that signal when it is imported
 
     how: dict[str, Any] = {} if at_least is None else {"hold_at_least": at_least}

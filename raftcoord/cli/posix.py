@@ -1,19 +1,17 @@
 """The check for commands that need more from the operating system than Windows offers."""
 
 import sys
-from importlib import import_module
 
 import click
 
+from raftcoord import system
 
-def require_posix(module: str, name: str) -> None:
-    """Exit with 1 and an explanation unless this system has `name` in a standard module."""
-    try:
-        getattr(import_module(module), name)
-    except (ImportError, AttributeError):
+
+def require_posix() -> None:
+    """Exit with 1 and an explanation on Windows."""
+    if system.WINDOWS:
         click.echo(
-            f"raftcoord: this command needs Linux or macOS, because it uses {module}.{name};"
-            " on Windows, run it in WSL or a container",
+            "raftcoord: this command needs Linux or macOS; on Windows, use WSL or a container",
             err=True,
         )
         sys.exit(1)

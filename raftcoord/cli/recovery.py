@@ -70,7 +70,7 @@ def recover(
     cluster.name. Its data becomes the initial state of the new cluster; the other nodes join with
     `serve --join`.
     """
-    require_posix("fcntl", "flock")
+    require_posix()
     try:
         settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
         refuse_as_root(f"{settings.data}/journal")

@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 import aiohttp
 import click
 
+from raftcoord import system
 from raftcoord.cli.backups import pruning
 from raftcoord.cli.backups.hazards import ancestors, hazards
 from raftcoord.cli.common import (
@@ -92,7 +93,7 @@ def save(file: Path, max_age: float | None, nodes: str, ca: str | None, as_json:
     The backup contains all previously acknowledged writes; any node can provide it. FILE is
     replaced atomically after the backup has been verified. The cluster then records the time.
     """
-    require_posix("os", "O_DIRECTORY")
+    require_posix()
     if max_age is not None and file.suffix != pruning.SUFFIX:
         raise click.UsageError(
             f"--prune would never delete {file}: end its name with {pruning.SUFFIX}"
@@ -128,7 +129,7 @@ def _record(url: str, ca: str | None, cluster: str) -> None:
 @AS_JSON
 def show_(file: Path, as_json: bool) -> None:
     """Verify the backup in FILE and summarize its contents."""
-    require_posix("os", "O_CLOEXEC")
+    require_posix()
     machine = Machine()
     try:
         found = _read(file, machine.restore)
@@ -162,7 +163,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
     and revisions are far above any that the old cluster issued. Its first leader also raises
     tokens and versions by its wall clock, above those of earlier restores; see also --after.
     """
-    require_posix("fcntl", "flock")
+    require_posix()
     try:
         settings = _settings(config, dev)
         refuse_as_root(settings.data)
@@ -290,7 +291,7 @@ async def _store(answer: aiohttp.ClientResponse, file: Path, max_age: float | No
         async for data in answer.content.iter_chunked(1 << 20):
             out.write(data)
         out.flush()
-        os.fsync(out.fileno())
+        system.sync(out.fileno())
 
 
 def _private(file: Path) -> BinaryIO:

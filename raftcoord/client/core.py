@@ -23,6 +23,7 @@ from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.options import Duration, parse_request_timeout
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.membership import Memberships
+from raftcoord.client.runtime import waits
 from raftcoord.client.runtime.background import Background
 from raftcoord.client.runtime.environment import REAL, Environment
 from raftcoord.client.transport.addresses import (
@@ -163,7 +164,7 @@ class Core:
             with suppress(RaftcoordError, FutureTimeout):
                 if stopping is not None:
                     self.background.run(self.members.stop())  # refuses to block its own thread
-                closing.result(min(CLOSE_GRACE + self.retry_timeout, TIMEOUT_MAX))
+                waits.result(closing, min(CLOSE_GRACE + self.retry_timeout, TIMEOUT_MAX))
         self.background.stop()
 
     async def close_from_loop(self) -> None:

@@ -21,9 +21,10 @@ from collections.abc import Callable, Iterable
 from queue import SimpleQueue
 from typing import Any, ClassVar, Final, NoReturn, Protocol
 
+from raftcoord import system
 from raftcoord.errors import NodeError
 
-with contextlib.suppress(ImportError):  # missing on Windows, which runs only the CLI
+with contextlib.suppress(ImportError):  # missing on Windows, which runs no node
     import fcntl
 
 _log = logging.getLogger("raftcoord.disk")
@@ -141,16 +142,6 @@ _NOT_SUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPE
 _ZEROS: Final = memoryview(bytes(1 << 20))
 
 
-def _sync(descriptor: int) -> None:
-    """Flush a file's data to the disk itself, past any cache that a power failure would empty."""
-    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync(2) stops at the drive's cache
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    elif hasattr(os, "fdatasync"):
-        os.fdatasync(descriptor)
-    else:
-        os.fsync(descriptor)
-
-
 class RealFile:
     """`File` backed by the operating system.
 
@@ -159,7 +150,7 @@ class RealFile:
             the system lacks the flag or has rejected it in this process.
     """
 
-    durable_write: ClassVar[int] = getattr(os, "RWF_DSYNC", 0)
+    durable_write: ClassVar[int] = system.DURABLE_WRITE
 
     def __init__(self, path: str, create: bool, *, read_only: bool = False) -> None:
         flags = (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC
@@ -184,9 +175,7 @@ class RealFile:
         return b"".join(parts)
 
     def drop_cache(self) -> None:
-        if sys.platform == "linux":  # macOS lacks the call
-            with contextlib.suppress(OSError):  # a sandbox may reject it
-                os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        system.drop_cache(self._fd)
 
     def seek(self, offset: int) -> None:
         os.lseek(self._fd, offset, os.SEEK_SET)
@@ -213,27 +202,26 @@ class RealFile:
     def _write_and_sync(self, offset: int, data: bytes) -> None:
         while (size := os.pwrite(self._fd, data, offset)) < len(data):
             data, offset = data[size:], offset + size
-        _sync(self._fd)
+        system.sync_data(self._fd)
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._fd, size)
 
     def allocate(self, size: int) -> None:
-        if hasattr(os, "posix_fallocate"):
-            try:
-                os.posix_fallocate(self._fd, 0, size)
-            except OSError as error:  # musl does not emulate it if the file system lacks it
-                if error.errno not in _NOT_SUPPORTED:
-                    raise
-            else:
-                return
+        try:
+            system.preallocate(self._fd, size)
+        except OSError as error:  # musl does not emulate it if the file system lacks it
+            if error.errno not in _NOT_SUPPORTED:
+                raise
+        else:
+            return
         # A sparse file would reserve no space, so write real zeros.
         offset = self.size()
         while offset < size:
             offset += os.pwrite(self._fd, _ZEROS[: size - offset], offset)
 
     def sync(self) -> None:
-        _sync(self._fd)
+        system.sync_data(self._fd)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -272,7 +260,7 @@ class RealDisk:
     def sync_dir(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            system.sync(descriptor)
         finally:
             os.close(descriptor)
 
@@ -344,7 +332,7 @@ def _detach_child(parent: int, exit_pipe: int) -> None:
         if descriptor > 2 and descriptor != exit_pipe:
             with contextlib.suppress(OSError):  # the listing's own descriptor is already closed
                 os.close(descriptor)
-    if sys.platform == "linux":
+    if system.LINUX:
         ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG, prctl(2)
     if os.getppid() != parent:
         os._exit(1)
@@ -373,7 +361,7 @@ def _drop_free_pages() -> None:
     Otherwise the kernel copies each of them when the parent reuses it. After a node has installed a
     snapshot, they are as large as its state.
     """
-    if sys.platform == "linux":
+    if system.LINUX:
         getattr(ctypes.CDLL(None), "malloc_trim", int)(0)  # musl lacks malloc_trim(3)
 
 

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-LINUX = os.uname().sysname == "Linux"
+from raftcoord.system import LINUX
+
 PR_SET_PDEATHSIG = 1
 SOURCE = Path(__file__).resolve().parents[2]
 """The folder that contains the package `raftcoord`, and the working directory of child processes.
@@ -73,10 +74,23 @@ def birth(pid: int) -> str | None:
         except OSError:
             return None
         return None if fields[0] in ("Z", "X") else f"{boot}:{fields[19]}"
-    command = ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)]
-    shown = subprocess.run(command, capture_output=True, text=True, check=False)
-    state, _, started = shown.stdout.strip().partition(" ")
+    state, _, started = ps("-o", "stat=", "-o", "lstart=", "-p", str(pid)).strip().partition(" ")
     return None if state.startswith("Z") else started.strip() or None
+
+
+def ps(*options: str) -> str:
+    """Return the output of `ps`, which is empty if it selects no process. Raises OSError."""
+    return subprocess.run(
+        ["ps", *options],
+        # Start times are compared between processes, whose language and time zone may differ.
+        env=os.environ | {"LC_ALL": "C", "TZ": "UTC0"},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        encoding="latin-1",  # a command line may have any bytes
+        # If Ctrl-C ended `ps` too, living processes would count as gone.
+        start_new_session=True,
+        check=False,
+    ).stdout
 
 
 def _stat(pid: int | str) -> list[str]:
@@ -124,7 +138,9 @@ def descendants(leader: int, without: Collection[int] = ()) -> list[Identity]:
 def parents() -> dict[int, int]:
     """Return the id of each process's parent."""
     if not LINUX:
-        table = subprocess.check_output(["ps", "-A", "-o", "pid=", "-o", "ppid="], text=True)
+        table = ps("-A", "-o", "pid=", "-o", "ppid=")
+        if not table:
+            raise OSError("`ps -A` lists no process")
         return {int(pid): int(parent) for pid, parent in map(str.split, table.splitlines())}
     found = {}
     for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):

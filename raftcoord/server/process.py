@@ -56,6 +56,7 @@ from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import AddressPolicy, HttpSender, Sender
 from raftcoord.server.saga_callbacks.urls import AllowList
+from raftcoord.system import MAX_FILES
 
 _log = logging.getLogger("raftcoord.process")
 
@@ -72,7 +73,6 @@ DEFERRAL = 0.02
 RESERVED_FILES = 256
 """File descriptors reserved for the journal, snapshots, peers, spare connections, handshakes, and
 the reserves of connections and callbacks for other identities."""
-MAX_FILES = 65_536
 CANNOT_START = 74
 """Exit code for operating-system errors (sysexits: EX_IOERR)."""
 NOT_PERMITTED = 77

@@ -63,7 +63,9 @@ class MemoryCluster:
         self.address = f"127.0.0.1:{self._server.port}"
 
     def _run(self) -> None:
-        asyncio.run(self._serve())
+        # The server needs bytes. Before Python 3.12, the default loop of Windows gives a bytearray.
+        with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+            runner.run(self._serve())
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()

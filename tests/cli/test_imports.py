@@ -28,7 +28,7 @@ def imported_by(*words: str) -> set[str]:
 
 def test_help_imports_no_command() -> None:
     found = {name for name in imported_by("--help") if name.startswith(("raftcoord.", "rich"))}
-    assert found == {"raftcoord.cli", "raftcoord.errors"}
+    assert found == {"raftcoord.cli", "raftcoord.errors", "raftcoord.system"}
 
 
 def test_serve_imports_neither_the_client_nor_other_commands() -> None:
@@ -44,7 +44,7 @@ def test_the_local_cluster_loads_no_code_of_the_nodes() -> None:
     found = subprocess.check_output(command, cwd=ROOT, text=True, timeout=60).split()
     assert "raftcoord.local.commands.demo" in found
     packages = {name.split(".")[1] for name in found if name.startswith("raftcoord.")}
-    assert packages == {"cli", "errors", "inputs", "local"}
+    assert packages == {"cli", "errors", "inputs", "local", "system"}
 
 
 def test_status_and_the_client_package_import_no_large_library() -> None:

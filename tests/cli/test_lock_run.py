@@ -6,7 +6,6 @@ import os
 import pty
 import select
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -21,10 +20,9 @@ import pytest
 from raftcoord.cli.child_process import _Terminal
 from raftcoord.client import Client
 from raftcoord.local.processes import Identity, birth
-from tests import debian
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.cluster.harness import wait_for
-from tests.platforms import AS_DARWIN, require_linux
+from tests.platforms import require_linux
 from tests.project.runner import ROOT
 
 MAIN = [sys.executable, "-m", "raftcoord"]
@@ -50,6 +48,14 @@ for _ in range(1200):
 def here() -> Iterator[InspectedCluster]:
     with InspectedCluster() as opened:
         yield opened
+
+
+@pytest.fixture(params=["Linux", "macOS"])
+def system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run a test as on each system: `lock run` reads /proc on one, and asks `ps` on the other."""
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    if request.param == "macOS":
+        request.getfixturevalue("macos")
 
 
 def lock_run(here: InspectedCluster, *words: str) -> subprocess.Popen[str]:
@@ -252,7 +258,9 @@ def test_a_job_in_the_background_leaves_the_terminal_alone(
     shell.shows("gone-2")
 
 
-def test_a_job_can_be_stopped_and_goes_on(here: InspectedCluster, shell: Shell) -> None:
+def test_a_job_can_be_stopped_and_goes_on(
+    system: None, here: InspectedCluster, shell: Shell
+) -> None:
     shell.type(f"{RUN} a --ttl 600 -- sh -c 'read x; echo begun-$x; read x; echo read-$x'\n")
     shell.type("2\n")  # a successful read shows that the command has the terminal
     shell.shows("begun-2")
@@ -291,23 +299,14 @@ SCRIPTS = {
 """Scripts whose step runs in a process group of its own, and prints its id."""
 
 
-@pytest.fixture(params=["Linux", "Darwin"])
-def system(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, str]:
-    """Provide the environment of a `lock run` that reads /proc, or of one that asks `ps`."""
-    if request.param == "Darwin":
-        debian.program(lambda: shutil.which("ps"), "ps", "procps")
-        (tmp_path / "sitecustomize.py").write_text(AS_DARWIN)
-    return {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
-
-
 @contextmanager
 def running_step(
-    here: InspectedCluster, script: str, environment: dict[str, str]
+    here: InspectedCluster, script: str
 ) -> Iterator[tuple[subprocess.Popen[bytes], Identity]]:
     """Provide `lock run` with a script, and the process whose id the script prints."""
     words = ["lock", "run", "a", "--ttl", "6", "--nodes", here.address, "--", "sh", "-c", script]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([*MAIN, *words], env=environment, **pipes) as process:
+    with subprocess.Popen([*MAIN, *words], **pipes) as process:
         assert process.stdout is not None
         step = Identity.of(int(process.stdout.readline()))
         try:
@@ -328,9 +327,9 @@ def running_step(
     ],
 )
 def test_a_step_in_another_process_group_ends_with_the_command(
-    here: InspectedCluster, system: dict[str, str], script: str, end: str
+    here: InspectedCluster, system: None, script: str, end: str
 ) -> None:
-    with running_step(here, SCRIPTS[script], system) as (process, step):
+    with running_step(here, SCRIPTS[script]) as (process, step):
         if end == "forced release":
             with Client(here.address) as operator:
                 operator._core.request("DELETE", "/v1/locks/a")
@@ -346,11 +345,11 @@ def test_a_step_in_another_process_group_ends_with_the_command(
 
 
 def test_daemons_and_other_processes_of_the_session_are_spared(
-    here: InspectedCluster, system: dict[str, str]
+    here: InspectedCluster, system: None
 ) -> None:
     with (
         subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as bystander,
-        running_step(here, f"setsid {STEP} & read line", system) as (process, daemon),
+        running_step(here, f"setsid {STEP} & read line") as (process, daemon),
     ):
         process.terminate()
         process.wait(WAIT_TIMEOUT)
@@ -359,7 +358,7 @@ def test_daemons_and_other_processes_of_the_session_are_spared(
 
 
 def test_a_step_in_another_process_group_is_suspended_with_the_job(
-    here: InspectedCluster, shell: Shell
+    system: None, here: InspectedCluster, shell: Shell
 ) -> None:
     require_linux("the state of a process")
     script = "timeout 600 sh -c 'echo step-$((1 + 1)) $$ .; exec sleep 600' & read x"

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from cluster.harness.waiting import wait_for
 from raftcoord.cli import main, members, views
 from raftcoord.cli.asking import ask_members
 from raftcoord.cli.reports import distinct_records
@@ -23,7 +24,6 @@ from raftcoord.server.operations.health_problems import HealthProblem, report
 from tests.certificates import CertificateFolder
 from tests.cli.helpers import Cli
 from tests.client.harness import InspectedCluster
-from tests.cluster.harness import wait_for
 from tests.server.operations.health_helpers import DOWN, configure
 from tests.server.operations.members_helpers import status
 from tests.server.operations.stuck_sagas import apply

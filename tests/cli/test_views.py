@@ -11,13 +11,13 @@ import pytest
 from click import unstyle
 from click.testing import CliRunner
 
+from cluster.harness.waiting import wait_for
 from raftcoord.cli import common, main
 from raftcoord.client import Client
 from raftcoord.client.transport.addresses import check_credential
 from raftcoord.local.data.layout import free_port
 from tests.cli.helpers import Cli
 from tests.client.harness import InspectedCluster
-from tests.cluster.harness import wait_for
 
 
 @pytest.fixture

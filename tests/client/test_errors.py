@@ -8,10 +8,10 @@ from importlib import import_module
 import pytest
 
 import raftcoord.client
+from cluster.harness.waiting import wait_for
 from raftcoord.client import Client, LockTimeout, RaftcoordError, Unauthenticated
 from raftcoord.local.data.layout import free_port
 from tests.client.harness import InspectedCluster
-from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
 NAME = "a\u202e\u2028b"

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.platforms import require_linux
 
 
 def expect(nodes: OwnNodes, *members: str, safe: bool) -> str:
@@ -33,6 +34,7 @@ def test_only_the_members_decide(tmp_path: Path) -> None:
 
 
 def test_a_leader_that_alone_connects_the_followers_cannot_stop(tmp_path: Path) -> None:
+    require_linux("the address 127.0.0.2")
     with closing(OwnNodes(tmp_path)) as nodes:
         # The followers' addresses lead nowhere, so only their own calls to n1 succeed.
         nodes.hosts |= {"n2": "127.0.0.2", "n3": "127.0.0.2"}

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from raftcoord import system
 from raftcoord.local.chaos.catching import Catcher
 from raftcoord.local.chaos.copies import Copy
 from raftcoord.local.chaos.leases import Lease, Session, read_sessions
@@ -74,6 +75,27 @@ def test_holder_that_no_list_shows_in_time_is_found_by_freezing_it() -> None:
             async with contextlib.aclosing(search):
                 catch = await anext(search)
             assert (catch.lease, catch.is_at_work) == (lease, False)
+
+    asyncio.run(main())
+
+
+def test_without_proc_a_holder_is_caught_at_work_although_no_two_looks_show_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(system, "LINUX", False)
+    leases = [Lease("job", 0, None, 0, None)]
+
+    async def main() -> None:
+        async with running("while :; do :; done", 1) as (copy, [pid]):
+
+            def new_section_unless_frozen() -> list[Lease]:
+                if not is_frozen(pid):
+                    leases.append(Lease("job", len(leases), pid, 0, pid))
+                return leases[-1:]
+
+            search = Catcher(scripted([pid], new_section_unless_frozen), [copy])
+            async with contextlib.aclosing(search.catches(Random(1), TIMEOUT)) as catches:
+                assert (await anext(catches)).is_at_work
 
     asyncio.run(main())
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.platforms import require_linux
 
 WAITING = ("--init", "--node-stop-wait", "1h")
 
@@ -33,6 +34,7 @@ def test_needed_node_serves_until_a_second_signal(nodes: OwnNodes) -> None:
 
 
 def test_only_the_probe_with_reached_waits_for_other_followers(nodes: OwnNodes) -> None:
+    require_linux("the address 127.0.0.2")
     # Addresses that lead nowhere stand for a stale DNS cache: both reach n1, but they are apart.
     nodes.hosts |= {"n2": "127.0.0.2", "n3": "127.0.0.2"}
     nodes.configure()

@@ -74,7 +74,7 @@ DEPENDENCY_TESTS = (
 )
 """Tests of the code that calls each dependency."""
 PYTHON_TESTS = (
-    *files("client/runtime", "background callables clock forks interpreter"),
+    *files("client/runtime", "background callables forks interpreter"),
     *files("client/locks", "interruptions orphans thread_pools"),
     *files("client/members", "endings forks"),
     *files("consensus/transport", "tls transport"),

@@ -48,15 +48,6 @@ def test_fixtures_of_a_users_tests(tmp_path: Path) -> None:
     assert "LockLost" in done.stdout, "a lost lock is never silent"
 
 
-WITHOUT_POSIX = """
-import os, signal, sys
-
-for name in ("fcntl", "pwd", "resource"):  # Windows has none of them
-    sys.modules[name] = None
-del os.fork, os.register_at_fork, signal.SIGHUP, signal.SIGURG
-"""
-
-
 def python(code: str, *args: str) -> str:
     """Return the output of a new interpreter. Fails unless that exits with 0."""
     done = subprocess.run(
@@ -78,14 +69,9 @@ def test_the_plugin_loads_no_server_in_runs_that_do_not_use_it(tmp_path: Path) -
         "    print('loaded', sorted(each for each in sys.modules if each.startswith('raft')))\n"
     )
     args = ("-qs", "-p", "no:cacheprovider", "-p", "raftcoord.testing.plugin", str(tmp_path))
-    output = python(f"{WITHOUT_POSIX}\nimport pytest\nsys.exit(pytest.main(sys.argv[1:]))", *args)
+    output = python("import pytest, sys\nsys.exit(pytest.main(sys.argv[1:]))", *args)
     loaded = ["raftcoord", "raftcoord.errors", "raftcoord.testing", "raftcoord.testing.plugin"]
     assert f"loaded {loaded}" in output
-
-
-def test_the_command_line_works_without_modules_of_posix() -> None:
-    output = python(f"{WITHOUT_POSIX}\nfrom raftcoord.cli import main\nmain()", "status", "--help")
-    assert "--nodes" in output
 
 
 def test_advance_and_end_sessions_expire_locks() -> None:

@@ -14,6 +14,7 @@ import time
 from random import Random
 
 from chaos.nemesis.links import Pair, Rule
+from raftcoord import system
 
 CHUNK = 1 << 16
 """Maximum bytes read at once."""
@@ -158,5 +159,5 @@ async def _read(source: asyncio.StreamReader, size: int) -> bytes:
 def _reset(writer: asyncio.StreamWriter) -> None:
     if not writer.is_closing():
         wire = writer.get_extra_info("socket")
-        wire.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+        system.set_option(wire, socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
     writer.transport.abort()

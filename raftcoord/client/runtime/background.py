@@ -18,6 +18,7 @@ from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
 from raftcoord.client.errors import Misused
+from raftcoord.client.runtime import waits
 from raftcoord.errors import RaftcoordError
 
 T = TypeVar("T")
@@ -70,7 +71,8 @@ class Job(Generic[T]):
 
     def result(self) -> T:
         """Wait for the job, then return its result or raise its exception."""
-        self._waiting.acquire()
+        while not self._waiting.acquire(True, waits.LOCK_TIMEOUT):
+            pass
         if self.error is not None:
             raise self.error
         value: T = self._value
@@ -275,7 +277,7 @@ class Background:
         """Run a coroutine like `run`, but let it finish if the calling thread is interrupted."""
         self._stop_daemons()
         try:
-            return self.submit(coroutine).result()
+            return waits.result(self.submit(coroutine))
         finally:
             self._stop_daemons()
 

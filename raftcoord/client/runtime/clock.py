@@ -2,8 +2,7 @@
 
 import time
 
-# On macOS, CLOCK_MONOTONIC counts suspend; see clock_gettime(3).
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", None) or getattr(time, "CLOCK_MONOTONIC", None)
+from raftcoord.system import SUSPEND_CLOCK
 
 
 def now() -> float:
@@ -12,4 +11,4 @@ def now() -> float:
     A lease expires in the cluster while a laptop sleeps, so the client must count that time too.
     `time.monotonic` does not, on Linux or on macOS.
     """
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+    return time.monotonic() if SUSPEND_CLOCK is None else time.clock_gettime(SUSPEND_CLOCK)

@@ -23,14 +23,14 @@ from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from raftcoord.client.errors import Misused
+from raftcoord.client.runtime import waits
 from raftcoord.client.runtime.interpreter import call_in_main_thread, is_unhandled
+from raftcoord.system import TERMINATING_SIGNALS
 
 STOP_TIMEOUT: Final = 10.0
 """Seconds that the blocks and callbacks of ring members may delay `close` or the process's end."""
 RELEASE_TIMEOUT: Final = 1.5
 """Seconds that the release may delay the end of the process."""
-_SIGNALS: Final = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
-"""Windows has no SIGHUP."""
 _AFTER_CHILDREN: Final = -100
 """multiprocessing calls finalizers with a negative priority after it has joined all children."""
 
@@ -66,7 +66,7 @@ def add(holder: Holder) -> None:
 
         _workers.add(os.getpid())
         Finalize(None, _at_end_of_worker, exitpriority=_AFTER_CHILDREN)
-    if any(map(is_unhandled, _SIGNALS)):
+    if any(map(is_unhandled, TERMINATING_SIGNALS)):
         try:
             _handle_signals()
         except ValueError:  # only the main thread may do that
@@ -82,8 +82,8 @@ def release_all() -> None:
     """End the ring members and close the sessions of all clients, within the time limits."""
     if os.getpid() in _stopping:
         threading.Event().wait()  # `_signal_again` ends the process, with the signal's status
-    wait(_stops(), STOP_TIMEOUT)
-    wait(_releases(), RELEASE_TIMEOUT)
+    waits.for_all(_stops(), STOP_TIMEOUT)
+    waits.for_all(_releases(), RELEASE_TIMEOUT)
 
 
 def _stops() -> list[Future[Any]]:
@@ -134,7 +134,7 @@ def _other_threads() -> list[threading.Thread]:
 
 
 def _handle_signals() -> None:
-    for number in filter(is_unhandled, _SIGNALS):
+    for number in filter(is_unhandled, TERMINATING_SIGNALS):
         signal.signal(number, _terminated)
 
 

@@ -5,7 +5,6 @@ thread that would release it. Its own import of that module then waits forever. 
 every module either when it is imported itself, or through `load`, for which a fork waits.
 """
 
-import os
 import threading
 from contextlib import suppress
 from functools import cache
@@ -13,16 +12,15 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final
 
+from raftcoord import system
+
 _LOADED_ON_FIRST_USE: Final = (
     "concurrent.futures.thread",  # asyncio's default executor
     "encodings.idna",  # host names, in `getaddrinfo` and `ssl`
     "_colorize",  # logged tracebacks, from Python 3.15 on
 )
 _lock = threading.RLock()
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(
-        before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release
-    )
+system.guard_forks(_lock.acquire, _lock.release)
 
 
 @cache  # later calls skip the lock: uWSGI forks without the hooks that release it

@@ -13,6 +13,7 @@ from concurrent import futures
 from typing import Any, TypeVar
 
 from raftcoord.client.aio.client import AsyncClient
+from raftcoord.client.runtime import waits
 from raftcoord.client.runtime.callables import ensure_finished
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.client import Client
@@ -65,7 +66,7 @@ class BlockingAdapter:
         return future
 
     async def wait_for_any(self, jobs: Collection[Any]) -> None:
-        futures.wait(jobs, return_when=futures.FIRST_COMPLETED)
+        waits.for_any(jobs)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251  # there is no event loop

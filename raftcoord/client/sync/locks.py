@@ -17,7 +17,7 @@ from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
-from raftcoord.client.runtime import exits
+from raftcoord.client.runtime import exits, waits
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.interpreter import Block, tracked_exit
 from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob
@@ -45,7 +45,7 @@ class Grant(BaseGrant):
         """Event that is set if the lock is lost before it is released."""
         # Created on demand: most programs never use it, and it is a third of the cost of a grant.
         fields = vars(self)
-        event: threading.Event = fields.get("lost") or fields.setdefault("lost", threading.Event())
+        event: threading.Event = fields.get("lost") or fields.setdefault("lost", waits.new_event())
         if self._is_lost:
             event.set()
         return event

@@ -25,6 +25,7 @@ from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
+from raftcoord.client.runtime import waits
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.results import MemberState
@@ -42,7 +43,7 @@ class Member(Handle):
     """
 
     def __init__(self, core: Core, cache: RingCache, name: str, options: MemberOptions) -> None:
-        self.lost = threading.Event()
+        self.lost = waits.new_event()
         self._core = core
         ttl, fields, given = parse_member_options(options)
         for option, call in given.items():

@@ -6,10 +6,10 @@ connection delivers nothing more, even if the socket holds data.
 """
 
 import asyncio
-import socket
 import ssl
 from typing import Any, Protocol, cast
 
+from raftcoord import system
 from raftcoord.consensus.rules.identity import IDENTIFIED
 from raftcoord.consensus.transport.frames import BadFrame, FrameReader, FrameWriter
 from raftcoord.consensus.transport.handshake import BOUND, Handshake, Refused
@@ -261,9 +261,4 @@ def _tune(sock: Any) -> None:
     """Disable Nagle's algorithm and enable detection of unreachable hosts."""
     if not hasattr(sock, "setsockopt"):
         return
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    options = {**_KEEPALIVE, "TCP_USER_TIMEOUT": _USER_TIMEOUT_MS}
-    for name, value in options.items():
-        if (option := getattr(socket, name, None)) is not None:
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+    system.keep_alive(sock, {"TCP_NODELAY": 1, **_KEEPALIVE, "TCP_USER_TIMEOUT": _USER_TIMEOUT_MS})

@@ -22,6 +22,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from random import Random
 
+from raftcoord import system
 from raftcoord.local.chaos.copies import Copy, by_pid
 from raftcoord.local.chaos.leases import Lease, read_leases, read_sessions
 from raftcoord.local.chaos.observer import POLL_INTERVAL, Observer
@@ -31,8 +32,8 @@ IN_FLIGHT = 0.25
 """Seconds allowed for a request that is under way, and for the error of a lease's expiry time."""
 SETTLED = 0.1
 """Seconds after which a holder has read its grant, even on a busy machine."""
-CHOOSY_FOR = 1.0
-"""Seconds for which a search accepts only holders at work."""
+CHOOSY_FOR, CHOOSY_LOOKS = 1.0, 5
+"""Seconds, and at least looks at the holders, for which a search accepts only holders at work."""
 PROBES = 5
 """Processes that are frozen on trial between two looks at the holders."""
 HEAD_START = 0.0005
@@ -69,7 +70,9 @@ class Catcher:
         began = time.monotonic()
         earlier = {lease: lease.expires_at for lease in await self._observer.ask(read_leases)}
         seen_at: dict[Lease, float] = {}
+        looks = 0
         while time.monotonic() < began + seconds:
+            looks += 1
             await asyncio.sleep(rng.uniform(0, POLL_INTERVAL))
             owners = by_pid(self._copies)
             sessions = (await self._observer.ask(read_sessions)).values()
@@ -83,7 +86,7 @@ class Catcher:
             else:
                 # A lease that is neither new nor renewed may belong to a dead copy.
                 leases = [x for x in leases if x.expires_at > earlier.get(x, 0) + IN_FLIGHT]
-            is_choosy = now < began + CHOOSY_FOR
+            is_choosy = now < began + CHOOSY_FOR or looks <= CHOOSY_LOOKS
             if clients and not leases and not is_choosy:
                 leases = await self._probe([owners[pid] for pid in sorted(clients)], rng)
             if not leases:
@@ -94,7 +97,11 @@ class Catcher:
             is_settled = now >= seen_at.get(lease, now) + SETTLED
             is_at_work = is_settled or (process is not None and is_blocked(process.pid))
             if is_choosy and not is_at_work:
-                continue
+                if system.LINUX:
+                    continue
+                # With `ps`, a whole section can pass between two looks. Wait for this one instead.
+                await asyncio.sleep(SETTLED)
+                is_at_work = True
             with copy.tree.frozen(process, spared=clients) as frozen:
                 if await self._is_still_held(lease):
                     yield Catch(lease, copy, frozen, process is not None, is_at_work)

@@ -21,12 +21,15 @@ import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from raftcoord.local.processes import LINUX, PYTHON, SOURCE, Identity, descendants
+from raftcoord.local.processes import PYTHON, SOURCE, Identity, descendants
+from raftcoord.system import LINUX
 
 PR_SET_CHILD_SUBREAPER = 36
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 KILL_TIMEOUT = 5.0
 """Seconds to wait for killed processes. One that hangs in the kernel is left to its reaper."""
+_killing = threading.Lock()
+"""Keeps a thread of the reaper from killing the other one's `ps`, which is a descendant too."""
 
 
 class ProcessTree:
@@ -117,8 +120,9 @@ def _signal(processes: list[Identity], number: signal.Signals) -> int:
 
 
 def _kill_descendants() -> None:
-    while _signal(descendants(os.getpid()), signal.SIGKILL):
-        time.sleep(0.01)
+    with _killing:
+        while _signal(descendants(os.getpid()), signal.SIGKILL):
+            time.sleep(0.01)
 
 
 def _kill_after_end_of_input() -> None:

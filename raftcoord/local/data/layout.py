@@ -9,6 +9,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
+from raftcoord import system
 from raftcoord.local.errors import ClusterError
 
 HOST = "127.0.0.1"
@@ -207,11 +208,17 @@ def check_ports(nodes: list[NodeLayout], advice: str) -> None:
 
 
 def is_free(port: int) -> bool:
+    """Return whether a server can listen on a port without taking another program's connections."""
+    # With SO_REUSEADDR, macOS lets 127.0.0.1 share a port with a listener on all addresses.
+    return all(_can_bind(host, port) for host in ((HOST,) if system.LINUX else (HOST, "")))
+
+
+def _can_bind(host: str, port: int) -> bool:
     with socket.socket() as probe:
         # Like a server, ignore connections in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind((HOST, port))
+            probe.bind((host, port))
         except OSError:
             return False
         return True

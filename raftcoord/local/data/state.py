@@ -21,6 +21,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
+from raftcoord import system
 from raftcoord.local.errors import ClusterError
 
 Stage = Literal["new", "begun", "made", "joining"]
@@ -100,7 +101,7 @@ def write_whole(file: Path, text: str, mode: int = 0o600) -> None:
     with open(aside, "w", encoding="utf-8", opener=lambda p, f: os.open(p, f, mode)) as out:
         out.write(text)
         out.flush()
-        os.fsync(out.fileno())
+        system.sync(out.fileno())
     os.replace(aside, file)
     sync_folder(file.parent)
 
@@ -108,6 +109,6 @@ def write_whole(file: Path, text: str, mode: int = 0o600) -> None:
 def sync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        system.sync(descriptor)
     finally:
         os.close(descriptor)

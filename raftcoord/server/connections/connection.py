@@ -17,6 +17,7 @@ from aiohttp import StreamReader
 from aiohttp.web import BaseRequest, Server, StreamResponse
 from multidict import CIMultiDict
 
+from raftcoord import system
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.binding import Handler
@@ -95,6 +96,7 @@ class Connection(Handler):
             keepalive_timeout=KEEP_ALIVE,
             lingering_time=LINGER,
             auto_decompress=False,
+            tcp_keepalive=False,  # aiohttp would raise on macOS if the client has already left
         )
         self._shared = shared
         self._app, self._inputs = shared.app, shared.inputs
@@ -111,6 +113,8 @@ class Connection(Handler):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.address = peer_address(transport)
+        if (connection := transport.get_extra_info("socket")) is not None:
+            system.keep_alive(connection, {})
         super().connection_made(transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:

@@ -8,6 +8,7 @@ import threading
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.client import Client, KeyChange, Misused
 from raftcoord.client.keys import replica as mirrors
 from raftcoord.client.keys import store
@@ -17,7 +18,6 @@ from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
 from tests.client.runtime.helpers import in_child
 from tests.client.transport.helpers import backup_of, found_cluster
-from tests.cluster.harness import wait_for
 
 
 def test_a_mirror_is_complete_on_entry_and_reports_each_commit(

@@ -16,12 +16,12 @@ from contextlib import suppress
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver, drive
 from tests.client.lifetimes import rows
 from tests.client.lifetimes.rows import Loop, Row
 from tests.client.lifetimes.world import TTL, World
 from tests.client.runtime.helpers import in_child
-from tests.cluster.harness import wait_for
 
 # works:   it goes on, and has nothing to tell.
 # resumes: it tells the program, and goes on.

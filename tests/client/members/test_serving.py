@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.client import Malformed, Misused, NotOwner, Range, Ring
 from raftcoord.client.rings.assignments import AssignmentReader
 from raftcoord.hashring import ALGORITHMS
@@ -25,7 +26,6 @@ from tests.client.members.scenes import (
     sole_owner,
     stays_true,
 )
-from tests.cluster.harness import wait_for
 from tests.server.harness import until
 
 

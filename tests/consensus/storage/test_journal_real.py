@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import fcntl
 import os
 import socket
 import subprocess
@@ -117,14 +116,6 @@ def test_allocate_and_sync_have_fallbacks(
     assert file.read(0, 7) == b"begun\0\0"
     assert os.stat(tmp_path / "file").st_blocks * 512 >= 3 << 20
     file.close()
-
-
-def test_macos_uses_full_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[int] = []
-    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
-    monkeypatch.setattr(fcntl, "fcntl", lambda descriptor, what: asked.append(what))
-    RealEnvironment().disk.open(str(tmp_path / "file"), create=True).sync()
-    assert asked == [51]
 
 
 def test_many_files_by_the_lanes_of_a_loop(tmp_path: Path) -> None:

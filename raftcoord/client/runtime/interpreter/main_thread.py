@@ -7,10 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from raftcoord import system
 from raftcoord.client.runtime import imports
 
-_WAKE_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
-"""Ignored by default; None on Windows."""
+_WAKE_SIGNAL: Final[Any] = system.HARMLESS_SIGNAL
 _pending: list[object] = []
 """References that keep callbacks alive until C code calls them."""
 
