@@ -40,3 +40,32 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: python3 -m tests --fast tests/platforms/test_macos.py tests/simple tests/testing
+
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 30
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      # `python3 -m tests` needs POSIX, and so do the tests that fork or start nodes.
+      - run: |
+          grep == cluster/pins.txt > "$RUNNER_TEMP/pins.txt"
+          python -m pip install --constraint "$RUNNER_TEMP/pins.txt" . hypothesis pytest pytest-timeout
+      - run: >-
+          python -m pytest -m "not slow" tests/platforms/test_windows.py tests/simple tests/testing
+          tests/cli/test_keys.py tests/client/locks/test_locks.py tests/client/test_{faults,primitives,rings,waits}.py
