@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
+
+from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.servers import Server
+from tests.released import RELEASES, Release, released_build
+
+each_release_with_tables = pytest.mark.parametrize(
+    "release", RELEASES[1:], ids=lambda release: release.commit
+)
 
 
 @contextmanager
@@ -36,3 +47,19 @@ def absent_standby(server: Server) -> Iterator[None]:
             is_over.set()
             cancelling.join()
             expect("")
+
+
+def run_released(release: Release, code: str, dsn: str, cluster: MemoryCluster) -> None:
+    """Run statements with the released build, in which `db` and `client` are connected."""
+    program = (
+        "import sys, psycopg\n"
+        "from raftcoord.client import Client, Message\n"
+        "from raftcoord.contrib import postgres\n"
+        f"with Client(sys.argv[2]) as client, psycopg.connect(sys.argv[1]) as db:\n    {code}"
+    )
+    subprocess.run(
+        [sys.executable, "-P", "-c", program, dsn, cluster.address],
+        env={**os.environ, "PYTHONPATH": str(released_build(release))},
+        check=True,
+        timeout=120,
+    )

@@ -40,9 +40,16 @@ def as_server_user() -> dict[str, Any]:
 
 
 class Server:
-    """A PostgreSQL server with the database `postgres`."""
+    """A PostgreSQL server with the database `postgres`.
 
-    def __init__(self, *, max_prepared: int = 50) -> None:
+    Args:
+        copy_of: start from a base backup of this server.
+        standby: keep following that server until `promote`.
+    """
+
+    def __init__(
+        self, *, max_prepared: int = 50, copy_of: Server | None = None, standby: bool = False
+    ) -> None:
         self._programs = programs()
         self._as = as_server_user()
         # Keep it short: a Unix socket path is limited to 107 bytes.
@@ -50,7 +57,11 @@ class Server:
         if self._as:
             shutil.chown(self.folder, USER, USER)
         self._max_prepared = max_prepared
-        self._run("initdb", "-D", str(self.folder / "data"), "-A", "trust", "-U", USER, "-N")
+        if copy_of is None:
+            self._run("initdb", "-D", "data", "-A", "trust", "-U", USER, "-N")
+        else:
+            options = ["--checkpoint=fast", "--no-manifest", *(["-R"] if standby else [])]
+            self._run("pg_basebackup", "-D", "data", "-d", copy_of.dsn, "-N", *options)
         self.start()
 
     def _run(self, program: str, *arguments: str) -> None:
@@ -116,6 +127,16 @@ class Server:
         with self.connect(autocommit=True) as connection:
             for gid in self.prepared():
                 connection.execute(f"rollback prepared '{gid}'")
+
+    def promote(self) -> None:
+        """Turn a standby into a primary."""
+        assert self.do("select pg_promote()") == [(True,)]
+
+    def restart(self) -> None:
+        """Stop the server cleanly, and start it again."""
+        self._process.send_signal(signal.SIGINT)
+        self._process.wait(TIMEOUT)
+        self.start()
 
     def kill(self) -> None:
         """End the server with SIGKILL."""

@@ -19,6 +19,7 @@ transactions of a former lock holder.
 - `wrappers`, `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
 - `begin_hooks`: SQLAlchemy's hooks at the start of a transaction.
 - `databases`, `schema`: connection checks and the tables.
+- `copies`: which parts belong to a database, and which to a copy of it.
 - `identity`: the cluster id in the names of prepared parts.
 """
 

@@ -16,7 +16,7 @@ import psycopg
 from psycopg import errors, sql
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres.databases import read_only, run_alone
+from raftcoord.contrib.postgres.databases import read_alone, read_only, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated, run
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
 from raftcoord.contrib.postgres.timeouts import limit_waits
@@ -180,17 +180,8 @@ def commit(connection: Connection, gid: str) -> None:
     else:
         # COMMIT PREPARED runs outside a transaction, so SET LOCAL cannot enable its warning. Behind
         # PgBouncer, SET would reach another server connection.
-        if _hides_warnings(connection):
+        if read_alone(connection, "show client_min_messages") == ("error",):
             await_standbys(connection)
-
-
-def _hides_warnings(connection: Connection) -> bool:
-    autocommit, connection.autocommit = connection.autocommit, True  # saves BEGIN and COMMIT
-    try:
-        return run(connection, "show client_min_messages").fetchall() == [("error",)]
-    finally:
-        if not connection.closed:
-            connection.autocommit = autocommit
 
 
 def await_standbys(connection: Connection) -> None:

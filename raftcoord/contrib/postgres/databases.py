@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final
-from weakref import WeakKeyDictionary
+from typing import Any, Final, LiteralString
+from weakref import WeakSet
 
 import psycopg
 from psycopg import errors
@@ -30,6 +30,7 @@ __all__ = [
     "driver_of",
     "has_table",
     "make_ready",
+    "read_alone",
     "read_only",
     "run_alone",
 ]
@@ -44,7 +45,7 @@ LOCK_TIMEOUT: Final = 30.0
 """Seconds that the library's queries wait for a lock. Recovery may be queued behind a VACUUM FULL,
 which waits for a prepared part that only the next recovery can finish."""
 
-_ready: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
+_ready: WeakSet[Connection] = WeakSet()
 
 
 def driver_of(connection: Any) -> Connection:
@@ -61,8 +62,12 @@ def driver_of(connection: Any) -> Connection:
 def alone(connection: Connection) -> Iterator[None]:
     """Run the block in a transaction of its own, with the settings for the library's queries."""
     with connection.transaction():
-        run(connection, f"{_ALONE}; select {timeouts.lower('lock_timeout', LOCK_TIMEOUT)}")
+        run(connection, _settings())
         yield
+
+
+def _settings() -> LiteralString:
+    return f"{_ALONE}; select {timeouts.lower('lock_timeout', LOCK_TIMEOUT)}"
 
 
 def run_alone(connection: Connection, query: Query, *values: object) -> Rows:
@@ -72,14 +77,28 @@ def run_alone(connection: Connection, query: Query, *values: object) -> Rows:
         return cursor.fetchall() if cursor.description else []
 
 
+def read_alone(connection: Connection, query: LiteralString) -> tuple[Any, ...]:
+    """Return the only row of a query like `run_alone`, but in one round trip instead of four."""
+    autocommit, connection.autocommit = connection.autocommit, True
+    try:
+        cursor = run(connection, f"{_settings()}; {query}")  # one message is one transaction
+    finally:
+        if not connection.closed:
+            connection.autocommit = autocommit
+    while cursor.nextset():
+        pass
+    (row,) = cursor.fetchall()
+    return row
+
+
 def has_table(connection: Connection, table: str) -> bool:
     """Return whether one of the library's tables exists, and the role may delete its rows."""
     query = "select has_table_privilege(to_regclass(%s), 'delete')"
     return run_alone(connection, query, f"raftcoord.{table}") == [(True,)]
 
 
-def make_ready(connection: Connection, *, create: bool = True) -> str:
-    """Check the connection and the tables for prepared parts, and return the database's identifier.
+def make_ready(connection: Connection, *, create: bool = True) -> None:
+    """Check the connection and the tables for prepared parts.
 
     Args:
         create: create the tables if they are missing.
@@ -88,11 +107,11 @@ def make_ready(connection: Connection, *, create: bool = True) -> str:
     """
     Psycopg(connection).check_idle()
     if connection not in _ready:
-        _ready[connection] = _set_up(connection, create=create)
-    return _ready[connection]
+        _set_up(connection, create=create)
+        _ready.add(connection)
 
 
-def _set_up(connection: Connection, *, create: bool) -> str:
+def _set_up(connection: Connection, *, create: bool) -> None:
     query = (
         "select current_database()::text, current_setting('max_prepared_transactions') = '0',"
         " to_regclass('raftcoord.database') is not null"
@@ -119,8 +138,6 @@ def _set_up(connection: Connection, *, create: bool) -> str:
             raise Misused(text, reason="setup") from error
         except errors.ReadOnlySqlTransaction as error:
             raise Misused(read_only(name), reason="read-only") from error
-    ((identity,),) = run_alone(connection, "select id from raftcoord.database limit 1")
-    return f"{name[:20]}/{identity[:8]}"
 
 
 def read_only(name: str) -> str:

@@ -16,7 +16,7 @@ from raftcoord import arguments
 from raftcoord.client import Client, Misused
 from raftcoord.client.options import Duration
 from raftcoord.client.transactions import has_reached
-from raftcoord.contrib.postgres import begin_hooks, queue, relay, schema
+from raftcoord.contrib.postgres import begin_hooks, copies, queue, relay, schema
 from raftcoord.contrib.postgres.branches import (
     MAX_GID_BYTES,
     Damaged,
@@ -78,8 +78,8 @@ class Part(NamedTuple):
     - `unknown`: the cluster does not know the transaction, or an earlier cluster of the same name
       began it.
     - `lost`: the cluster was restored from a backup without the decision.
-    - `damaged`: the decision was commit, but the part was rolled back manually or lost in a
-      database failover.
+    - `damaged`: the decision was commit, but the part was rolled back manually, or lost in a
+      failover or restore of the database.
     - `rejected`: the message or saga cannot be passed on; the column `error` has the reason.
 
     Attributes:
@@ -112,6 +112,13 @@ def recover(
     A committed part leaves its name in `raftcoord.branches` for some days, which tells it from one
     that was rolled back by hand. Only this cluster's rows are deleted, and every run reads past the
     others: delete those of a former cluster yourself, once it has no prepared parts.
+
+    A copy of a database, such as a new shard, does not report the parts of its source, nor the
+    source those of the copy. The exceptions are transactions of versions before 0.5, and those that
+    were unfinished when the copy was first used: before you repair a `damaged` part, recover every
+    copy. A copy also commits and acknowledges the prepared parts that it has inherited, so keep the
+    source's recovery running. A physical backup from before the server's last restart does not
+    report the parts since that restart; `raftcoord tx ls --state committed` keeps listing them.
 
     Example:
         stuck = [part for part in recover(client, connection) if part.needs_help]
@@ -183,7 +190,7 @@ def _ended(client: Client, numbers: Iterable[int]) -> list[int]:
 
 def _recover_parts(client: Client, connection: Connection, key_prefix: str) -> list[Part]:
     try:
-        database_id = make_ready(connection, create=False)
+        make_ready(connection, create=False)
     except Misused as error:
         if error.fields["reason"] in ("max_prepared_transactions", "setup"):
             return []  # no client can have prepared a part
@@ -197,7 +204,7 @@ def _recover_parts(client: Client, connection: Connection, key_prefix: str) -> l
         outcome = _finish(client, connection, gid, int(number), participant)
         found.append(Part(gid, int(number), participant, outcome))
     last_inherited = max((one["last_transaction"] for one in ancestors), default=0)
-    return found + _reconcile(client, connection, database_id, prefix, last_inherited, key_prefix)
+    return found + _reconcile(client, connection, prefix, last_inherited, key_prefix)
 
 
 def _former_parts(connection: Connection, prefix: str, status: dict[str, Any]) -> list[Part]:
@@ -252,7 +259,6 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
 def _reconcile(
     client: Client,
     connection: Connection,
-    database_id: str,
     prefix: str,
     last_inherited: int,
     key_prefix: str,
@@ -264,24 +270,29 @@ def _reconcile(
             was acknowledged to one of them may have been deleted.
         key_prefix: the `prefix` of `recover`.
     """
+    here = copies.locate(connection)
     # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
-    waiting: dict[str, tuple[int, str, bool]] = {}
+    waiting: dict[str, tuple[int, str, copies.Location | None]] = {}
     for record in _listed(client, "committed", key_prefix):
-        database_ids = (record.get("meta") or {}).get("databases") or []
-        for at, (participant, entry) in enumerate(record["participants"].items()):
+        locations = copies.locations_in(record)
+        for participant, entry in record["participants"].items():
             gid = f"{prefix}{record['id']}:{participant}"
             if not entry["acked"] and len(gid.encode()) <= MAX_GID_BYTES:
-                is_local = database_ids[at : at + 1] == [database_id]
-                waiting[gid] = record["id"], participant, is_local
+                waiting[gid] = record["id"], participant, locations.get(participant)
     present = set(prepared(connection, prefix))
     done = marked(connection, waiting)
     if done:
         await_standbys(connection)
     found = []
-    for gid, (number, participant, is_local) in waiting.items():
+    for gid, (number, participant, location) in waiting.items():
         if gid in done:
             acknowledge(client, number, participant)
-        elif is_local and gid not in present and not _is_acked(client, number, participant):
+        elif (
+            gid not in present
+            and location is not None
+            and copies.is_own(connection, here, location)
+            and not _is_acked(client, number, participant)
+        ):
             outcome = "lost" if number <= last_inherited else "damaged"
             found.append(Part(gid, number, participant, outcome))
     if key_prefix:

@@ -107,7 +107,25 @@ BRANCHES: Final = _if_missing(
     """insert into raftcoord.database select gen_random_uuid();
     grant select on raftcoord.database to public;""",
 )
-"""Markers of committed parts, and the database's own id."""
+"""Markers of committed parts, and the database's own id. `copies` adds rows for servers."""
+
+# Not random: sessions that insert it at the same time agree without a lock, which a prepared part
+# might hold, and a role that may not insert it can still use it.
+DEFAULT_ID: Final = """md5(concat_ws(' ', current_database(),
+    date_part('epoch', pg_postmaster_start_time()), pg_relation_filenode('raftcoord.database')))"""
+"""SQL expression for the id of a database whose table `raftcoord.database` is empty."""
+
+RESTORE_ID: Final = f"""
+do $$ begin
+    if current_setting('transaction_read_only') = 'off'
+        and has_table_privilege('raftcoord.database', 'insert')
+    then
+        insert into raftcoord.database
+        select {DEFAULT_ID} where not exists (select from raftcoord.database);
+    end if;
+end $$;
+"""
+"""SQL that stores an id after a schema-only dump or a TRUNCATE, if the session may."""
 
 STEPS: Final = _if_missing(
     "steps",
@@ -162,7 +180,7 @@ def _if_grantable(table: LiteralString) -> LiteralString:
     return f"if {condition} then{_share_table(table)}\n    end if;"
 
 
-SETUP: Final = f"""{BRANCHES}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}
+SETUP: Final = f"""{BRANCHES}{RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}
 do $$ declare creator text; begin{_LOCK}
     if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
     end if;
@@ -173,6 +191,8 @@ do $$ declare creator text; begin{_LOCK}
 end $$;
 """
 """SQL that creates the missing tables, and adds missing rights on objects that the role owns.
+
+It also gives the database a new id if `raftcoord.database` is empty.
 
 A superuser creates the schema for the database's owner, and the tables for the schema's owner.
 Every role can use the tables of `transaction`. A grant of CREATE to PUBLIC gives no rights on the

@@ -15,7 +15,7 @@ from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration, TransactionFields
-from raftcoord.contrib.postgres import orms, timeouts
+from raftcoord.contrib.postgres import copies, orms, timeouts
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
@@ -110,8 +110,9 @@ def _transaction(
     fields: TransactionFields,
 ) -> Iterator[Begun]:
     connections = {name: driver_of(each) for name, each in databases.items()}
-    database_ids = [make_ready(each) for each in connections.values()]
-    fields["meta"] = {"databases": database_ids}
+    for connection in connections.values():
+        make_ready(connection)
+    fields["meta"] = copies.meta_of([copies.locate(each) for each in connections.values()])
     done = Begun()
     branches: dict[str, Branch] = {}
     begun: Transaction | None = None

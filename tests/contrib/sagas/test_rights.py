@@ -1,8 +1,5 @@
 """No role locks the application out by coming first, and other roles get no access."""
 
-import os
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -15,15 +12,13 @@ from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.contrib.helpers import each_release_with_tables, run_released
 from tests.contrib.servers import USER, Server
-from tests.released import RELEASES, V0_1_0B, V0_2_0, Release, released_build
+from tests.released import V0_1_0B, V0_2_0, Release
 
 Connect = Callable[[str], Connection]
 APPLICATIONS = "owner", "Web App", "member"
 """The database's owner, a role that may create schemas in it, and a member of such a role."""
-each_release_with_tables = pytest.mark.parametrize(
-    "release", RELEASES[1:], ids=lambda release: release.commit
-)
 
 
 @pytest.fixture(scope="module")
@@ -79,22 +74,6 @@ def assert_only_applications_work(client: Client, connect: Connect) -> None:
     for use in (send, step, fence):
         with pytest.raises(Misused, match="permission denied"):
             use(client, guest)
-
-
-def run_released(release: Release, code: str, dsn: str, cluster: MemoryCluster) -> None:
-    """Run statements with the released build, in which `db` and `client` are connected."""
-    program = (
-        "import sys, psycopg\n"
-        "from raftcoord.client import Client, Message\n"
-        "from raftcoord.contrib import postgres\n"
-        f"with Client(sys.argv[2]) as client, psycopg.connect(sys.argv[1]) as db:\n    {code}"
-    )
-    subprocess.run(
-        [sys.executable, "-P", "-c", program, dsn, cluster.address],
-        env={**os.environ, "PYTHONPATH": str(released_build(release))},
-        check=True,
-        timeout=120,
-    )
 
 
 @pytest.mark.parametrize(

@@ -136,6 +136,7 @@ def test_recovery_leaves_another_teams_parts_and_markers(
         preparing.do("update raftcoord.branches set at = now() - interval '4 days'")
         assert [part.outcome for part in postgres.recover(a, db, prefix="a/")] == ["forbidden"]
         marker = f"{prefix_of(a)}{unacknowledged.id}:db"
-        assert preparing.do("select gid from raftcoord.branches") == [(marker,)]
+        query = "select gid from raftcoord.branches where not starts_with(gid, 'server:')"
+        assert preparing.do(query) == [(marker,)]
         assert [part.outcome for part in postgres.recover(b, db, prefix="b/")] == ["committed"]
     assert b.transaction_state(unacknowledged.id)["state"] == "finished"
