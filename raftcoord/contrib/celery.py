@@ -22,6 +22,7 @@ from raftcoord.contrib.schedules import (
     mark_removed_jobs,
     schedule_prefix,
 )
+from raftcoord.contrib.stalls import warn_if_blocked
 from raftcoord.errors import Malformed, RaftcoordError
 
 __all__ = ["Scheduler"]
@@ -34,6 +35,10 @@ BROKER_TIMEOUT = 10.0
 """Seconds for which the broker may be silent, unless `broker_transport_options` sets a limit."""
 _OUTAGES: Final = (*TRANSIENT_ERRORS, OperationalError)
 """Failures of the cluster or the broker, for which the next job would wait again."""
+_BLOCKED_ADVICE: Final = (
+    "Beat sends no task meanwhile, and the broker may not have the last ones yet. RabbitMQ blocks"
+    " publishers during a memory or disk alarm: check `rabbitmq-diagnostics alarms`"
+)
 _TIMEOUT_OPTIONS: Final = {
     "redis": ("socket_timeout", "socket_connect_timeout"),
     "amqp": ("read_timeout", "write_timeout"),
@@ -101,7 +106,11 @@ class Scheduler(beat.Scheduler):
     def _disconnect(self) -> None:
         self.__dict__.pop("producer", None)
         if connection := self.__dict__.pop("connection", None):
-            with suppress(OSError, *connection.connection_errors, *connection.channel_errors):
+            # Publishing awaits no response, so a broker that has stopped reading blocks only this.
+            with (
+                warn_if_blocked(log, "closing the connection to the broker", _BLOCKED_ADVICE),
+                suppress(OSError, *connection.connection_errors, *connection.channel_errors),
+            ):
                 connection.release()
 
     @property

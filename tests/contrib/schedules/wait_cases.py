@@ -84,6 +84,23 @@ def test_beat_gives_up_on_a_silent_amqp_broker(world, silent_address, fallback, 
     assert world.runs == runs
 
 
+def test_beat_warns_while_the_broker_blocks_it(world, monkeypatch, caplog):
+    """During an alarm, RabbitMQ reads nothing after a message, so closing gets no response."""
+    beat = world.beat()
+
+    def time_out(*_):
+        wait_for(lambda: "memory or disk alarm" in caplog.text, "the warning")
+        raise TimeoutError
+
+    with monkeypatch.context() as patch:
+        patch.setattr("raftcoord.contrib.stalls.WARN_AFTER", 0.1)
+        patch.setattr("kombu.transport.memory.Transport.close_connection", time_out)
+        world.tick(at(60), beat)
+    world.tick(at(120), beat)
+    assert world.runs == [at(60), at(120)]
+    assert caplog.text.count("closing the connection to the broker has been blocked") == 1
+
+
 def test_beat_sends_nothing_through_another_cluster(world, caplog):
     world.tick(at(60), world.beat(raftcoord_cluster="other"))
     assert world.runs == []
