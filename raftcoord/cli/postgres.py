@@ -22,7 +22,7 @@ NO_PACKAGE = 64
 FOLLOW_EVERY = 5.0
 RECONNECT = 1.0
 POLL = 0.1
-"""Seconds between reads of the outbox. NOTIFY would rule out PgBouncer and prepared senders."""
+"""Seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
 TIMEOUTS = {
     "connect_timeout": 10,
     "keepalives_idle": 10,

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+from psycopg.rows import dict_row
 
 from tests import debian
 
@@ -156,9 +157,16 @@ class Server:
 
 
 class Bouncer:
-    """PgBouncer in transaction mode in front of a server: the database `postgres`, as any user."""
+    """PgBouncer in front of a server: the database `postgres`, as any user.
 
-    def __init__(self, server: Server) -> None:
+    Each name of the database has its own pool: `alias` and `separate` in transaction mode, and
+    `session` in session mode.
+
+    Args:
+        settings: further lines of the section `pgbouncer`.
+    """
+
+    def __init__(self, server: Server, *settings: str) -> None:
         program = debian.program(lambda: shutil.which("pgbouncer"), "PgBouncer", "pgbouncer")
         self.folder = server.folder / "bouncer"
         self.folder.mkdir()
@@ -166,10 +174,13 @@ class Bouncer:
         (self.folder / "settings").write_text(
             "[databases]\n"
             f"alias = host={server.folder} dbname=postgres\n"
+            f"separate = host={server.folder} dbname=postgres\n"
+            f"session = host={server.folder} dbname=postgres pool_mode=session\n"
             "[pgbouncer]\n"
             "pool_mode = transaction\n"
             f"listen_addr =\nunix_socket_dir = {self.folder}\n"
             f"auth_type = trust\nauth_file = {self.folder}/users\n"
+            f"admin_users = {USER}\n" + "".join(f"{line}\n" for line in settings)
         )
         options = as_server_user()
         if options:
@@ -187,11 +198,18 @@ class Bouncer:
             assert time.monotonic() < end, log
             time.sleep(0.02)
 
-    def dsn(self, user: str) -> str:
+    def dsn(self, user: str, database: str = "alias") -> str:
         """Return the connection string for psycopg."""
-        return f"host={self.folder} port=6432 user={user} dbname=alias"
+        return f"host={self.folder} port=6432 user={user} dbname={database}"
+
+    def waiting(self) -> int:
+        """Return the number of clients that wait for a server connection."""
+        with psycopg.connect(self.dsn(USER, "pgbouncer"), autocommit=True) as console:
+            pools = psycopg.ClientCursor(console, row_factory=dict_row).execute("show pools")
+            return sum(pool["cl_waiting"] for pool in pools)
 
     def close(self) -> None:
         """Stop PgBouncer."""
         self._process.kill()
         self._process.wait()
+        shutil.rmtree(self.folder)

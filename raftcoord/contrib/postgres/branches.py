@@ -5,7 +5,6 @@ Source: PostgreSQL's documentation of PREPARE TRANSACTION, COMMIT PREPARED and R
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Iterable
@@ -16,7 +15,7 @@ import psycopg
 from psycopg import errors, sql
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres.databases import read_alone, read_only, run_alone
+from raftcoord.contrib.postgres.databases import explain_stall, read_alone, read_only, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated, run
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
 from raftcoord.contrib.postgres.timeouts import limit_waits
@@ -24,7 +23,6 @@ from raftcoord.errors import Malformed, TransactionDecided
 
 MAX_GID_BYTES: Final = 199
 """Longest name of a prepared transaction that PostgreSQL accepts, in bytes."""
-log = logging.getLogger("raftcoord.postgres")
 
 
 def gid_of(prefix: str, number: int, participant: str) -> str:
@@ -166,7 +164,7 @@ def commit(connection: Connection, gid: str) -> None:
         NotReplicated: it is committed, and a failover may undo that.
     """
     try:
-        with replicated(connection):
+        with explain_stall(connection, f"COMMIT PREPARED of {gid}"), replicated(connection):
             connection.tpc_commit(gid)
     except errors.UndefinedObject:
         if not marked(connection, [gid]):
@@ -197,7 +195,7 @@ def await_standbys(connection: Connection) -> None:
 
 def roll_back(connection: Connection, gid: str) -> None:
     """Roll a prepared part back, or do nothing if it has been rolled back."""
-    with suppress(errors.UndefinedObject):
+    with suppress(errors.UndefinedObject), explain_stall(connection, f"ROLLBACK PREPARED of {gid}"):
         connection.tpc_rollback(gid)
 
 

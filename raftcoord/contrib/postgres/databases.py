@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any, Final, LiteralString
 from weakref import WeakSet
 
@@ -22,13 +23,16 @@ from raftcoord.contrib.postgres.drivers.psycopg3 import (
 )
 from raftcoord.contrib.postgres.schema import BRANCHES
 from raftcoord.contrib.postgres.wrappers import kind_of, unwrap
+from raftcoord.contrib.stalls import warn_if_blocked
 from raftcoord.errors import Malformed
 
 __all__ = [
     "NotReplicated",
     "alone",
     "driver_of",
+    "explain_stall",
     "has_table",
+    "log",
     "make_ready",
     "read_alone",
     "read_only",
@@ -44,7 +48,15 @@ _ALONE: Final = (
 LOCK_TIMEOUT: Final = 30.0
 """Seconds that the library's queries wait for a lock. Recovery may be queued behind a VACUUM FULL,
 which waits for a prepared part that only the next recovery can finish."""
+_POOL_ADVICE: Final = (
+    "Behind PgBouncer in transaction mode, sessions that wait for the row locks of a prepared part"
+    " can take all server connections, so that the part cannot be finished: run `raftcoord tx"
+    " recover` on a direct connection to end the stall, and connect `transaction` and `branch`"
+    " directly or in session mode. Otherwise check the database, its locks and its synchronous"
+    " standbys"
+)
 
+log = logging.getLogger("raftcoord.postgres")
 _ready: WeakSet[Connection] = WeakSet()
 
 
@@ -59,9 +71,24 @@ def driver_of(connection: Any) -> Connection:
 
 
 @contextmanager
+def explain_stall(connection: Connection, call: str) -> Iterator[None]:
+    """Log the likely cause if a statement that needs a server connection from a pool is blocked."""
+    call = f"{call} in {connection.info.dbname}"
+    try:
+        with warn_if_blocked(log, call, _POOL_ADVICE):
+            yield
+    except psycopg.Error as error:
+        if "query_wait_timeout" in str(error):  # PgBouncer has no SQLSTATE of its own for it
+            log.warning("%s got no server connection. %s", call, _POOL_ADVICE)
+        raise
+
+
+@contextmanager
 def alone(connection: Connection) -> Iterator[None]:
     """Run the block in a transaction of its own, with the settings for the library's queries."""
-    with connection.transaction():
+    with ExitStack() as stack:
+        with explain_stall(connection, "BEGIN"):
+            stack.enter_context(connection.transaction())
         run(connection, _settings())
         yield
 

@@ -126,6 +126,8 @@ def recover(
     Args:
         client: client of the cluster that decides.
         connection: as for `transaction`. Its role must have prepared the parts or be a superuser.
+            Connect directly, or through a PgBouncer database that only recovery uses: in any mode,
+            sessions that wait for a prepared part can fill a shared pool.
         wait: seconds to wait, in all, for messages and sagas that others of their order follow.
         prefix: prefix of the client's rule for transactions, if it has one. Recovery then lists
             only the transactions with such keys, and keeps the rows of those that it may not read.

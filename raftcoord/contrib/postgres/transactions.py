@@ -16,8 +16,8 @@ from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration, TransactionFields
 from raftcoord.contrib.postgres import copies, orms, timeouts
-from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
-from raftcoord.contrib.postgres.databases import driver_of, make_ready
+from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, prepared
+from raftcoord.contrib.postgres.databases import driver_of, log, make_ready
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.errors import (
@@ -64,8 +64,12 @@ def transaction(
     - Django: pass `connections["orders"]`, outside `atomic()`.
     - An autocommit connection is switched to a transaction for the block. An asynchronous one is
       rejected: run the block in a thread.
-    - PgBouncer works in session and transaction mode. In the latter, connect with
-      `prepare_threshold=None`, unless its version supports prepared statements.
+    - Connect directly, or through a PgBouncer database with `pool_mode=session`. In transaction
+      mode, a prepared part keeps its row locks but gives up its server connection. Sessions that
+      wait for those rows can then take the whole pool, and the commit queues behind them, whatever
+      the `timeout`; after 5 seconds, `raftcoord.postgres` logs that. Transaction mode is safe only
+      if the pool size exceeds the number of clients. It needs `prepare_threshold=None`, unless
+      PgBouncer supports prepared statements.
     - `SET ROLE` and `SET SESSION AUTHORIZATION` end with the block, also without `LOCAL`.
     - If `statement_timeout` interrupts `COMMIT PREPARED`, the part is left to `recover`.
     - The names of the cluster and a participant may have 158 bytes together.
