@@ -10,6 +10,7 @@ import multiprocessing
 import os
 import resource
 import select
+import selectors
 import signal
 import socket
 import sys
@@ -124,6 +125,7 @@ multiprocessing.context._default_context._default_context = multiprocessing.get_
 for module, names in MISSING.items():
     for name in names.split():
         vars(module).pop(name, None)
-# The import of `socket` has loaded this module, which chose epoll.
-sys.modules["selectors"].DefaultSelector = sys.modules["selectors"].PollSelector
+selectors.DefaultSelector = selectors.PollSelector  # it has already chosen epoll
+if hasattr(os, "process_cpu_count"):  # it would call sched_getaffinity
+    os.process_cpu_count = os.cpu_count
 sys.addaudithook(audit)
