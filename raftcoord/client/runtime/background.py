@@ -20,6 +20,7 @@ from typing import Any, Final, Generic, TypeVar
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import waits
 from raftcoord.errors import RaftcoordError
+from raftcoord.system import LONGEST_WAIT
 
 T = TypeVar("T")
 Undo = Callable[[T], Coroutine[Any, Any, object]]
@@ -71,8 +72,11 @@ class Job(Generic[T]):
 
     def result(self) -> T:
         """Wait for the job, then return its result or raise its exception."""
-        while not self._waiting.acquire(True, waits.LOCK_TIMEOUT):
-            pass
+        if LONGEST_WAIT is None:  # each blocking call comes here, and a timeout would cost time
+            self._waiting.acquire()
+        else:
+            while not self._waiting.acquire(timeout=LONGEST_WAIT):
+                pass
         if self.error is not None:
             raise self.error
         value: T = self._value

@@ -9,13 +9,11 @@ import threading
 import time
 from collections.abc import Callable, Collection
 from concurrent import futures
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from raftcoord.system import LONGEST_WAIT
 
 T = TypeVar("T")
-LOCK_TIMEOUT: Final = LONGEST_WAIT or -1
-"""The timeout for a loop around `threading.Lock.acquire`; -1 is no limit."""
 
 
 def _in_steps(wait: Callable[[float | None], bool], timeout: float | None) -> bool:
