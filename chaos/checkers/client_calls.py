@@ -43,6 +43,7 @@ class Contract(NamedTuple):
 CONTRACTS = {
     "acquire": Contract(("LockTimeout", *OUTAGE)),
     "release": Contract(("LockLost", *OUTAGE), is_cleanup=True),
+    "send release": Contract(("LockLost",), requests=0),
     "run": Contract((), inf),  # `election.run` and `Saga.work`
     "read": Contract(("Unavailable",)),
     "write": Contract(),

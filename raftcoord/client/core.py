@@ -20,11 +20,13 @@ from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.owners import OwnerNames, parse_client_name
 from raftcoord.client.locks.registry import LockRegistry
 from raftcoord.client.locks.sweeper import Sweeper
+from raftcoord.client.locks.unconfirmed import UnconfirmedReleases
 from raftcoord.client.options import Duration, parse_request_timeout
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.membership import Memberships
 from raftcoord.client.runtime import waits
 from raftcoord.client.runtime.background import Background
+from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.environment import REAL, Environment
 from raftcoord.client.transport.addresses import (
     DEFAULT,
@@ -40,6 +42,8 @@ from raftcoord.errors import RaftcoordError
 
 CLOSE_GRACE: Final = 1.5
 """Seconds that `close` may take in addition to the retry timeout."""
+RELEASE_GRACE: Final = 0.5
+"""Seconds for which closing waits for the releases that no caller waits for."""
 
 
 class Core:
@@ -98,7 +102,12 @@ class Core:
         environment.release_at_exit(self)
         # Stop the thread when the client and all its objects have been garbage-collected.
         self._parts = _Parts(
-            self.background, self.connection, self.all_leases, self.members, self._rings
+            self.background,
+            self.connection,
+            self.all_leases,
+            self.sweeper.unconfirmed,
+            self.members,
+            self._rings,
         )
         dropped = finalize(self, self._parts.close_later)
         dropped.atexit = False  # `exits` handles interpreter exit
@@ -219,6 +228,7 @@ class _Parts(NamedTuple):
     background: Background
     connection: ClusterConnection
     leases: tuple[LeaseManager, ...]
+    unconfirmed: UnconfirmedReleases
     members: Memberships
     rings: dict[str, RingCache]
 
@@ -240,5 +250,7 @@ class _Parts(NamedTuple):
 
     async def release(self) -> None:
         """End all sessions except those of members that may still be serving."""
+        # The end of its session would keep a lock closed for its `delay`.
+        await self.unconfirmed.wait(self.unconfirmed.before(), now() + RELEASE_GRACE)
         closing = [leases.close() for leases in self.leases]
         await asyncio.gather(*closing, self.members.wait_until_left())

@@ -75,6 +75,10 @@ class LockOptions(WaitOptions, total=False):
         meta: JSON object of up to 4 KiB that other clients see with the holder.
         on_lost: called with the grant if the lock is lost. `AsyncClient` calls it in the event
             loop, `Client` in a new thread.
+        wait_for_release: if False, a release and the end of a block do not wait for the cluster.
+            The client retries the release, and orders its later acquires of the lock after it. A
+            release by force that no renewal has shown yet goes unnoticed, and other clients and
+            reads may see the lock held for a moment. Defaults to True.
     """
 
     ttl: Duration
@@ -87,6 +91,7 @@ class LockOptions(WaitOptions, total=False):
     max_hold: Duration
     meta: dict[str, Any]
     on_lost: Callable[[Any], object]
+    wait_for_release: bool
 
 
 class LeadOptions(WaitOptions, total=False):
@@ -251,6 +256,7 @@ class LockSpec(msgspec.Struct, frozen=True):
     kind: str = "locks"
     fields: Mapping[str, Any] = {}
     reentrant: bool = False
+    wait_for_release: bool = True
 
     @property
     def paths(self) -> list[str]:
@@ -320,14 +326,14 @@ def _parse(
     # TypeError: an unhashable value, or an invalid option that the uncached call raises again.
     with suppress(TypeError):
         cached = _parse_fields_cached(known, wait, **hashable)
-    ttl, seconds, reentrant, fields = cached or _parse_fields(known, wait, **hashable)
-    return AcquireOptions(LockSpec(names, ttl, kind, fields, reentrant), seconds, on_lost)
+    ttl, seconds, fields, reentrant, waits = cached or _parse_fields(known, wait, **hashable)
+    return AcquireOptions(LockSpec(names, ttl, kind, fields, reentrant, waits), seconds, on_lost)
 
 
 def _parse_fields(
     known: type, wait: float | None, /, **options: Any
-) -> tuple[float, float, bool, dict[str, Any]]:
-    """Return the TTL, the seconds to wait, `reentrant`, and the other request fields.
+) -> tuple[float, float, dict[str, Any], bool, bool]:
+    """Return the TTL, the seconds to wait, the request's fields, `reentrant`, `wait_for_release`.
 
     Args:
         known: TypedDict that lists the allowed options.
@@ -343,12 +349,18 @@ def _parse_fields(
     for option in _DURATIONS:
         if option in fields:
             fields[option] = arguments.seconds(option, fields[option])
-    reentrant = fields.pop("reentrant", False)
-    if not isinstance(reentrant, int):  # "false" would be true
-        text = f"reentrant is {arguments.shown(reentrant)}; allowed: True, False"
-        raise arguments.WrongType(text, field="reentrant", allowed="True, False")
+    reentrant = _pop_flag(fields, "reentrant", default=False)
+    wait_for_release = _pop_flag(fields, "wait_for_release", default=True)
     check_fields(fields)
-    return ttl, seconds, bool(reentrant), fields
+    return ttl, seconds, fields, reentrant, wait_for_release
+
+
+def _pop_flag(fields: dict[str, Any], option: str, *, default: bool) -> bool:
+    value = fields.pop(option, default)
+    if not isinstance(value, int):  # "false" would be true
+        text = f"{option} is {arguments.shown(value)}; allowed: True, False"
+        raise arguments.WrongType(text, field=option, allowed="True, False")
+    return bool(value)
 
 
 _parse_fields_cached: Final = lru_cache(256, typed=True)(_parse_fields)

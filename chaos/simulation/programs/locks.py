@@ -30,6 +30,7 @@ class OneLock(Program):
         options |= {"ttl": self.ttl, "wait": wait, "meta": {"program": self.name}}
         if self.rng.random() < 0.1:  # it never expires, but the client must ask for the grant's age
             options["max_hold"] = 3_600
+        options["wait_for_release"] = self.rng.random() < 0.6
         async with self.calls(partial(holdings.forget, self)):
             self.begin("acquire", wait)
             holdings.want(self, *names)
@@ -39,7 +40,7 @@ class OneLock(Program):
                     with holdings.holding(self, grant):
                         await self.work(LONGEST_HOLD)
                 finally:
-                    self.begin("release")
+                    self.begin("release" if options["wait_for_release"] else "send release")
 
 
 class SeveralLocks(OneLock):

@@ -18,6 +18,7 @@ from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.interpreter import Block, tracked_exit
+from raftcoord.client.transport.stream import trace_headers
 from raftcoord.errors import RaftcoordError
 from raftcoord.results import LockState
 
@@ -78,7 +79,12 @@ class AsyncGrant(BaseGrant):
         try:
             if not self._mark_released():
                 return False
-            was_held = await fast_path.release(self._locker, self._held, self._hold)
+            if self._hold.spec.wait_for_release:
+                was_held = await fast_path.release(self._locker, self._held, self._hold)
+            else:
+                was_held = self._held.remaining() > 0
+                fast_path.release_unconfirmed(self._locker, self._held, self._hold, trace_headers())
+                await asyncio.sleep(0)  # the stream writes now, even if the loop then stops
         except BaseException as error:
             self._abandon_after(error)
             raise

@@ -23,6 +23,7 @@ An *owner* is a thread, a pool's job or a task. One acquire by an owner passes t
 Other modules:
 
 - `fast_path`: states 1 to 3, and 5, in a single request without a task or a timer.
+- `unconfirmed`: state 5 without a caller or a claim, for `wait_for_release=False`.
 - `grants`: base classes of the public locks and grants.
 - `owners`: the name of each owner.
 - `holds`, `orphans`: the caller of each acquire, and the release of locks whose caller is gone.

@@ -17,6 +17,8 @@ from raftcoord.client.errors import LockTimeout
 from raftcoord.client.leases import Lease, LeaseManager
 from raftcoord.client.locks.registry import HeldLock, LockRegistry, expiry_time
 from raftcoord.client.locks.release import path_of, release, withdraw
+from raftcoord.client.locks.sweeper import Sweeper
+from raftcoord.client.locks.unconfirmed import Earlier
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
@@ -26,6 +28,7 @@ from raftcoord.errors import (
     AlreadyHeld,
     Deadlock,
     GrantOver,
+    LimitMismatch,
     LockHeld,
     ModeConflict,
     OutcomeUnknown,
@@ -38,6 +41,8 @@ from raftcoord.errors import (
 
 NODE_TIMEOUT: Final = 5.0
 """Seconds after which a node gives up on a request, unless that is waiting in a queue."""
+_CONFLICTS: Final = (AlreadyHeld, Deadlock, LimitMismatch, LockHeld, ModeConflict)
+"""Rejections whose cause may be a grant that this client is releasing."""
 
 
 class Locker(Protocol):
@@ -46,6 +51,7 @@ class Locker(Protocol):
     connection: ClusterConnection
     leases: LeaseManager
     registry: LockRegistry
+    sweeper: Sweeper
 
     def register(self, held: HeldLock) -> None: ...
 
@@ -58,12 +64,14 @@ class FirstRequest(NamedTuple):
         lease: the request's session.
         resource: placeholder attached to that session, and claimant in the registry.
         sent: the outcome, which is not a usable grant.
+        earlier: the releases that were unconfirmed when it was sent.
     """
 
     began: float
     lease: Lease
     resource: object
     sent: SentRequest
+    earlier: Earlier
 
 
 class Acquire:
@@ -95,6 +103,7 @@ class Acquire:
         self._wait = wait
         self._hold_key = hold_key
         self._first = first
+        self._earlier: Earlier = () if first is None else first.earlier
         self._sent_at = now() if first is None else first.began
         self._failing_since: float | None = None
         self._backoff = Backoff()
@@ -105,6 +114,9 @@ class Acquire:
     async def run(self) -> HeldLock:
         """Send requests until one is granted. Raises as `Locker.acquire`."""
         while True:
+            if self._earlier and self._first is None:
+                await self._locker.sweeper.unconfirmed.wait(self._earlier, math.inf)
+                self._earlier = ()
             lease = self.lease = await self._live_lease()
             try:
                 held = await self._granted(lease, await self._request(lease))
@@ -202,6 +214,8 @@ class Acquire:
     async def _prepare_retry(self, error: RaftcoordError, lease: Lease) -> None:
         """Return when the next request is due, or raise the acquire's error."""
         match error:
+            case _ if self._earlier and isinstance(error, _CONFLICTS):
+                pass  # the request may have overtaken a release
             case RateLimited():
                 await self._wait_out_rate_limit(error)
             case SessionGone():

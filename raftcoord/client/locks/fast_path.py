@@ -20,6 +20,7 @@ from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.stream import (
+    Done,
     NoResponse,
     Outcome,
     Response,
@@ -46,6 +47,7 @@ class FastAcquire:
         "_args",
         "_began",
         "_done",
+        "_earlier",
         "_headers",
         "_lease",
         "_locker",
@@ -79,7 +81,10 @@ class FastAcquire:
         # The stream's shared timer is too coarse for a `request_timeout`.
         if stream is None or not spec.is_simple or locker.connection.deadlines.is_enabled:
             return False
-        paths = spec.paths
+        paths, unconfirmed = spec.paths, locker.sweeper.unconfirmed
+        earlier = self._earlier = unconfirmed.before((owner, paths[0]))
+        if earlier and not unconfirmed.are_ahead_on(stream, earlier):
+            return False
         if locker.sweeper.is_cleaning(owner) or not locker.registry.claim_new(
             owner, paths[0], self
         ):
@@ -131,7 +136,7 @@ class FastAcquire:
         """Continue on the slow path after a request that did not get the lock."""
         assert self._sent is not None
         assert self._lease is not None
-        first = FirstRequest(self._began, self._lease, self, self._sent)
+        first = FirstRequest(self._began, self._lease, self, self._sent, self._earlier)
         return self._locker.acquire(*self._args, first)
 
     def cancel(self) -> None:
@@ -197,7 +202,7 @@ class FastRelease:
         """Send the request. Return False, without side effects, if the fast path does not apply."""
         held, locker = self._held, self._locker
         stream = locker.connection.stream("urgent")
-        if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.end_reason:
+        if stream is None or not _is_simple(held):
             return False
         if not locker.registry.claim(held.owner, held.paths, self):
             return False
@@ -207,11 +212,8 @@ class FastRelease:
             return False
         locker.registry.remove(held)
         self._stream = stream
-        ((name, token),) = held.tokens.items()
-        body = {**holder_fields(held), "token": token}
         try:
-            target = path_of("locks", name, "release")
-            stream.send("POST", target, body, self._headers, self._end)
+            _send_release(stream, held, self._headers, self._end)
         except Exception as error:  # noqa: BLE001  # `finish` raises it, and the sweeper retries
             self._end(error)
         return True
@@ -293,6 +295,43 @@ async def release(locker: Locker, held: HeldLock, key: object = None) -> bool:
     except BaseException:  # perhaps from a signal handler
         fast.abandon()
         raise
+
+
+def release_unconfirmed(
+    locker: Locker, held: HeldLock, key: object, headers: dict[str, str]
+) -> None:
+    """Start a release that no caller waits for; see `unconfirmed`. Call it in the locker's loop."""
+    sweeper = locker.sweeper
+
+    def end(outcome: Outcome) -> None:
+        if (fields := _fields(outcome)) and not fields.get("count"):
+            sweeper.confirmed(held)
+        else:
+            sweeper.take_unconfirmed(held)
+
+    is_sent = False
+    try:
+        stream = locker.connection.stream("urgent")
+        if held.remove_hold(key) and stream is not None and _is_simple(held):
+            sweeper.unconfirmed.add(held, stream)
+            _send_release(stream, held, headers, end)
+            is_sent = True
+    finally:  # a signal handler may raise at any point
+        if not held.holds():
+            if not is_sent:
+                sweeper.take_unconfirmed(held)
+            locker.registry.remove(held)
+
+
+def _is_simple(held: HeldLock) -> bool:
+    """Return whether one request releases the grant."""
+    return held.kind == "locks" and len(held.tokens) == 1 and not held.lease.end_reason
+
+
+def _send_release(stream: Stream, held: HeldLock, headers: dict[str, str], done: Done) -> None:
+    ((name, token),) = held.tokens.items()
+    body = {**holder_fields(held), "token": token}
+    stream.send("POST", path_of("locks", name, "release"), body, headers, done)
 
 
 async def _uninterrupted(releasing: Coroutine[Any, Any, bool]) -> bool:

@@ -37,6 +37,7 @@ GRACE: Final = 5.0
 """Seconds that an operation may take in addition to `wait` and the retry timeout."""
 CLAIM_POLL_INTERVAL: Final = 0.01
 """Seconds between attempts to get a registry claim."""
+_STILL_RELEASING: Final = "an earlier release is still pending"
 
 
 class Locker:
@@ -87,12 +88,10 @@ class Locker:
                 held = None
                 if first is None:
                     await self._poll(partial(self._claim_if_clean, owner, paths, attempt), due)
+                    held = await self._settle_earlier(spec, owner, key, due)
                 else:
                     self.registry.pass_claim(owner, paths, first.resource, attempt)
                     first.lease.transfer(first.resource, attempt, ignore_loss)
-                if first is None and any(self.registry.get(owner, path) for path in paths):
-                    async with _timeout_at(due):
-                        held = await self._reenter(spec, owner, key)
                 if held is None:
                     held = await self._ask(attempt, due, has_slot=first is not None)
             if attempt.unsure:
@@ -157,8 +156,21 @@ class Locker:
         """Try to get a claim until the sweeper, which runs in another thread, has given way."""
         while not claim():
             if now() > due:
-                raise self.connection.unavailable("an earlier release is still pending")
+                raise self.connection.unavailable(_STILL_RELEASING)
             await asyncio.sleep(CLAIM_POLL_INTERVAL)
+
+    async def _settle_earlier(
+        self, spec: LockSpec, owner: str, key: object, due: float
+    ) -> HeldLock | None:
+        """Reenter the owner's grant, or wait for the `unconfirmed` releases and return None."""
+        if any(self.registry.get(owner, path) for path in spec.paths):
+            async with _timeout_at(due):
+                if held := await self._reenter(spec, owner, key):
+                    return held
+        unconfirmed = self.sweeper.unconfirmed
+        if not await unconfirmed.wait(unconfirmed.before((owner, *spec.paths)), due):
+            raise self.connection.unavailable(_STILL_RELEASING)
+        return None
 
     async def _reenter(self, spec: LockSpec, owner: str, key: object) -> HeldLock | None:
         """Add a hold if the owner already has the lock; otherwise return None."""

@@ -14,6 +14,7 @@ from raftcoord.client.leases import Lease
 from raftcoord.client.locks.orphans import Orphans
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
 from raftcoord.client.locks.release import RETRY_DELAY, release, withdraw
+from raftcoord.client.locks.unconfirmed import UnconfirmedReleases
 from raftcoord.client.runtime.background import keep
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
@@ -45,6 +46,7 @@ class Sweeper:
 
     Attributes:
         orphans: finds the locks whose holder is gone.
+        unconfirmed: the releases that no caller waits for.
     """
 
     def __init__(
@@ -58,6 +60,7 @@ class Sweeper:
         self._submit = submit
         self._cleaning: dict[str, Future[None]] = {}  # the latest clean-up of each owner
         self.orphans = Orphans(registry, submit, partial(self.retry_release, claimed=False))
+        self.unconfirmed = UnconfirmedReleases()
 
     def clean(self, kind: str, names: Iterable[str], owner: str, lease: Lease) -> None:
         """Release any grant that the owner's lost requests got, or get in the next half minute.
@@ -112,7 +115,28 @@ class Sweeper:
             except RaftcoordError as error:
                 if not is_transient(error):  # the owner's other locks must not wait for ever
                     self._cleaning.pop(held.owner, None)
+                    self.unconfirmed.remove(held, [held.owner])
             await asyncio.sleep(RETRY_DELAY)
+
+    def take_unconfirmed(self, held: HeldLock) -> None:
+        """Send a release that no caller waits for, until it succeeds or the lease ends."""
+
+        async def confirm() -> None:
+            try:
+                await self._release(held)
+            finally:
+                self.confirmed(held)
+
+        self.unconfirmed.add(held, None)
+        try:
+            self._submit(confirm())
+        except Misused:  # the client is closed, and so is the session
+            self.confirmed(held)
+
+    def confirmed(self, held: HeldLock) -> None:
+        """Record the end of a release that no caller waits for."""
+        held.lease.detach(held)
+        self.unconfirmed.remove(held, (held.owner, *held.paths))
 
     def retry_release(self, held: HeldLock, *, claimed: bool) -> None:
         """Retry a release until it succeeds or the lease ends.

@@ -266,7 +266,7 @@ class Background:
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedule a coroutine. Raises Misused after `stop` and in a forked child."""
         job = _FutureJob(coroutine)
-        self._send(job)
+        self.send(job)
         return job.future
 
     def run(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> T:
@@ -296,7 +296,7 @@ class Background:
             raise Misused(text, reason="own-thread")
         self._stop_daemons()
         try:
-            self._send(job)
+            self.send(job)
             return job.result()
         except BaseException:
             # The exception comes from the job or from a signal handler in this thread, which can
@@ -322,8 +322,8 @@ class Background:
             if thread.daemon and thread is not self._thread:
                 threading.Event().wait()
 
-    def _send(self, job: Job[Any]) -> None:
-        """Queue a job for the loop. A burst of jobs causes a single wake-up."""
+    def send(self, job: Job[Any]) -> None:
+        """Queue a job for the loop. A burst of jobs causes a single wake-up. Raises Misused."""
         try:
             # Checked without the lock: the thread that held it at the fork is gone in the child.
             if not self.is_own_process:

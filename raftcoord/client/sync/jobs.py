@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from raftcoord.client.locks.fast_path import FastAcquire, FastRelease
+from raftcoord.client.locks.fast_path import FastAcquire, FastRelease, release_unconfirmed
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.locks.waits import PendingWaits, cancelled_error
@@ -97,3 +97,14 @@ class ReleaseJob(Job[bool]):
 
     def cancel(self) -> None:
         """Do nothing: the lock must still be released."""
+
+
+class UnconfirmedReleaseJob(Job[None]):
+    """A release that no thread waits for. Jobs start in order, so later acquires find it."""
+
+    def __init__(self, locker: Locker, held: HeldLock, key: object) -> None:
+        super().__init__()
+        self._args = locker, held, key, trace_headers()
+
+    def start(self) -> None:
+        release_unconfirmed(*self._args)

@@ -20,7 +20,7 @@ from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
 from raftcoord.client.runtime import exits, waits
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.interpreter import Block, tracked_exit
-from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob
+from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob, UnconfirmedReleaseJob
 from raftcoord.errors import RaftcoordError, RateLimited
 from raftcoord.results import LockState
 
@@ -87,8 +87,12 @@ class Grant(BaseGrant):
         try:
             if not self._mark_released():
                 return False
-            job = ReleaseJob(self._core.locker, self._held, self._hold)
-            was_held = self._core.background.call(job)
+            core, held, hold = self._core, self._held, self._hold
+            if hold.spec.wait_for_release:
+                was_held = core.background.call(ReleaseJob(core.locker, held, hold))
+            else:
+                was_held = held.remaining() > 0
+                core.background.send(UnconfirmedReleaseJob(core.locker, held, hold))
         except BaseException as error:
             self._abandon_after(error)
             raise

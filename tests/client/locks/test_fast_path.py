@@ -170,7 +170,7 @@ def test_cancelling_an_unsent_job_leaves_the_lock_usable(
     cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Client(cluster.address) as client, client.lock("first"):
-        send = client._core.background._send
+        send = client._core.background.send
 
         def interrupted(job: Job[Any]) -> None:
             if isinstance(job, AcquireJob):
@@ -178,7 +178,7 @@ def test_cancelling_an_unsent_job_leaves_the_lock_usable(
             send(job)
 
         with monkeypatch.context() as patch:
-            patch.setattr(client._core.background, "_send", interrupted)
+            patch.setattr(client._core.background, "send", interrupted)
             with pytest.raises(KeyboardInterrupt):
                 client.lock("a").acquire()
         with client.lock("a"):
