@@ -149,7 +149,9 @@ class Program:
             self._failing_since.pop(call.kind, None)
             return
         # A short `request_timeout` may end calls while the client is finding a working node.
+        # The client need not leave a node that responds, however slowly.
         first = self._failing_since.setdefault(call.kind, self._began)
+        first = max(first, self.scene.reach.slow_until(self.user.name))
         since = self.scene.reach.since(self.user.name)
         if self._began > (max(first, since) + self.user.prompt if call.has_deadline else since):
             text = f"although it has had a majority since {since:.3f}: {error}"

@@ -6,7 +6,7 @@ throughout; the other members may do anything.
 
 from __future__ import annotations
 
-from itertools import combinations, permutations
+from itertools import combinations, permutations, product
 from math import inf
 
 from chaos.simulation.observer import Observer, World
@@ -22,6 +22,7 @@ class Reach(Observer):
         self._clients = clients
         self._world: World = None
         self._since: dict[tuple[str, tuple[str, ...]], float] = {}  # by client and majority
+        self._slow_until: dict[str, float] = {}  # by client
         self._leader: str | None = None
         self._leader_since = inf
 
@@ -41,7 +42,15 @@ class Reach(Observer):
         ]
         return min(times, default=inf) + RECOVERY
 
+    def slow_until(self, client: str) -> float:
+        """Return the last time at which a member responded to the client over a slow link."""
+        return self._slow_until.get(client, 0.0)
+
     def tick(self, time: float, world: World) -> None:
+        delay = world.loop.net.delay
+        for client, member in product(self._clients, world.members):
+            if 0 < delay(client, member) + delay(member, client) < inf:
+                self._slow_until[client] = time
         working = [name for name in world.members if self._works(name) and not world.loop.net.loss]
         self._since = {
             (client, majority): self._since.get((client, majority), time)
