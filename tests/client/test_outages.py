@@ -263,3 +263,17 @@ def test_election_runs_again_if_only_proclaim_has_shown_the_end_of_the_term(scen
     net.heal_all()
     scene.finish(running, 30)
     assert len(terms) == 2
+
+
+@pytest.mark.parametrize("is_plain", [False, True], ids=["stream", "plain"])
+def test_watch_opens_although_the_node_of_the_last_watch_is_silent(scene, monkeypatch, is_plain):
+    async def watch(client):
+        async with client.watch():
+            return client._binding.connection.nodes.watches._order[0]
+
+    scene.start("watcher", lambda it: it.keys.get("connect"), is_plain=is_plain)
+    monkeypatch.setattr(jitter, "shuffle", list.reverse)
+    first = scene.start("watcher", watch).result()
+    assert f"n{first[-1]}" != scene.world.leader()
+    scene.world.pause(f"n{first[-1]}")
+    assert scene.finish(scene.start("watcher", watch), 30) != first

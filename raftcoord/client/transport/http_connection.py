@@ -34,6 +34,8 @@ from raftcoord.network import retry_after
 
 RESPONSE_TIMEOUT: Final = 10.0
 """Seconds allowed for a response, in addition to the request's `wait`."""
+WATCH_HEAD_TIMEOUT: Final = CONNECT_TIMEOUT + 5.0
+"""Seconds allowed for the head of a watch's response. A node gives up on a request after 5 s."""
 WATCH_IDLE_TIMEOUT: Final = 25.0
 """Seconds without data after which a watch is considered dead; nodes send some every 15 s."""
 _REVISION: Final = "Raftcoord-Revision"
@@ -185,13 +187,15 @@ class HttpConnection:
         # A status request is the ping of plain HTTP. It gets as long as when it opens a connection.
         seconds = CONNECT_TIMEOUT if target == STATUS else wait + RESPONSE_TIMEOUT
         limit = aiohttp.ClientTimeout(total=seconds)
+        head, closing = asyncio.timeout(None), asyncio.timeout(None)
         if on_partial is not None:
+            seconds, head = WATCH_HEAD_TIMEOUT, asyncio.timeout(WATCH_HEAD_TIMEOUT)
             limit = aiohttp.ClientTimeout(total=None, sock_read=WATCH_IDLE_TIMEOUT)
-        closing = asyncio.timeout(None)
         self._in_flight[closing] = on_partial is not None
         try:
             async with (
                 closing,
+                head,
                 self._http.request(
                     method,
                     url,
@@ -204,6 +208,8 @@ class HttpConnection:
                 ) as response,
             ):
                 if on_partial is not None and _media(response.headers) == _EVENTS:
+                    head.reschedule(None)
+                    seconds = WATCH_IDLE_TIMEOUT
                     return await _read_events(response, on_partial)
                 content = await response.read()
         except aiohttp.ClientConnectorError as error:
