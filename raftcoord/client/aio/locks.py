@@ -82,7 +82,7 @@ class AsyncGrant(BaseGrant):
             if self._hold.spec.wait_for_release:
                 was_held = await fast_path.release(self._locker, self._held, self._hold)
             else:
-                was_held = self._held.remaining() > 0
+                was_held, self._held.client = self._held.remaining() > 0, self._binding.core
                 fast_path.release_unconfirmed(self._locker, self._held, self._hold, trace_headers())
                 await asyncio.sleep(0)  # the stream writes now, even if the loop then stops
         except BaseException as error:

@@ -29,7 +29,11 @@ class HeldLock:
     Attributes:
         paths: registry path for each name.
         lost: reason why the lock was lost, or None.
+        client: set while no caller waits for the release. The exit of the process would not wait
+            for a client that has been garbage-collected.
     """
+
+    client: object = None
 
     def __init__(
         self,

@@ -137,6 +137,7 @@ class Sweeper:
         """Record the end of a release that no caller waits for."""
         held.lease.detach(held)
         self.unconfirmed.remove(held, (held.owner, *held.paths))
+        held.client = None
 
     def retry_release(self, held: HeldLock, *, claimed: bool) -> None:
         """Retry a release until it succeeds or the lease ends.

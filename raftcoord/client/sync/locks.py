@@ -91,7 +91,7 @@ class Grant(BaseGrant):
             if hold.spec.wait_for_release:
                 was_held = core.background.call(ReleaseJob(core.locker, held, hold))
             else:
-                was_held = held.remaining() > 0
+                was_held, held.client = held.remaining() > 0, core
                 core.background.send(UnconfirmedReleaseJob(core.locker, held, hold))
         except BaseException as error:
             self._abandon_after(error)

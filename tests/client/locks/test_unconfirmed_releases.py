@@ -1,10 +1,12 @@
 """`wait_for_release=False`: blocks that end before the cluster has confirmed their release."""
 
 import asyncio
+import gc
 
 import pytest
 
-from raftcoord.client import LockLost, Unavailable
+from raftcoord.client import Client, LockLost, Unavailable
+from raftcoord.client.runtime import exits
 from raftcoord.client.transport.stream import Response, Stream
 from raftcoord.errors import Forbidden, Malformed, RateLimited
 from tests.client.harness import WAIT_TIMEOUT
@@ -163,6 +165,19 @@ def test_normal_exit_completes_the_release(cluster, program):
         assert process.wait(WAIT_TIMEOUT) == 0
     with cluster.client() as client:
         assert client.lock("a").try_lock()
+
+
+def test_dropped_client_stays_registered_for_the_exit_until_the_confirmation(cluster, monkeypatch):
+    responses, dispatch, earlier = [], Stream._dispatch, exits.holders()
+    with lock(Client(cluster.address), "a"):
+        monkeypatch.setattr(Stream, "_dispatch", lambda *row: responses.append(row))
+    cluster.until(lambda _: bool(responses))
+    gc.collect()
+    (core,) = [holder for holder in exits.holders() if holder not in earlier]
+    monkeypatch.undo()
+    for row in responses:
+        core.background._loop.call_soon_threadsafe(dispatch, *row)
+    core.close()
 
 
 def test_option_must_be_a_boolean(cluster):
