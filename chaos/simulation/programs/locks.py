@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import Any
 
-from chaos.simulation.programs.program import Program
+from chaos.simulation.programs.program import FAILOVER_TTL, Program
+from chaos.simulation.programs.user import User
 from raftcoord.client import AsyncTerm
 from raftcoord.commands.locks import ELECTION_PREFIX
 
@@ -59,6 +61,29 @@ class Semaphore(OneLock):
 
     def choose(self) -> tuple[tuple[str, ...], dict[str, Any]]:
         return ("pool",), {"limit": 3, "permits": self.rng.randint(1, 2)}
+
+
+class Keeper(Program):
+    """A worker that keeps a lock of its own. Each keeper of a client has another session."""
+
+    kind = "keeper"
+
+    def __init__(self, user: User, number: int) -> None:
+        super().__init__(user, number)
+        self.ttl = FAILOVER_TTL + number
+
+    async def step(self) -> None:
+        holdings, meta = self.scene.holdings, {"program": self.name}
+        async with self.calls(partial(holdings.forget, self)):
+            self.begin("acquire", None)
+            holdings.want(self, self.name)
+            async with self.client.lock(self.name, ttl=self.ttl, wait=None, meta=meta) as grant:
+                self.end()
+                try:
+                    with holdings.holding(self, grant):
+                        await asyncio.Event().wait()
+                finally:
+                    self.begin("release")
 
 
 class Candidate(Program):

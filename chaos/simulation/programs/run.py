@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 PROGRAMS: dict[str, type[Program]] = {
     program.kind: program
     for program in (
-        *(locks.OneLock, locks.SeveralLocks, locks.Semaphore, locks.Candidate),
+        *(locks.OneLock, locks.SeveralLocks, locks.Semaphore, locks.Keeper, locks.Candidate),
         *(keys.Counter, keys.Registration, keys.Mirror, keys.KeyWatcher, keys.LockWatcher),
         rings.Member,
         *(transactions.Coordinator, transactions.Shop, transactions.SagaWorker),
