@@ -277,3 +277,21 @@ def test_watch_opens_although_the_node_of_the_last_watch_is_silent(scene, monkey
     assert f"n{first[-1]}" != scene.world.leader()
     scene.world.pause(f"n{first[-1]}")
     assert scene.finish(scene.start("watcher", watch), 30) != first
+
+
+def test_cancellation_is_kept_if_a_plain_request_times_out_at_the_same_moment(scene):
+    scene.start("reader", lambda it: it.keys.get("connect"), is_plain=True)
+    for name in scene.world.members:
+        scene.world.pause(name)
+    loop, reader = scene.world.loop, scene.start("reader", lambda it: it.keys.get("a"))
+    loop.pause("reader")
+    scene.run(15)
+    cancel, calls = reader.cancel, []
+
+    def cancel_twice(*args, **options):  # the program cancels just after the request's timer
+        calls.append(cancel(*args, **options) if calls else cancel() and cancel())
+
+    reader.cancel = cancel_twice
+    loop.resume("reader")
+    loop.run_until(loop.time() + 60, check=False)
+    assert reader.cancelled()

@@ -186,29 +186,29 @@ class HttpConnection:
         url = URL(self.url + target, encoded=True)
         # A status request is the ping of plain HTTP. It gets as long as when it opens a connection.
         seconds = CONNECT_TIMEOUT if target == STATUS else wait + RESPONSE_TIMEOUT
-        limit = aiohttp.ClientTimeout(total=seconds)
-        head, closing = asyncio.timeout(None), asyncio.timeout(None)
+        idle = None
         if on_partial is not None:
-            seconds, head = WATCH_HEAD_TIMEOUT, asyncio.timeout(WATCH_HEAD_TIMEOUT)
-            limit = aiohttp.ClientTimeout(total=None, sock_read=WATCH_IDLE_TIMEOUT)
+            seconds, idle = WATCH_HEAD_TIMEOUT, WATCH_IDLE_TIMEOUT
+        # aiohttp's `total` would swallow a cancellation that arrives together with its own.
+        limit, closing = asyncio.timeout(seconds), asyncio.timeout(None)
         self._in_flight[closing] = on_partial is not None
         try:
             async with (
                 closing,
-                head,
+                limit,
                 self._http.request(
                     method,
                     url,
                     data=data,
                     headers=all_headers,
-                    timeout=limit,
+                    timeout=aiohttp.ClientTimeout(total=None, sock_read=idle),
                     ssl=self._tls,
                     allow_redirects=False,  # a redirected POST would become a GET
                     raise_for_status=False,
                 ) as response,
             ):
                 if on_partial is not None and _media(response.headers) == _EVENTS:
-                    head.reschedule(None)
+                    limit.reschedule(None)
                     seconds = WATCH_IDLE_TIMEOUT
                     return await _read_events(response, on_partial)
                 content = await response.read()
