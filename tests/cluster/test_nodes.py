@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftcoord.local.supervision import member
-from tests.cluster.harness import LocalCluster
+from tests.cluster.harness import LocalCluster, wait_for
 
 
 def test_a_killed_leader_is_followed_and_comes_back(cluster: LocalCluster) -> None:
@@ -132,3 +132,11 @@ def test_a_log_that_grew_too_large_is_moved_aside(
         node.flush()
     assert log.read_text() == "goes on\n"
     assert (tmp_path / "n1.log.1").read_text().endswith("line 29\n")
+
+
+def test_kill_command_does_not_lengthen_the_restart_delay(cluster: LocalCluster) -> None:
+    screen = cluster.up()
+    for kills in (1, 2, 3):
+        cluster.run("kill", "2")
+        wait_for(lambda kills=kills: screen.text.count("n2 is back") == kills, "n2 is back")
+    assert screen.text.count("starting it again in 0.25 s") == 3

@@ -81,6 +81,7 @@ class ControlHandlers:
         if not member.running:
             raise ClusterError(f"{member.id} does not run")
         pid = member.pid
+        member.failures = 0  # a longer delay is for a node that keeps crashing by itself
         member.signal(signal.SIGKILL)
         await member.until(lambda: member.pid != pid, 10)
         again = "; it is started again in a moment" if member.phase == "waiting" else ""
