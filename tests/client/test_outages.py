@@ -10,9 +10,10 @@ from chaos.simulation.cluster.members import HTTP_PORT
 from chaos.simulation.cluster.world import World
 from chaos.simulation.profiles import CLIENT, PROFILES, replace
 from chaos.simulation.runtime.determinism import deterministic
-from raftcoord.client import LockTimeout, Unavailable
+from raftcoord.client import LockTimeout, OutcomeUnknown, Unavailable
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport import window
+from raftcoord.local.chaos.faults import LONG_OUTAGE
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
@@ -295,3 +296,14 @@ def test_cancellation_is_kept_if_a_plain_request_times_out_at_the_same_moment(sc
     loop.resume("reader")
     loop.run_until(loop.time() + 60, check=False)
     assert reader.cancelled()
+
+
+@pytest.mark.parametrize("is_plain", [False, True], ids=["stream", "plain"])
+@pytest.mark.parametrize("survivor", ["n1", "n2", "n3"])
+def test_release_gives_up_within_the_long_outage_of_local_chaos(scene, survivor, is_plain):
+    scene.start("holder", lambda it: it.keys.get("connect"), is_plain=is_plain)
+    release = scene.hold("a")
+    for member in sorted(scene.world.members.keys() - {survivor}):
+        scene.world.kill(member)
+    with pytest.raises((Unavailable, OutcomeUnknown)):
+        scene.finish(release(), LONG_OUTAGE - 0.5)

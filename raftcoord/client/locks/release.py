@@ -56,23 +56,31 @@ async def release(
 
     Raises Unavailable, OutcomeUnknown.
     """
-    unsure = False
-    holder = holder_fields(held)
-    if len(held.tokens) > 1:
-        count = await _release_once(
-            connection, "/v1/locks:release", {**holder, "tokens": held.tokens}
-        )
-        if count == 0:
-            return True
-        # The request is all-or-nothing. One lock was lost, so release the others one by one.
-        unsure = count is not None
+    if len(held.tokens) == 1:
+        return await _release_each(connection, held, sent)
+    body = {**holder_fields(held), "tokens": held.tokens}
+    try:
+        await _release_once(connection, "/v1/locks:release", body)
+    except SessionGone as error:
+        return error.repeated
+    except NotHolder as error:  # the request is all-or-nothing, so the others may still be held
+        return await _release_each(connection, held) or error.repeated
+    return True
+
+
+async def _release_each(
+    connection: ClusterConnection, held: HeldLock, sent: SentRequest | None = None
+) -> bool:
+    """Release the locks one by one; see `release`."""
     verb, was_held = "resign" if held.kind == "elections" else "release", True
     for name, token in held.tokens.items():
-        target, body = path_of(held.kind, name, verb), {**holder, "token": token}
-        while left := await _release_once(connection, target, body, sent):
-            sent = None
-        was_held = was_held and left is not None
-    return was_held or unsure
+        target, body = path_of(held.kind, name, verb), {**holder_fields(held), "token": token}
+        try:
+            while await _release_once(connection, target, body, sent):
+                sent = None
+        except (NotHolder, SessionGone) as error:
+            was_held = was_held and error.repeated  # an unanswered attempt may have released it
+    return was_held
 
 
 async def _release_once(
@@ -80,35 +88,20 @@ async def _release_once(
     target: str,
     body: dict[str, Any],
     sent: SentRequest | None = None,
-) -> int | None:
-    """Release one hold.
-
-    Returns:
-        The remaining hold count; None if the lock was not held; -1 if the outcome of a multi-lock
-            release is unknown.
-    """
-    unsure, until, backoff, started = False, 0.0, Backoff(), now()
+) -> int:
+    """Release one hold, and return the number that remain. The token makes a retry safe."""
+    until, backoff = now() + RATE_LIMIT_TIMEOUT, Backoff()
     while True:
         first, sent = sent, None
         try:
             async with connection.deadlines.exempt():
                 response = await connection.request(
-                    "POST", target, body, once=True, sent=first, traffic="urgent"
+                    "POST", target, body, sent=first, traffic="urgent"
                 )
-        except (NotHolder, SessionGone):
-            if not unsure:
-                return None
-            return 0 if "token" in body else -1  # the unanswered request released it
         except RateLimited as error:
-            if now() > started + RATE_LIMIT_TIMEOUT:
-                raise
-            await backoff.sleep(started + RATE_LIMIT_TIMEOUT, requested_delay(error))
-        except OutcomeUnknown:
-            until = until or now() + connection.retry_timeout
             if now() > until:
                 raise
-            unsure = True
-            await backoff.sleep(until)
+            await backoff.sleep(until, requested_delay(error))
         else:
             return int(response.value.get("count", 0))
 
