@@ -1,6 +1,7 @@
 """Integration with the Python process. Nothing here knows the cluster's API.
 
-- `background`: the client's thread and event loop.
+- `background`: the client's thread, and the jobs that other threads give it.
+- `event_loop`: that thread's event loop.
 - `environment`: what the simulation replaces.
 - `clock`: the clock that measures leases.
 - `exits`: release at process exit and on signals.

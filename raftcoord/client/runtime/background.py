@@ -7,7 +7,6 @@ lock.
 import asyncio
 import math
 import os
-import selectors
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -19,6 +18,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import waits
+from raftcoord.client.runtime.event_loop import RunningLoop, new_loop
 from raftcoord.errors import RaftcoordError
 from raftcoord.system import LONGEST_WAIT
 
@@ -197,44 +197,6 @@ async def _cancel_others() -> None:
         await asyncio.gather(*others, return_exceptions=True)
 
 
-class _RunningLoop:
-    """Switch for asyncio's per-thread "running loop", so that several loops can share a thread.
-
-    gevent and eventlet run all "threads" as greenlets in one thread, but asyncio allows one running
-    loop per thread. Greenlets switch while a loop waits for its sockets, so the client's loop
-    restores the previous value for the duration of each `select`.
-
-    Unlike a thread, a greenlet also survives a fork. In the child it would read the parent's
-    responses from the shared sockets, so it stops for good at the end of its `select`.
-    """
-
-    def __init__(self) -> None:
-        self._other: asyncio.AbstractEventLoop | None = None
-
-    def swap(self) -> None:
-        """Exchange the client's loop and the other one."""
-        other, self._other = self._other, asyncio._get_running_loop()
-        asyncio._set_running_loop(other)
-
-    def new_loop(self) -> asyncio.AbstractEventLoop:
-        """Create a loop that can share its thread with other loops."""
-        swap, process = self.swap, os.getpid()
-
-        class Selector(selectors.DefaultSelector):  # defined late: the base may be patched
-            def select(
-                self, timeout: float | None = None
-            ) -> list[tuple[selectors.SelectorKey, int]]:
-                swap()
-                try:
-                    return super().select(timeout)
-                finally:
-                    if os.getpid() != process:
-                        threading.Event().wait()
-                    swap()
-
-        return asyncio.SelectorEventLoop(Selector())
-
-
 class Background:
     """The background thread and its event loop, started by the first job."""
 
@@ -401,8 +363,8 @@ class Background:
         return self._loop
 
     def _start_loop(self) -> tuple[threading.Thread, asyncio.AbstractEventLoop]:
-        running_loop = _RunningLoop()
-        loop = running_loop.new_loop()
+        running_loop = RunningLoop()
+        loop = new_loop(running_loop)
         thread = threading.Thread(
             target=self._serve, args=(loop, running_loop), name="raftcoord-client", daemon=True
         )
@@ -412,7 +374,7 @@ class Background:
     def _stop_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         loop.call_soon_threadsafe(loop.stop)
 
-    def _serve(self, loop: asyncio.AbstractEventLoop, running_loop: _RunningLoop) -> None:
+    def _serve(self, loop: asyncio.AbstractEventLoop, running_loop: RunningLoop) -> None:
         running_loop.swap()
         try:
             loop.run_forever()
