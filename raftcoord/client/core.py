@@ -37,6 +37,7 @@ from raftcoord.client.transport.addresses import (
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.credentials import Credential, CredentialSource
 from raftcoord.client.transport.stream import Response
+from raftcoord.client.transport.terms import ReportedTerm
 from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import RaftcoordError
 
@@ -86,6 +87,7 @@ class Core:
         self.owners = OwnerNames(self.name, host, process)
         self.registry = LockRegistry()
         self.background = environment.new_background()
+        self._term = ReportedTerm()
         self.connection = self.new_connection()
         meta = ({"name": self.name} if self.name else {}) | {"host": host, "pid": process}
         new_leases = partial(LeaseManager, self.background, self.connection, meta)
@@ -146,6 +148,7 @@ class Core:
             credential=self.credential,
             request_timeout=self.request_timeout,
             expected=self.cluster,
+            term=self._term,
         )
 
     def locker_for(self, connection: ClusterConnection) -> Locker:

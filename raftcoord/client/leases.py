@@ -1,9 +1,9 @@
 """Sessions, their renewal, and the resources that end with them.
 
 A client opens one session per TTL (see `session_ttls`), and more if that session is full. Each is
-renewed three times per TTL. Its resources count as lost one TTL, less a margin, after the last
-successful renewal was sent. So the client always stops before the cluster grants them to another
-owner. One node failure or leader election causes no loss.
+renewed at least three times per TTL. Its resources count as lost one TTL, less a margin, after the
+last successful renewal was sent. So the client always stops before the cluster grants them to
+another owner. One node failure or leader election causes no loss.
 
 The cluster's leases pause during an outage, so a session can outlive that deadline. The client then
 closes it, because its holders have been told to stop. Only a session without exclusive resources
@@ -25,10 +25,15 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.session_ttls import session_ttl
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import is_permanent
-from raftcoord.client.transport.stream import Response
+from raftcoord.client.transport.stream import HEARTBEAT, Response
 from raftcoord.errors import OutcomeUnknown, RaftcoordError, SessionGone, UnknownSession
 
 RENEWALS_PER_TTL: Final = 3
+BEFORE_PING: Final = HEARTBEAT - 0.1
+"""Seconds between renewals whose responses arrive just before a WebSocket would send a ping."""
+LONGEST_ADVANCED: Final = 5.0
+"""Longest interval between renewals that is cut to `BEFORE_PING`. Above it, pings cost a node less
+than the additional renewals."""
 ATTEMPTS_PER_TTL: Final = 6
 """Renewal attempts that fit into one TTL. After each timeout the client tries another node."""
 MIN_ATTEMPT_TIMEOUT: Final = 0.5
@@ -77,6 +82,12 @@ def ignore_loss(reason: str) -> None:
     """Do nothing; for resources that need no notification."""
 
 
+def renewal_interval(ttl: float) -> float:
+    """Return the seconds between two renewals of a session."""
+    interval = ttl / RENEWALS_PER_TTL
+    return min(interval, BEFORE_PING) if interval <= LONGEST_ADVANCED else interval
+
+
 class Lease:
     """The client's view of one session.
 
@@ -117,7 +128,7 @@ class Lease:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
         self.renewed_at, self.last_error, self.is_overdue = sent, None, False
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
-        self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
+        self.renew_at = sent + renewal_interval(self.ttl)
         self._stalls = {ended: length for ended, length in self._stalls.items() if ended > sent}
 
     @property
@@ -417,6 +428,8 @@ class LeaseManager:
                 lease.renewed(sent)
                 value = response.value if isinstance(response.value, dict) else {}
                 self._handle_revoked(lease, value.get("revoked"))
+                if "term" in value:
+                    self._connection.nodes.term.report(value["term"])
             return True
         return False
 

@@ -7,6 +7,7 @@ import pytest
 from raftcoord.client.core import Core
 from raftcoord.client.runtime import exits
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver
+from tests.client.simulated import Scene, simulated_scene
 
 
 @pytest.fixture(params=[AsyncDriver, SyncDriver], ids=["async", "sync"])
@@ -20,6 +21,13 @@ def driver(request: pytest.FixtureRequest) -> Iterator[Driver]:
 def cluster() -> Iterator[InspectedCluster]:
     """Provide an in-memory cluster."""
     with InspectedCluster() as opened:
+        yield opened
+
+
+@pytest.fixture
+def scene() -> Iterator[Scene]:
+    """Provide a simulated cluster in virtual time."""
+    with simulated_scene() as opened:
         yield opened
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from tests.project.runner import ROOT
 
 DOCS = ROOT / "docs"
-VARYING = re.compile(r'("(?:id|session|token|version|created|expires_in|held_for)":)[\d.]+')
+VARYING = re.compile(r'("(?:id|session|term|token|version|created|expires_in|held_for)":)[\d.]+')
 SHELL = """
 inherited=$(compgen -e)
 set -aeu -o pipefail

@@ -2,6 +2,7 @@
 
 - `cluster`: requests and their retry loop.
 - `nodes`: leader discovery and failover.
+- `terms`: renewals in place of checks for a new leader.
 - `stuck_requests`: the rescue of waits at a failed node.
 - `deadlines`: the limit on the duration of a whole call.
 - `window`: the bound on concurrent calls, and their queue.

@@ -41,6 +41,7 @@ from raftcoord.client.transport.stream import (
     error_of,
     trace_headers,
 )
+from raftcoord.client.transport.terms import ReportedTerm
 from raftcoord.client.transport.window import SLOTS, Slot, Traffic, Window
 from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
@@ -72,6 +73,7 @@ class ClusterConnection:
         credential: sent with each request and each handshake.
         request_timeout: seconds that a call may take beyond its `wait`; see `deadlines`.
         expected: the cluster that the nodes must belong to; None for the first one that responds.
+        term: shared by the connections of one client.
     """
 
     def __init__(
@@ -83,13 +85,14 @@ class ClusterConnection:
         credential: Credential | None = None,
         request_timeout: float = math.inf,
         expected: ClusterName | None = None,
+        term: ReportedTerm | None = None,
     ) -> None:
         self.retry_timeout = retry_timeout
         self.lanes = KeyLanes()
         self._credential = credential or Credential()
-        expected = expected or ClusterName()
+        expected, term = expected or ClusterName(), term or ReportedTerm()
         self.nodes = Nodes(
-            urls, connector, tls, self._credential, self._replace_credential, expected
+            urls, connector, tls, self._credential, self._replace_credential, expected, term
         )
         self.unavailable = self.nodes.unavailable
         self.deadlines = Deadlines(request_timeout, self.nodes)

@@ -32,6 +32,7 @@ from raftcoord.client.transport.stream import (
     OtherCluster,
 )
 from raftcoord.client.transport.stuck_requests import close_when_stuck
+from raftcoord.client.transport.terms import ReportedTerm
 from raftcoord.client.transport.watch_nodes import WatchNodes
 from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
@@ -49,8 +50,6 @@ if TYPE_CHECKING:
 
     from raftcoord.client.transport.dialer import Connected, Dialer
 
-LEADER_CHECK_INTERVAL: Final = 10.0
-"""Seconds between checks for a new leader. A request to a follower takes an extra hop."""
 AVOID_FOR: Final = 5.0
 """Seconds for which a failed node is not used, even if it is reported as the leader."""
 SILENCE_LIMIT: Final = 2.0
@@ -99,7 +98,9 @@ class Nodes:
         credential: Credential,
         replace_credential: Callable[[str | None, float], Awaitable[bool]],
         expected: ClusterName,
+        term: ReportedTerm,
     ) -> None:
+        self.term = term
         self.process = os.getpid()
         self.urls = urls
         self._replace_credential = replace_credential
@@ -274,7 +275,7 @@ class Nodes:
                 failures[url] = error
                 continue
             self._use([*self._connections, connected.connection])
-            self.watches.status = connected.status
+            self.watches.set_status(connected.status)
             if self._monitored not in self._connections:
                 self._spawn(self._follow_leader(*connected))
             return True
@@ -331,7 +332,6 @@ class Nodes:
         """
         self._monitored = connection
         while connection in self._connections and connection.is_open:
-            self.watches.status = status
             if status["role"] == "leader":
                 self._leader_url = connection.url
             elif status["leader_http"] is not None:
@@ -339,7 +339,10 @@ class Nodes:
                 if leader is not None:
                     self._replace(connection, leader)
                     return
-            await asyncio.sleep(LEADER_CHECK_INTERVAL * jitter.uniform(0.8, 1.2))
+            is_settled = status["role"] == "leader" and not connection.is_fallback
+            if await self.term.confirms(status["term"] if is_settled else None):
+                self.watches.is_status_old = True
+                continue
             if connection.is_fallback:
                 again = await self._try_open(connection.url)
                 if again is not None:
@@ -347,6 +350,8 @@ class Nodes:
                     return
             with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
                 status = await self._dialer.status(connection)
+                if connection in self._connections:
+                    self.watches.set_status(status)
         if self._monitored is connection:
             self._monitored = None
 
@@ -377,6 +382,7 @@ class Nodes:
         for one in self._connections:
             self._spawn(_retire(one))
         self._use([connected.connection])
+        self.watches.set_status(connected.status)
         self._spawn(self._follow_leader(*connected))
 
     def fail_over(self, connection: NodeConnection) -> None:

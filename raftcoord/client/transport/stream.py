@@ -366,6 +366,8 @@ class Stream:
                     self._dispatch(*row)
         except ValueError as error:
             return f"the node sent an invalid response: {error}"
+        except self._socket_errors as error:  # aiohttp responds to pings in `receive`
+            return f"the connection failed: {error!r}"
         if message.type is self._frame_types.CLOSE and message.extra:
             return f"the node closed the connection: {message.extra}"
         return f"the connection was closed ({self._socket.close_code})"

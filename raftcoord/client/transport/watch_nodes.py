@@ -50,12 +50,14 @@ class WatchNodes:
 
     Attributes:
         status: the latest status of the node that serves the requests.
+        is_status_old: whether renewals have replaced a status request since. They name no peers.
     """
 
     def __init__(
         self, urls: tuple[str, ...], dialer: Dialer, retire: Callable[[NodeConnection], None]
     ) -> None:
         self.status: dict[str, Any] = {}
+        self.is_status_old = False
         self._urls = urls
         self._dialer = dialer
         self._retire = retire
@@ -65,6 +67,10 @@ class WatchNodes:
         self._rejecting: NodeConnection | None = None
         self._connecting = asyncio.Lock()
         self._closed = False
+
+    def set_status(self, status: dict[str, Any]) -> None:
+        """Store a status that has just arrived."""
+        self.status, self.is_status_old = status, False
 
     async def listen(
         self, main: NodeConnection, target: str, on_partial: OnPartial, headers: dict[str, str]
@@ -83,6 +89,11 @@ class WatchNodes:
             has_begun = True
             on_partial(message)
 
+        if self.is_status_old:
+            self.is_status_old = False  # beforehand, so that a silent node delays only one watch
+            with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
+                async with asyncio.timeout(SHORT_CONNECT_TIMEOUT):
+                    self.set_status(await self._dialer.status(main))
         connection = await self._connect(main, tried) or main
         while True:
             try:

@@ -164,10 +164,10 @@ def _kept_alive(context: AppContext, session: int, reply: KeptAlive) -> schemas.
     (expires_in,) = reply.expires_in
     if expires_in is None:
         raise _unknown(session)
-    revoked = context.machine.sessions.revoked_from(session)
+    revoked, term = context.machine.sessions.revoked_from(session), context.gateway.term
     if revoked is None:
-        return {"expires_in": seconds(expires_in)}
-    return {"expires_in": seconds(expires_in), "revoked": [_revoked(one) for one in revoked]}
+        return {"expires_in": seconds(expires_in), "term": term}
+    return {"expires_in": seconds(expires_in), "revoked": [*map(_revoked, revoked)], "term": term}
 
 
 def _revoked(grant: Revoked) -> schemas.Revoked:

@@ -20,7 +20,7 @@ async def test_a_session_is_opened_seen_kept_and_closed() -> None:
 
         server.node.time += 4_000
         kept = await server.post("/v1/sessions/1/keepalive")
-        assert (kept.status, kept.json()) == (200, {"expires_in": 10.0, "revoked": []})
+        assert (kept.status, kept.json()) == (200, {"expires_in": 10.0, "revoked": [], "term": 1})
         assert kept.headers["raftcoord-revision"] == "2"
 
         closed = await server.delete("/v1/sessions/1")
@@ -89,7 +89,7 @@ async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> Non
         body = {"owner": "w", "session": 1}
         term = (await admin("POST", "/v1/elections/e/campaign", body)).json()["token"]
         kept = await admin("POST", "/v1/sessions/1/keepalive")
-        assert kept.json() == {"expires_in": 10.0, "revoked": []}
+        assert kept.json() == {"expires_in": 10.0, "revoked": [], "term": 1}
         assert (await admin("DELETE", "/v1/locks/a")).json()["tokens"] == [lock]
         assert (await admin("DELETE", "/v1/elections/e")).json()["token"] == term
         server.machine.restore(list(server.machine.pack()))
@@ -112,4 +112,4 @@ async def test_revoked_grants_are_omitted_during_an_upgrade() -> None:
     async with served(level=1) as server:
         await server.post("/v1/sessions", {"ttl": 10})
         kept = await server.post("/v1/sessions/1/keepalive")
-        assert kept.json() == {"expires_in": 10.0}
+        assert kept.json() == {"expires_in": 10.0, "term": 1}
