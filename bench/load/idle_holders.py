@@ -1,0 +1,195 @@
+"""Imitations of a Python client that holds one lock with the default ttl, and does nothing else.
+
+10,000 real clients would take the processor time that the nodes need. An imitation sends the same
+requests at the same times, and changes its node for the same reasons. It differs in two ways: it
+does not fall back to plain HTTP after a slow handshake, and it drops a node whose renewal is
+overdue, where the client would still count a late response.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import Any, cast
+
+from msgspec import msgpack
+
+from raftcoord.client import leases
+from raftcoord.client.transport.stream import CONNECT_TIMEOUT, HEADERS, HEARTBEAT, STATUS
+
+TTL = 15.0
+_HANDSHAKE = {
+    **HEADERS,
+    "Upgrade": "websocket",
+    "Connection": "Upgrade",
+    "Sec-WebSocket-Version": "13",
+    "Sec-WebSocket-Key": "A" * 22 + "==",
+    "Accept": "*/*",
+}
+_FIELDS = "".join(f"{name}: {value}\r\n" for name, value in _HANDSHAKE.items())
+_BINARY, _PING = 0x82, 0x89
+
+
+class _Stream(asyncio.Protocol):
+    """A WebSocket (RFC 6455) for one small request at a time.
+
+    Attributes:
+        status: the node's status when the connection was opened.
+    """
+
+    def __init__(self, address: str, sent: Counter[str]) -> None:
+        self.address = address
+        self.status: dict[str, Any] = {}
+        self.transport: asyncio.Transport
+        self._sent = sent
+        self._loop = asyncio.get_running_loop()
+        self.response: asyncio.Future[list[Any] | None] = self._loop.create_future()
+        self._buffer = b""
+        self._heartbeat = self._loop.call_later(HEARTBEAT, lambda: None)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self._sent["handshake"] += 1
+        head = f"GET /v1/stream HTTP/1.1\r\nHost: {self.address}\r\n{_FIELDS}\r\n"
+        self.transport.write(head.encode())
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._heartbeat.cancel()
+        self._respond(None)
+
+    async def request(self, method: str, target: str, *body: object) -> Any:
+        """Return the value of a successful response. Raises OSError."""
+        if self.transport.is_closing():
+            raise ConnectionError(f"{self.address} has closed the connection")
+        self._sent[target.rpartition("/")[2]] += 1
+        self.response = self._loop.create_future()
+        self._send(_BINARY, msgpack.encode([(1, method, target, *body)]))
+        row = await self.response
+        if row is None or row[1] != 200:
+            raise OSError(f"{method} {target} failed: {row or 'the connection was closed'}")
+        return row[3]
+
+    def _send(self, kind: int, payload: bytes = b"") -> None:
+        assert len(payload) < 126, "the length fits into the frame's second byte"
+        self.transport.write(bytes((kind, 0x80 | len(payload), 0, 0, 0, 0)) + payload)
+
+    def _ping(self) -> None:
+        self._sent["ping"] += 1
+        self._send(_PING)
+        self._heartbeat = self._loop.call_later(HEARTBEAT / 2, self.transport.close)
+
+    def data_received(self, data: bytes) -> None:
+        self._heartbeat.cancel()
+        self._heartbeat = self._loop.call_later(HEARTBEAT, self._ping)
+        data = self._buffer + data
+        if data.startswith(b"HTTP"):  # a node writes it in one piece
+            if not data.startswith(b"HTTP/1.1 101"):
+                self.transport.close()
+            self._respond(None)
+            return
+        while len(data) >= 2:
+            start, size = (2, data[1]) if data[1] < 126 else (4, int.from_bytes(data[2:4]))
+            if len(data) < start + size:
+                break
+            if data[0] == _BINARY:
+                self._respond(msgpack.decode(data[start : start + size])[0])
+            data = data[start + size :]
+        self._buffer = data
+
+    def _respond(self, row: list[Any] | None) -> None:
+        if not self.response.done():
+            self.response.set_result(row)
+
+
+class IdleHolder:
+    """One holder.
+
+    Args:
+        addresses: "host:port" of each node, in the order in which to try them.
+        sent: counts handshakes, pings, and requests by the last part of their path.
+
+    Attributes:
+        renewed_at: when the last successful renewal was sent, on the monotonic clock.
+        least_left: the least seconds that its lease has had left when a renewal succeeded.
+    """
+
+    def __init__(self, name: str, addresses: Sequence[str], sent: Counter[str]) -> None:
+        self.renewed_at, self.least_left = monotonic(), TTL
+        self._name = name
+        self._addresses = list(addresses)
+        self._sent = sent
+        self._stream: _Stream | None = None
+        self._keepalive = ""
+
+    def left(self) -> float:
+        """Return the seconds until a client would report the lock as lost."""
+        return self.renewed_at + TTL * (1 - leases.RATE_ERROR) - leases.MARGIN - monotonic()
+
+    async def acquire(self) -> None:
+        """Open a session and take the lock. Raises OSError."""
+        stream = self._stream = await self._connect(self._addresses[0])
+        self.renewed_at, meta = monotonic(), {"host": self._name, "pid": 1}
+        session = (await stream.request("POST", "/v1/sessions", {"ttl": TTL, "meta": meta}))["id"]
+        holder = {"session": session, "owner": self._name}
+        await stream.request("POST", f"/v1/locks/{self._name}/acquire", holder)
+        self._keepalive = f"/v1/sessions/{session}/keepalive"
+
+    async def hold(self) -> None:
+        """Renew the lease until it is lost, or until cancelled."""
+        interval = leases.renewal_interval(TTL)
+        try:
+            await asyncio.sleep(random.uniform(0, interval))  # real clients start independently
+            while self.left() > 0:
+                try:
+                    term = await self._renew()
+                except OSError:  # including a timeout
+                    self._leave()
+                    await asyncio.sleep(0.05)
+                    continue
+                with suppress(OSError):
+                    async with asyncio.timeout(CONNECT_TIMEOUT):
+                        await self._follow_leader(term)
+                await asyncio.sleep(self.renewed_at + interval - monotonic())
+        finally:
+            self._leave()
+
+    async def _renew(self) -> int:
+        sent = monotonic()
+        async with asyncio.timeout(TTL / leases.ATTEMPTS_PER_TTL):
+            self._stream = self._stream or await self._connect(self._addresses[0])
+            response = await self._stream.request("POST", self._keepalive)
+        self.least_left, self.renewed_at = min(self.least_left, self.left()), sent
+        return int(response["term"])
+
+    async def _follow_leader(self, term: int) -> None:
+        old = self._stream
+        assert old is not None
+        if old.status["term"] != term or not old.status["leader"]:
+            old.status = await old.request("GET", STATUS)
+        if old.status["role"] != "leader" and (leader := old.status["leader_http"]):
+            self._stream = await self._connect(leader)
+            self._addresses.sort(key=lambda address: address != leader)
+            old.transport.close()
+
+    async def _connect(self, address: str) -> _Stream:
+        host, _, port = address.rpartition(":")
+        transport, stream = await asyncio.get_running_loop().create_connection(
+            lambda: _Stream(address, self._sent), host, int(port)
+        )
+        try:
+            await stream.response
+            stream.status = await stream.request("GET", STATUS)
+        except BaseException:
+            transport.close()
+            raise
+        return stream
+
+    def _leave(self) -> None:
+        """Close the connection, and try its node last."""
+        if self._stream is not None:
+            self._stream.transport.close()
+        self._stream, self._addresses = None, [*self._addresses[1:], self._addresses[0]]
