@@ -6,10 +6,11 @@ import asyncio
 import ssl
 from time import perf_counter
 
+from bench.load import etcd_mutex
 from bench.load.dialects import DIALECTS, Conversation, UnexpectedResponse
 from bench.load.jobs import CONNECT, PAUSE, Job, Tally
 from bench.load.keys import PROTOCOLS
-from bench.load.wire import Connection, with_production_headers
+from bench.load.wire import Connection
 
 
 class HttpCaller:
@@ -26,10 +27,12 @@ class HttpCaller:
         ports = (job.port, *job.other_ports)
         self._port = ports[number % len(ports)]
         host = f"{job.host}:{self._port}"
+        is_mutex = job.system == "etcd" and job.operation in etcd_mutex.OPERATIONS
+        dialect = etcd_mutex.EtcdMutex if is_mutex else DIALECTS[job.system]
         self._dialect = (
             PROTOCOLS[job.protocol](host, self._name, job.keys)
             if job.protocol
-            else DIALECTS[job.system](host, self._name, ttl, job.prefix)
+            else dialect(host, self._name, ttl, job.prefix)
         )
         self._operation = self._dialect.operations[job.operation]
         self._connection: Connection | None = None
@@ -62,12 +65,15 @@ class HttpCaller:
             self._connection.close()
 
     async def _open(self) -> None:
-        job = self._job
+        job, tls = self._job, None
+        if job.ca:
+            tls = ssl.create_default_context(cafile=job.ca)
+            tls.set_alpn_protocols([self._dialect.connection.alpn])
         _, self._connection = await self._loop.create_connection(
             lambda: self._dialect.connection(self._on_response, self._on_lost),
             job.host,
             self._port,
-            ssl=ssl.create_default_context(cafile=job.ca) if job.ca else None,
+            ssl=tls,
         )
 
     def _send(self, request: bytes | None) -> None:
@@ -79,9 +85,7 @@ class HttpCaller:
             else:
                 self.ready.set_result(None)
         elif self._connection is not None:
-            if self._authorization:
-                request = with_production_headers(request, self._authorization)
-            self._connection.send(request)
+            self._connection.send(request, self._authorization)
 
     def _on_response(self, status: int, body: bytes) -> None:
         try:

@@ -1,7 +1,8 @@
 """Callers that use Python client libraries: raftcoord's, redis-py and kazoo.
 
 All callers share one client in one process, like the tasks or threads of a program. The operation
-is `lock` (a lock per caller), `queue` (one lock for all), or raftcoord's `saga`.
+is `lock` (a lock per caller), `queue` (one lock for all), or raftcoord's `saga`. For threads,
+`unconfirmed` is `lock` with raftcoord's `wait_for_release=False`.
 """
 
 from __future__ import annotations
@@ -174,6 +175,8 @@ async def _raftcoord_threads(
     client = Client(f"{job.host}:{job.port}")
     try:
         lock = partial(client.lock, ttl=TTL, wait=TTL)
+        if job.operation == "unconfirmed":
+            lock = partial(lock, wait_for_release=False)
         yield [ThreadCaller(lock, name, tally, RaftcoordError) for name in names]
     finally:
         await asyncio.to_thread(client.close)

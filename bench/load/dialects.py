@@ -188,7 +188,6 @@ class EtcdDialect(Dialect):
     def operations(self) -> dict[str, Callable[[], Conversation]]:
         return {
             "lock": lambda: self._cycle(self._own),
-            "queue": lambda: self._cycle(self._crowded),
             "read": lambda: self._read(self._state),
             "stale": lambda: self._read(self._stale),
             "keepalive": self._keepalive,
@@ -204,9 +203,6 @@ class EtcdDialect(Dialect):
         own = encoded(name)
         self._release = post_template(self.host, "/v3/lock/unlock")
         self._own = self._post("/v3/lock/lock", {"name": own, "lease": self._lease})
-        self._crowded = self._post(
-            "/v3/lock/lock", {"name": encoded(self.shared_lock), "lease": self._lease}
-        )
         self._state = self._post("/v3/kv/range", {"key": own})
         self._stale = self._post("/v3/kv/range", {"key": own, "serializable": True})
 

@@ -21,15 +21,20 @@ _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _WINDOW = (1 << 31) - (1 << 16)
 
 
-def call(path: bytes, *fields: bytes) -> bytes:
-    """Return a request for `GrpcConnection.send`.
+def field(number: int, value: int | bytes) -> bytes:
+    """Encode one field of a Protocol Buffers message."""
+    if isinstance(value, int):
+        return _varint(number << 3) + _varint(value)
+    return _varint(number << 3 | 2) + _varint(len(value)) + value
 
-    Args:
-        *fields: the fields 1, 2, … of the Protocol Buffers message, each below 128 bytes.
-    """
-    message = b"".join(
-        [b"%c%c%b" % (number << 3 | 2, len(data), data) for number, data in enumerate(fields, 1)]
-    )
+
+def _varint(number: int) -> bytes:
+    return b"%c" % number if number < 128 else b"%c%b" % (number & 127 | 128, _varint(number >> 7))
+
+
+def call(path: bytes, *fields: bytes) -> bytes:
+    """Return a request for `GrpcConnection.send`, whose message has these encoded fields."""
+    message = b"".join(fields)
     return b"%b \0%b%b" % (path, len(message).to_bytes(4), message)
 
 
@@ -38,7 +43,7 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 @cache
-def _headers(path: bytes) -> bytes:
+def _headers(path: bytes, token: bytes) -> bytes:
     """Return the headers of a call as literals (RFC 7541 §6.2.2)."""
     fields = {
         b":method": b"POST",
@@ -47,6 +52,7 @@ def _headers(path: bytes) -> bytes:
         b":path": path,
         b"content-type": b"application/grpc",
         b"te": b"trailers",
+        **({b"token": token} if token else {}),
     }
     return b"".join(
         b"\0%c%b%c%b" % (len(name), name, len(value), value) for name, value in fields.items()
@@ -56,6 +62,7 @@ def _headers(path: bytes) -> bytes:
 class GrpcConnection(Connection):
     """A connection that reports each finished call with the status 200 and its message."""
 
+    alpn = "h2"
     _stream = -1
     _message = b""
 
@@ -64,11 +71,11 @@ class GrpcConnection(Connection):
         window = _frame(_WINDOW_UPDATE, 0, 0, _WINDOW.to_bytes(4))
         super().send(_PREFACE + _frame(_SETTINGS, 0, 0) + window)
 
-    def send(self, request: bytes) -> None:
-        """Start a request of `call` on a new stream."""
+    def send(self, request: bytes, authorization: bytes = b"") -> None:
+        """Start a request of `call` on a new stream, with etcd's token if there is one."""
         path, _, body = request.partition(b" ")
         self._stream, self._message = self._stream + 2, b""
-        headers = _frame(_HEADERS, _END_HEADERS, self._stream, _headers(path))
+        headers = _frame(_HEADERS, _END_HEADERS, self._stream, _headers(path, authorization))
         super().send(headers + _frame(_DATA, _END_STREAM, self._stream, body))
 
     def data_received(self, data: bytes) -> None:

@@ -24,7 +24,7 @@ class Job:
 
     Args:
         system: name of the measured system.
-        operation: see `bench.load.dialects`; with `client`, `lock`, `queue` or `saga`.
+        operation: see `bench.load.dialects`; with `client`, see `bench.load.clients`.
         port: the node's port on `host`.
         callers: number of concurrent operations.
         seconds: length of the window.

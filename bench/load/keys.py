@@ -7,8 +7,8 @@ from base64 import b64encode
 from collections.abc import Callable
 from random import randrange
 
-from bench.load import grpc
 from bench.load.dialects import Conversation, Dialect, UnexpectedResponse
+from bench.load.grpc import GrpcConnection, call, field
 from bench.load.wire import get, post, post_template
 
 VALUE = b'"%b"' % (b"v" * 98)
@@ -93,18 +93,18 @@ class JsonKeys(KeyDialect):
 class GrpcKeys(KeyDialect):
     """etcd's service KV. Source: etcd's api/etcdserverpb/rpc.proto."""
 
-    connection = grpc.GrpcConnection
+    connection = GrpcConnection
 
     @property
     def operations(self) -> dict[str, Callable[[], Conversation]]:
         return {"put": self._put, "get": self._get}
 
     def _put(self) -> Conversation:
-        request = grpc.call(b"/etcdserverpb.KV/Put", self._any_key(), VALUE)
+        request = call(b"/etcdserverpb.KV/Put", field(1, self._any_key()), field(2, VALUE))
         return _exchange("put", request, b"\x0a")  # the tag of the response's header
 
     def _get(self) -> Conversation:
-        return _exchange("get", grpc.call(b"/etcdserverpb.KV/Range", self._any_key()), VALUE)
+        return _exchange("get", call(b"/etcdserverpb.KV/Range", field(1, self._any_key())), VALUE)
 
 
 PROTOCOLS: dict[str, type[KeyDialect]] = {"native": NativeKeys, "JSON": JsonKeys, "gRPC": GrpcKeys}

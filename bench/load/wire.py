@@ -67,6 +67,7 @@ class Connection(asyncio.Protocol):
     """
 
     __slots__ = ("_buffer", "_on_lost", "_on_response", "_transport")
+    alpn = "http/1.1"
 
     def __init__(self, on_response: OnResponse, on_lost: OnLost) -> None:
         self._on_response = on_response
@@ -74,8 +75,14 @@ class Connection(asyncio.Protocol):
         self._buffer = b""
         self._transport: asyncio.Transport | None = None
 
-    def send(self, request: bytes) -> None:
-        """Write a prebuilt request; the connection must be open and idle."""
+    def send(self, request: bytes, authorization: bytes = b"") -> None:
+        """Write a prebuilt request; the connection must be open and idle.
+
+        Args:
+            authorization: a credential, with which it becomes a production request.
+        """
+        if authorization:
+            request = with_production_headers(request, authorization)
         if self._transport is not None:
             self._transport.write(request)
 

@@ -12,8 +12,12 @@ BESIDE = "etcd"
 RATES = (
     Row("lock+unlock with TLS and authentication, 64 connections", "production", "leader, 64"),
     Row("the same, 1 connection", "production", "leader, 1"),
+    Row("plain lock+unlock, 64 connections", "locks", "leader, 64"),
+    Row("plain lock+unlock, 1 connection", "locks", "leader, 1"),
     Row("key put, 64 connections", "keys", "put, leader, native : gRPC"),
     Row("key get, 64 connections", "keys", "get, leader, native : gRPC"),
+    Row("key put from etcd's gRPC clients", "keys", "put, leader, gRPC : gRPC"),
+    Row("key get from etcd's gRPC clients", "keys", "get, leader, gRPC : gRPC"),
 )
 FAILURES = (
     Row("is killed", "failover", "killed (SIGKILL)"),
@@ -48,6 +52,6 @@ def sentences(results: Results) -> Iterator[str]:
     here = results.surroundings
     yield (
         f"Medians of {rounds(shown)}, with all nodes and the load on {here['cores']} cores "
-        f"({here['cpu']}); {results.versions[BESIDE]} serves locks through its JSON gateway and "
-        "keys through gRPC."
+        f"({here['cpu']}); {results.versions[BESIDE]} is used through gRPC, and locks as its Go "
+        "client's `Mutex` does."
     )

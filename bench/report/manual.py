@@ -54,6 +54,10 @@ class Table(NamedTuple):
     compared: str = "value"
 
 
+_THREADS = tuple(
+    Row(case, "clients", case)
+    for case in ("1 thread", "1 thread, wait_for_release=False", "64 threads")
+)
 _TASKS = Row("64 tasks", "clients", "64")
 _CONTENDED = Row("64 tasks, contended", "contended", "Python clients")
 TABLES = {
@@ -91,7 +95,7 @@ TABLES = {
         ),
         (CPU, P99, REJECTED),
     ),
-    "redis": Table("redis", (_TASKS, Row("64 threads", "clients", "64 threads"), _CONTENDED), ()),
+    "redis": Table("redis", (*_THREADS, _TASKS, _CONTENDED), ()),
     "redis_handovers": Table("redis", (_CONTENDED,), (LONGEST_WAIT,), "hand-overs/s", "handovers"),
     "zookeeper": Table("zookeeper", (_TASKS, _CONTENDED), ()),
     "etcd_failover": Table(

@@ -115,7 +115,7 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
     versions = ", ".join(results.versions.values()) or "none"
     yield "systems", f"{versions}; data on one {here['file_system']}, all syncing"
     if "etcd" in results.versions:
-        yield "etcd", "measured through its JSON gateway, unless a case names gRPC"
+        yield "etcd", "gRPC for rates of locks and keys, unless a case names JSON; otherwise JSON"
     in_place = f"{floor.in_place:.3f} ms in place (p99 {floor.in_place_p99:.3f})"
     appended = f"{floor.appended:.3f} ms appended (p99 {floor.appended_p99:.3f})"
     yield "disk", f"fdatasync of 256 bytes: {in_place}, {appended}"

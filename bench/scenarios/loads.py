@@ -24,6 +24,7 @@ from bench.systems.nodes import HOST, System, fetch_json, running
 Where = Literal["leader", "follower", "all nodes"]
 CALLERS = (1, 16, 64, 256)
 MEMBERS = 16
+UNCONFIRMED = "1 thread, wait_for_release=False"
 LEADER_CHANGED = "the leader changed during the run"
 
 
@@ -57,7 +58,7 @@ class Operation:
             system=system.name,
             operation=self.name,
             host=HOST,
-            port=node.port,
+            port=node.load_port or node.port,
             callers=self.callers,
             seconds=plan.seconds,
             warmup=plan.warmup,
@@ -125,7 +126,7 @@ def case(label: str, operation: Operation, plan: Plan, systems: Sequence[str]) -
 
 class Locks(Scenario):
     name = "locks"
-    title = "lock+unlock over HTTP, each client with its own lock"
+    title = "lock+unlock over HTTP or etcd's gRPC, each client with its own lock"
     unit = "cycles/s"
 
     def cases(self, plan: Plan) -> Iterator[Case]:
@@ -149,6 +150,9 @@ class Clients(Scenario):
             yield case(f"{callers}", Operation("lock", callers, client=True), plan, systems)
         threads = Operation("lock", 64, client=True, threads=True)
         yield case("64 threads", threads, plan, ("raftcoord", "redis"))
+        for label, name in (("1 thread", "lock"), (UNCONFIRMED, "unconfirmed")):
+            alone = Operation(name, 1, client=True, threads=True)
+            yield case(label, alone, plan, ("raftcoord", "redis"))
 
 
 class Contended(Scenario):

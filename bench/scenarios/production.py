@@ -2,11 +2,10 @@
 
 Each sample starts its own cluster. Access control thus stays off for the other scenarios.
 
-Both systems serve HTTPS and use mutual TLS between nodes; etcd's gateway also makes its gRPC call
-over TLS. raftcoord gets the credential of an identity that may write locks, and etcd the token of a
-user with write permission, obtained once before the load. Each request has a new `Idempotency-Key`,
-which etcd ignores, and the headers of a proxy, although no proxy runs. Connections are opened
-before the warm-up, so their handshakes count only in the processor time.
+Both systems use TLS, and mutual TLS between nodes. raftcoord gets the credential of an identity
+that may write locks, a new `Idempotency-Key` and the headers of a proxy, although no proxy runs.
+etcd gets only the token of a user with write permission, obtained once before the load. Connections
+are opened before the warm-up, so their handshakes count only in the processor time.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The traffic that most clusters see: few requests, or many connections behind a load balancer.
 
-raftcoord gets puts through its own API, and etcd through its JSON gateway; see `keys`.
+raftcoord gets puts through its own API, and etcd through gRPC; see `keys`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from bench.scenarios.loads import Operation, Where
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System
 
-PROTOCOLS = {OURS: "native", "etcd": "JSON"}
+PROTOCOLS = {OURS: "native", "etcd": "gRPC"}
 PUTS = Operation("put", 64, keys=COMPARED_KEYS, rate=500)
 KEEPALIVES = Operation("keepalive", 8, rate=10)
 """So few that each finds the node idle."""

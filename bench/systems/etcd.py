@@ -17,7 +17,7 @@ PROGRAM = "etcd"
 
 
 class Etcd(System):
-    """Three `etcd` processes from the PATH, used through the JSON gateway (3.4 or newer)."""
+    """Three `etcd` processes from the PATH, of version 3.4 or newer."""
 
     name = "etcd"
     package = "etcd-server"

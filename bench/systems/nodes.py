@@ -40,10 +40,11 @@ class View:
 
 @dataclass
 class Node:
-    """A process and its client port."""
+    """A process and its client port. `load_port` replaces that for the load generator, unless 0."""
 
     child: Child
     port: int
+    load_port: int = 0
 
 
 def fetch_json(

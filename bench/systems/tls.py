@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.errors import BenchError
-from bench.systems.etcd import Etcd
-from bench.systems.nodes import Node
+from bench.systems.etcd import PROGRAM, Etcd
+from bench.systems.nodes import HOST, Node
 from bench.systems.raftcoord import Raftcoord
 from cluster.environment import ROOT
 
@@ -41,14 +41,25 @@ class TlsRaftcoord(Raftcoord):
 
 
 class TlsEtcd(Etcd):
-    """etcd nodes with certificates for clients and peers."""
+    """etcd nodes with certificates for clients and peers.
+
+    gRPC gets a port of its own if this version of etcd allows that. etcd warns against a shared one
+    in production, where gRPC goes through Go's HTTP server.
+    """
 
     scheme = "https"
+    ports = 3
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
         self.ca = str(self.folder / "ca.pem")
-        nodes = super()._prepare(ports)
+        nodes = super()._prepare(ports[: -self.size])
         create_certificates(self.folder, nodes)
+        usage = subprocess.run([PROGRAM, "--help"], capture_output=True, check=False)
+        if b"--listen-client-http-urls" in usage.stdout + usage.stderr:
+            for node, port in zip(nodes, ports[-self.size :], strict=True):
+                node.load_port, node.port = node.port, port
+                flag = f"--listen-client-http-urls=https://{HOST}:{port}"
+                node.child.command = [*node.child.command, flag]
         return nodes
 
     def stop(self) -> None:

@@ -13,11 +13,13 @@ import pytest
 from bench.errors import BenchError
 from bench.load import generator
 from bench.load.dialects import Conversation, EtcdDialect, RaftcoordDialect, UnexpectedResponse
+from bench.load.etcd_mutex import EtcdMutex
 from bench.load.jobs import Job, Outcome, Tally
 from bench.load.paced import PacedCallers
 from bench.load.process import generate
 from bench.load.wire import Connection
 from raftcoord.local.data.layout import free_port
+from raftcoord.server.grpc.messages import decode
 from tests.bench.stub import HANG_UP, SILENCE, Answer, LockServer, Misbehave, response
 
 
@@ -193,6 +195,24 @@ def test_speaks_the_lock_service_of_etcd() -> None:
     )
     assert acquire.endswith(b'{"name": "bmFtZQ==", "lease": "77"}')
     assert release.endswith(b'{"key":"bmFtZS80ZA=="}')
+
+
+def test_etcd_mutex_is_one_txn_and_one_delete() -> None:
+    dialect, header = EtcdMutex("h:1", "name", 60), b"\0\0\0\0\4\x0a\0"
+    acquire, release = said(dialect.operations["lock"](), *[(200, header + b"\x10\1")] * 2)
+    path, _, body = acquire.partition(b" ")
+    assert path == b"/etcdserverpb.KV/Txn"
+    key, order = {"key": b"name/0"}, {"limit": 1, "sort_order": 1, "sort_target": 2}
+    owner = {"request_range": {"key": b"name/", "range_end": b"name0", **order}}
+    assert decode("TxnRequest", body[5:]) == {
+        "compare": [{"target": 1, **key}],
+        "success": [{"request_put": key}, owner],
+        "failure": [{"request_range": key}, owner],
+    }
+    assert release == b"/etcdserverpb.KV/DeleteRange \0\0\0\0\x08\x0a\x06name/0"
+    for failure in (b"", header):  # an error status, and a comparison that is false
+        with pytest.raises(UnexpectedResponse, match="acquire"):
+            said(dialect.operations["lock"](), (200, failure))
 
 
 def test_speaks_the_locks_and_transactions_of_raftcoord() -> None:

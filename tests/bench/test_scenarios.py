@@ -16,14 +16,14 @@ from bench.report.results import OURS, Sample, write
 from bench.runner import describe_run, measure
 from bench.scenarios import ALL, Case, Plan, Selected, queues, rings, sessions, volume
 from bench.scenarios.keys import OPERATIONS
-from bench.scenarios.loads import LEADER_CHANGED
+from bench.scenarios.loads import LEADER_CHANGED, UNCONFIRMED
 from bench.systems import KINDS, System
 
 PLAN = Plan(seconds=0.2, repeat=1, minutes=600, locks=500, sessions=30, watchers=3, keys=2_000)
 CASES = {
     "production": {"leader, 1"},
     "locks": {"follower, 16"},
-    "clients": {"64", "64 threads"},
+    "clients": {"64", "64 threads", UNCONFIRMED},
     "transactions": {"leader, 1"},
     "reads": {"linearizable, leader", "stale, follower"},
     "keys": {
