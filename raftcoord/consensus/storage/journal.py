@@ -361,9 +361,8 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         self._replaced_before, self._replacement_bytes = number, 0
         return None
 
-    def job_done(self, error: BaseException | None) -> None:
-        """Record the end of the running job, and remove the files that it has replaced."""
-        super().job_done(error)
+    def _on_new_file_durable(self) -> None:
+        """Remove the files that the new one replaces."""
         if 0 < self._replaced_before <= self._durable_number:
             self._drop_files(self.last_index, self._replaced_before)
             self._replaced_before = 0

@@ -12,7 +12,7 @@ import errno
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 from zlib import crc32
 
 from raftcoord.consensus.environment import Disk, Environment
@@ -25,7 +25,8 @@ _SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """Errors that say nothing about the file. The next pass reads it again."""
 
 
-class StoredFile(NamedTuple):
+@dataclass(slots=True)
+class StoredFile:
     """The expected contents of a file.
 
     Attributes:

@@ -7,6 +7,7 @@ write.
 """
 
 from collections.abc import Callable, Iterable
+from copy import copy
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
@@ -34,7 +35,8 @@ class _Batch(msgspec.Struct, eq=False):
 
     `position`, `last` and `snapshot` are the journal's values when the batch was closed. `last` is
     lowered if entries are truncated before the batch is durable. A batch with `publish` has no
-    chunks: that function writes the start of a `Replacement`. The job sets `written`.
+    chunks: that function writes the start of a `Replacement`. The job sets `written` to all bytes
+    that it has put at `offset`.
     """
 
     segment: Segment
@@ -312,28 +314,32 @@ class JournalWriter:
             return
         last = self._job[-1]
         for batch in self._job:
-            self._note_stored(batch)
+            file = self._stored.get(batch.segment.number) or self._add_stored(batch.segment)
+            assert file.end == batch.offset, "a file is written without gaps"
+            file.end += len(batch.written)
+            file.crc = crc32(batch.written, file.crc)
         self._job = []
         assert self.synced <= last.position <= self.position, "syncs end in the order of writing"
         self.synced = last.position
         self.synced_index = max(self.synced_index, last.last)
-        self._durable_number = last.segment.number
         self.durable_snapshot = last.snapshot
         if self._rolled:
             self._close_rolled()
+        if last.segment.number != self._durable_number:
+            self._durable_number = last.segment.number
+            self._on_new_file_durable()
 
-    def _note_stored(self, batch: _Batch) -> None:
-        """Extend the part of a file that can be verified."""
-        segment = batch.segment
-        _, size, end, crc = self._stored.get(segment.number) or ("", segment.size, 0, 0)
-        assert end == batch.offset, "a file is written without gaps"
-        end += len(batch.written) + len(batch.closing)
-        crc = crc32(batch.closing, crc32(batch.written, crc))
-        self._stored[segment.number] = StoredFile(segment.path, size, end, crc)
+    def _on_new_file_durable(self) -> None:
+        """Let a subclass act after the first sync of a file."""
+
+    def _add_stored(self, segment: Segment) -> StoredFile:
+        """Begin to track the part of a new file that can be verified."""
+        file = self._stored[segment.number] = StoredFile(segment.path, segment.size, 0, 0)
+        return file
 
     def stored_files(self) -> list[StoredFile]:
-        """Return the files that a restart would read, as far as they are synced."""
-        return list(self._stored.values())
+        """Return the files that a restart would read, as far as they are synced now."""
+        return [copy(file) for file in self._stored.values()]
 
     def _close_rolled(self) -> None:
         waiting = {batch.segment.number for batch in self._batches}
@@ -355,3 +361,4 @@ def _write(job: list[_Batch]) -> None:
         file.write_durable(batch.offset, data)
         if batch.closing:
             file.write_durable(batch.offset + len(data), batch.closing)
+            batch.written += batch.closing
