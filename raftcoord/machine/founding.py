@@ -102,4 +102,5 @@ class Founding(Resource):
                 yield from resource.raise_versions(command.first_token) or ()
         # A build of level 1 would take the log index for the revision.
         raise_level(store, BATCHED)
+        self._feed.has_new_limit = True
         return ClusterFounded(base)

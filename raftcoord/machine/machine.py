@@ -196,9 +196,18 @@ class Machine:
         self.add(Replays(self.idempotency_keys, locks, sessions))
         self.key_store = self.add(KeyStore(store, deadlines, sessions, guards, self.budget))
 
-        history = self.key_store.history
-        cluster.on_raise = lambda: history.level_raised(founding.first_version)
-        self.budget.on_change = history.limit_changed
+        history, feed = self.key_store.history, self.feed
+
+        def level_raised() -> None:
+            feed.has_new_limit = True
+            history.level_raised(founding.first_version)
+
+        def limits_changed() -> None:
+            feed.has_new_limit = True
+            history.limit_changed()
+
+        cluster.on_raise = level_raised
+        self.budget.on_change = limits_changed
         self.budget.has_access_control = lambda: access.begun
         self.dedup.on_settle = self.idempotency_keys.settle
         self._executor = Executor(
@@ -308,9 +317,10 @@ class Machine:
             self._deadlines.rebuild()
             raise
         events = store.commit()
+        if self.feed.has_new_limit:
+            self.feed.resize(self.budget.buffer_size(bounds.FEED_BYTES))
         if events:
             self.feed.add(revision, events, ends)
-        self.feed.compact(self.budget.buffer_size(bounds.FEED_BYTES))
         self._deadlines.compact()
         self._first_timer = self._deadlines.first()
         store.time = store.clock

@@ -33,20 +33,24 @@ class Feed:
 
     Attributes:
         forgotten: revision of the newest compacted event, or 0.
+        has_new_limit: the limit in bytes may have changed since the last `resize`. Any command
+            that changes the budget or the feature level must set this.
     """
 
     def __init__(self) -> None:
         self.forgotten = 0
+        self.has_new_limit = True
         self._revisions: list[int] = []
         self._events: list[bytes] = []
         self._first = 0
         self._bytes = 0
+        self._limit = bounds.FEED_BYTES
 
     def __len__(self) -> int:
         return len(self._events) - self._first
 
     def add(self, revision: int, events: tuple[Event, ...], ends: tuple[int, ...] = ()) -> None:
-        """Append the events of one entry. Call `compact` afterwards.
+        """Append the events of one entry, and drop the oldest ones beyond the limits.
 
         Args:
             revision: the entry's first revision.
@@ -60,15 +64,20 @@ class Feed:
                 self._revisions.append(revision + bisect_right(ends, number))
         self._events += added
         self._bytes += sum(map(len, added))
+        if self._bytes > self._limit or len(self._events) - self._first > bounds.FEED:
+            self._compact()
 
-    def compact(self, size: int) -> None:
-        """Drop the oldest events beyond `bounds.FEED`, or beyond `size` bytes."""
+    def resize(self, limit: int) -> None:
+        """Set the limit in bytes, and drop the oldest events beyond the limits."""
+        self._limit, self.has_new_limit = limit, False
+        if self._bytes > limit or len(self) > bounds.FEED:
+            self._compact()
+
+    def _compact(self) -> None:
         events = self._events
-        if self._bytes <= size and len(events) - self._first <= bounds.FEED:
-            return
         first = max(self._first, len(events) - bounds.FEED)
         self._bytes -= sum(map(len, events[self._first : first]))
-        while self._bytes > size:
+        while self._bytes > self._limit:
             self._bytes -= len(events[first])
             first += 1
         events[self._first : first] = [b""] * (first - self._first)

@@ -185,6 +185,12 @@ def test_the_feed_follows_the_budget_from_level_5_on(monkeypatch):
     assert keys.machine.feed.size > MIB // 8
     keys.upgrade()
     assert MIB // 9 < keys.machine.feed.size <= MIB // 8
+    keys.call(c.SetBudget({"memory": 0}))
+    for number in range(500, 600):
+        keys.call(c.AcquireLock(f"{number:200}", "o" * 200, ttl=HOUR))
+    assert keys.machine.feed.size > MIB // 8
+    keys.call(c.SetBudget({"memory": MIB}))
+    assert MIB // 9 < keys.machine.feed.size <= MIB // 8
 
 
 def founded(random):

@@ -59,7 +59,6 @@ def test_compaction_drops_oldest_events_and_records_the_revision(
     feed = Feed()
     for revision in range(1, 3 * DROPPED_AT_ONCE):
         feed.add(revision, (released(revision),))
-        feed.compact(bounds.FEED_BYTES)
         assert len(feed) == min(revision, 1_000)
         assert feed.forgotten == max(revision - 1_000, 0)
         assert kept_entries(feed) <= 1_000 + DROPPED_AT_ONCE
@@ -73,7 +72,6 @@ def test_a_revision_is_forgotten_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> 
     feed = Feed()
     for revision in (1, 2):
         feed.add(revision, (released(revision), released(revision)))
-        feed.compact(bounds.FEED_BYTES)
     assert feed.forgotten == 1
     assert revisions(feed, feed.forgotten) == [2]
 
@@ -83,7 +81,6 @@ def test_bytes_are_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
     feed = Feed()
     for revision in range(1, 2_001):
         feed.add(revision, (released(revision, "w" * 1_000),))
-        feed.compact(bounds.FEED_BYTES)
     assert 0 < kept_bytes(feed) <= 100_000
     assert revisions(feed, feed.forgotten) == list(range(feed.forgotten + 1, 2_001))
 
@@ -92,10 +89,8 @@ def test_one_event_that_is_too_large_is_forgotten(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(bounds, "FEED_BYTES", 100)
     feed = Feed()
     feed.add(7, (released(7, "w" * 200),))
-    feed.compact(bounds.FEED_BYTES)
     assert (len(feed), feed.forgotten) == (0, 7)
     feed.add(8, (released(8),))
-    feed.compact(bounds.FEED_BYTES)
     assert revisions(feed, 7) == [8]
 
 
