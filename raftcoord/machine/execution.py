@@ -118,9 +118,8 @@ class Executor:
         if known is not None:
             return self._dedup.replay_batch(envelope, known), ()
         savepoint = self._store.savepoint()
-        commands = envelope.split()
         low = self._dedup.low(envelope.gateway)
-        replies, ends = yield from self._run_commands(index, commands, low)
+        replies, ends = yield from self._run_commands(index, envelope.split(), low)
         done = BatchDone(first, tuple(replies))
         try:
             self._dedup.remember(envelope, done)
@@ -158,7 +157,8 @@ class Executor:
                 reply = dedup.check_part(envelope, low)
             if reply is None:
                 savepoint = store.savepoint()
-                store.grown, store.payers = {}, {}
+                store.grown = {}
+                store.payers = {}
                 try:
                     try:
                         access.check(command, envelope.identity, envelope.credential)

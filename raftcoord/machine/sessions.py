@@ -16,7 +16,10 @@ other tables. Its order is arbitrary, so resources are sorted before they are en
 """
 
 from collections.abc import Callable, Iterator
+from operator import attrgetter
 from typing import Any
+
+from msgspec.structs import replace
 
 from raftcoord.commands import (
     CloseSession,
@@ -90,7 +93,7 @@ class Sessions(Resource):
             Session,
             survives_restore=False,
             ordered=True,
-            cost=Cost("sessions", 520, lambda _, it: it.identity, lambda it: it.meta),
+            cost=Cost("sessions", 520, lambda _, it: it.identity, attrgetter("meta")),
         )
         self.revoked: Table[int, tuple[Revoked, ...]] = Table(
             store,
@@ -155,14 +158,13 @@ class Sessions(Resource):
         Each is reported for two TTLs. A client that gets no reply for one TTL treats the whole
         session as lost, so lost replies cannot hide a revocation.
         """
-        return tuple(self._recently_revoked(number)) if self._store.level >= REVOKED else None
-
-    def _recently_revoked(self, number: int) -> list[Revoked]:
-        known = self.revoked.get(number)
+        if self._store.level < REVOKED:
+            return None
+        known = self.revoked.rows.get(number)
         if not known:
-            return []
+            return ()
         since = self._store.time - 2 * self.table[number].ttl
-        return [one for one in known if one.at > since]
+        return tuple([one for one in known if one.at > since])
 
     def page(self, after: int | None = None, limit: int = 100) -> list[Session]:
         """Return a page of live sessions, sorted by id."""
@@ -213,10 +215,8 @@ class Sessions(Resource):
 
     def revoke(self, number: int, name: str, tokens: list[int], by: str) -> None:
         """Record that grants of a live session were released by force."""
-        session = self.live(number)
-        if session is not None and self._store.level >= REVOKED:
-            now, recent = self._store.time, self._recently_revoked(number)
-            recent += [Revoked(name, token, now, by) for token in tokens]
+        if self.live(number) is not None and (earlier := self.revoked_from(number)) is not None:
+            recent = [*earlier, *(Revoked(name, token, self._store.time, by) for token in tokens)]
             # Keep as many as a session can hold, so that no keepalive misses one.
             self._store.put(self.revoked, number, tuple(recent[-SessionBounds.HOLDINGS :]))
 
@@ -240,18 +240,17 @@ class Sessions(Resource):
     @handles(KeepAlive)
     def keep_alive(self, command: KeepAlive, envelope: Envelope) -> KeptAlive:
         """Renew the sessions that are still live."""
-        left = tuple([self._extend(number) for number in command.ids])
-        return KeptAlive(left, command.ids)
+        return KeptAlive(tuple(map(self._extend, command.ids)), command.ids)
 
-    def _extend(self, number: int | str) -> int | None:
-        session = self.live(number) if isinstance(number, int) else None
+    def _extend(self, number: Any) -> int | None:
+        """Renew a session and return its TTL, or None if the id is not that of a live session."""
+        session = self.live(number)
         if session is None:
             return None
         expires = self._store.time + session.ttl
         if expires > session.expires:
-            kept = Session(session.id, session.ttl, expires, session.meta, session.identity)
-            self._store.put(self.table, session.id, kept)
-            self._deadlines.arm(("session", session.id), expires)
+            self._store.put(self.table, number, replace(session, expires=expires))
+            self._deadlines.arm(("session", number), expires)
         return session.ttl
 
     @handles(CloseSession)

@@ -98,6 +98,17 @@ class LockScheduler:
         together: bool = False,
     ) -> Granted:
         """Grant the lock to a caller that did not wait. The lock must be available."""
+        lock = self._collect_ended(name, holder) if name in self.table.rows else None
+        if lock is None or not (lock.taken or lock.head):
+            lock = Lock(0, 0, 0, 0, limit, 0)
+        reply = self.grants.create(
+            name, holder, ttl, meta, options, (request,), simple=simple, together=together
+        )
+        self._store.put(self.table, name, _with_grant(lock, reply.token, options))
+        return reply
+
+    def _collect_ended(self, name: str, holder: Holder) -> Lock | None:
+        """Collect the grants and waits that would precede a new grant. Return the lock, if any."""
         lock = self.table.rows.get(name)
         if lock is not None and lock.token:  # an expired grant that is not collected yet
             self.free(lock.token, self.grants.end_reason(lock.token))
@@ -108,15 +119,7 @@ class LockScheduler:
                 break
             lock = self.queues.remove(lock, lock.head)
             self.fail_requests(waiter, waiter.requests(), self.wait_error(waiter, lock))
-        if lock is not None:
-            lock = self._collect_own_grant(name, lock, holder)
-        if lock is None or not (lock.taken or lock.head):
-            lock = Lock(0, 0, 0, 0, limit, 0)
-        reply = self.grants.create(
-            name, holder, ttl, meta, options, (request,), simple=simple, together=together
-        )
-        self._store.put(self.table, name, _with_grant(lock, reply.token, options))
-        return reply
+        return None if lock is None else self._collect_own_grant(name, lock, holder)
 
     def _collect_own_grant(self, name: str, lock: Lock, holder: Holder) -> Lock:
         """Collect the holder's expired non-exclusive grant before it gets a new one."""

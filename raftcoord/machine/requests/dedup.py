@@ -75,14 +75,16 @@ class RequestDedup(Resource):
         A new request updates the gateway's boot and `low` and drops the replies below, even if it
         is then rejected. Otherwise a gateway with too many stored replies could never recover.
         """
-        name, boot, seq, low = envelope.gateway, envelope.boot, envelope.seq, envelope.low
+        name, boot, seq = envelope.gateway, envelope.boot, envelope.seq
         store, gateway = self._store, self.gateways.rows.get(name)
         if gateway is not None and boot <= gateway.boot:
             if boot < gateway.boot or seq < gateway.low:
                 return _stale(envelope)
             if stored := self.replies.rows.get((name, seq)):
                 return decode_reply(stored)
-            low = max(low, gateway.low)
+            low = max(envelope.low, gateway.low)
+        else:
+            low = envelope.low
         if seq < low:
             return _stale(envelope)
         if seq - low >= bounds.STORED_ANSWERS:

@@ -100,10 +100,9 @@ class Deadlines:
         return best
 
     def _first_of(self, heap: list[Entry]) -> Entry | None:
-        armed = self.armed
         while heap:
             entry = heap[0]
-            if armed.get(entry[2]) is entry:
+            if self.armed.get(entry[2]) is entry:
                 return entry
             heappop(heap)
         return None

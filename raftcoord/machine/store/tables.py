@@ -296,8 +296,12 @@ class Store:
         if old is MISSING or old is None:
             owner, identity = self._charge(table, key, record, size, 1)
         else:
-            former = former or table.unpack(old)
-            freed = size - len(row) + len(old) if table.packed else table.size(key, old)
+            if table.packed:
+                former = former or table.unpack(old)
+                freed = size - len(row) + len(old)
+            else:
+                former = old
+                freed = cost.row + len(_encode((table.name, key, old)))
             if size == freed and cost.is_same(key, former, record):
                 return
             # Counting the objects of a payload can take 400 µs, and most changes keep it.
@@ -324,8 +328,11 @@ class Store:
         if table.order is not None:
             self._reordered[table].append(key)
         if overhead := table.cost.row:
-            size = overhead + len(change) + len(old if table.packed else _encode(old))
-            self._charge(table, key, record or table.unpack(old), size, -1)
+            size = overhead + len(change)
+            if table.packed:
+                self._charge(table, key, record or table.unpack(old), size + len(old), -1)
+            else:
+                self._charge(table, key, old, size + len(_encode(old)), -1)
 
     def _charge(
         self,
