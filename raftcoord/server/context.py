@@ -202,12 +202,14 @@ async def submit(
     if gateway.machine.access.begun:
         await authorize(context, request, command)
     try:
-        command = command if for_level is None else for_level()
+        if for_level is not None:
+            command = for_level()
         result = await _send(gateway, request, command, key, timeout)
     except UpgradeUnfinished as error:
         if not await _level_rises(context, error.fields["level"]):
             raise
-        command = command if for_level is None else for_level()
+        if for_level is not None:
+            command = for_level()
         result = await _send(gateway, request, command, key, timeout)
     if type(result.reply) is Unauthenticated and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.
@@ -286,7 +288,7 @@ def reauthorize(context: AppContext, request: Request, command: AnyCommand) -> N
     Raises:
         Unauthenticated, Forbidden: neither the command nor its result must be sent.
     """
-    access = context.machine.access
+    access = context.gateway.machine.access
     if access.begun:
         if request.caller == NOBODY:
             context.auth.identify(access, request)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from itertools import count, repeat
+from operator import attrgetter
 from typing import Protocol
 
 from msgspec import Struct
@@ -16,6 +17,8 @@ from raftcoord.server.gateway.outcomes import (
     to_outcome,
 )
 from raftcoord.server.gateway.request_ids import joined_marks
+
+_mark = attrgetter("mark")
 
 
 class Proposer(Protocol):
@@ -137,7 +140,7 @@ class SentEntry:
             self._payload,
             self._outcome,
             priority=self.submissions[-1].priority,
-            mark=joined_marks([submission.mark for submission in self.submissions]),
+            mark=joined_marks(list(map(_mark, self.submissions))),
         )
 
     def is_finished(self) -> bool:

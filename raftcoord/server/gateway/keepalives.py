@@ -47,31 +47,30 @@ class Keepalives:
 
     def send(self) -> None:
         """Add the collected keepalives to the next batch, if there are any."""
+        if not self._collected:
+            return
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        collected, self._collected = self._collected, []
-        if not collected:
-            return
+        sessions, callbacks = zip(*self._collected, strict=True)
+        self._collected = []
         self._in_flight += 1
-        if len(collected) > 1:
+        if len(sessions) > 1:
             self._busy_until = self._loop.time() + DELAY
 
         def on_merged(outcome: CommandOutcome) -> None:
             self._in_flight -= 1
             reply = outcome.reply if isinstance(outcome, CommandResult) else outcome
             if isinstance(reply, RaftcoordError):
-                for _, on_done in collected:
+                for on_done in callbacks:
                     on_done(reply)
                 return
             assert isinstance(reply, KeptAlive)
-            left = dict(zip(reply.ids, reply.expires_in, strict=True))
-            for session, on_done in collected:
-                on_done(CommandResult(KeptAlive((left[session],)), outcome.revision))
+            for on_done, left in zip(callbacks, reply.expires_in, strict=True):
+                on_done(CommandResult(KeptAlive((left,)), outcome.revision))
 
-        command = KeepAlive(tuple([session for session, _ in collected]))
         try:
-            submission = self._submissions.prepare(command, on_merged, self._timeout)
+            submission = self._submissions.prepare(KeepAlive(sessions), on_merged, self._timeout)
         except RaftcoordError as error:
             on_merged(error)
         else:

@@ -20,6 +20,7 @@ import asyncio
 import math
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from operator import attrgetter
 from typing import cast
 
 from raftcoord.commands import (
@@ -56,6 +57,8 @@ BATCH_BYTES = 64 << 10
 """Maximum commands and bytes per entry, so that applying it does not block the loop for long."""
 RESERVED = 4
 """1/RESERVED of `WINDOW` is reserved for priority commands."""
+
+_encoded = attrgetter("encoded")
 
 
 class _Deadlines:
@@ -275,7 +278,7 @@ class PendingCommands:
         """Return a new entry of these commands, ready to be proposed."""
         low, number = self._lowest(), self._next
         self._next = number + 1
-        parts = cast("list[EncodedPart]", [submission.encoded for submission in batch])
+        parts = list(map(_encoded, batch))
         return SentEntry(self, encode_batch(self.gateway, self.boot, number, low, parts), batch)
 
     def _check_capacity(self, priority: bool, span: int) -> None:

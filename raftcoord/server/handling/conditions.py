@@ -128,8 +128,7 @@ def reject_conditions(headers: Headers) -> None:
     Raises:
         Malformed: the request has such a header.
     """
-    for header in HEADERS:
-        if header in headers:
-            raise Malformed(
-                f"{header} is not supported by this route", field=header, allowed="no such header"
-            )
+    for header in filter(headers.__contains__, HEADERS):
+        raise Malformed(
+            f"{header} is not supported by this route", field=header, allowed="no such header"
+        )

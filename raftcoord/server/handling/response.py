@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from email.utils import formatdate
 from http import HTTPStatus
+from operator import length_hint
 from typing import Any
 
 from aiohttp.abc import AbstractStreamWriter
@@ -213,7 +214,9 @@ def is_large(response: Response) -> bool:
     body = response.value
     return (
         type(body) is dict
+        # Nearly all responses fail one of these two tests, which need no Python call per value.
         and not _COLLECTIONS.isdisjoint(map(type, body.values()))
+        and max(map(length_hint, body.values())) > PER_YIELD
         and not response.problem
         and "next" not in body  # pages are bounded
         and any(map(_is_long, body.values()))
