@@ -7,12 +7,7 @@ take turns, and so do the connections of each.
 
 Waiting fails if callers give up first. The oldest request then starts just as its caller leaves,
 and a new connection costs three writes. Once a thousand callers have left, it is too late to react.
-So the length has a limit, which follows what the callers do:
-
-- If the queue is long, in count and in time, the limit drops to `SHORT_QUEUE`.
-- A rejection has gained nothing if its caller sends again at once, or closes its connection. The
-  limit then rises quickly, until all such callers are in the queue.
-- If many callers give up, the limit drops to a quarter of the length, and stays there for a while.
+So the length has a limit, which follows what the callers do; see `_State`.
 
 The limit rejects a request on arrival. After a wait, that costs half as much again, because the
 request has left the processor's cache, and the garbage collector has visited it.
@@ -24,6 +19,7 @@ collapse of a queue whose wait exceeds its callers' patience.
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable
+from enum import Enum, auto
 from math import inf
 from typing import Final
 
@@ -34,9 +30,12 @@ from raftcoord.consensus.timing import Timing
 STARTS_PER_TURN: Final = 64
 """With 32, the fixed cost of a log entry or a read barrier lowers the throughput by a quarter."""
 FEW: Final = STARTS_PER_TURN // 16
-"""Overdue requests that a turn rejects, and callers that may leave in it without consequences."""
+"""Overdue requests that a turn rejects, and callers that may leave in it without consequences.
+At half a write each, these rejections take 3 % of a turn."""
 SHORT_QUEUE: Final = STARTS_PER_TURN
+"""The lowest limit, which still fills the next turn."""
 LONG_QUEUE: Final = 1_024
+"""Length up to which a long wait alone sets no limit."""
 RETRY_AFTER: Final = 0.25
 """Seconds that a rejected caller is asked to wait."""
 IMPATIENT_FOR: Final = 15.0
@@ -53,11 +52,66 @@ class _Waiter(Struct, gc=False):
     may_start: asyncio.Future[bool]
 
 
+class _State(Enum):
+    """How the queue's length is limited."""
+
+    OPEN = auto()
+    """No limit. The queue starts here, and returns when it has been empty for a long wait."""
+    SHORT = auto()
+    """The queue has become long, in count and in time, so the limit has dropped to `SHORT_QUEUE`.
+    A rejection gains nothing if its caller sends again at once, or closes its connection. The limit
+    then rises quickly, until all such callers are in the queue. Other rejections lower it again."""
+    IMPATIENT = auto()
+    """Many callers have given up, so the limit has dropped, and retries do not raise it. This state
+    takes the place of `SHORT` until `IMPATIENT_FOR` has passed."""
+
+
+class _Limit:
+    """The limit on the queue's length. Each method handles one event.
+
+    Attributes:
+        length: number of waiting requests from which arrivals above their fair share are rejected.
+    """
+
+    def __init__(self) -> None:
+        self._state, self.length = _State.OPEN, inf
+        self._impatient_until = -inf
+
+    def _become(self, state: _State, length: float) -> None:
+        assert (state is _State.OPEN) == (length == inf)
+        self._state, self.length = state, max(length, SHORT_QUEUE)
+
+    def overload_ended(self) -> None:
+        self._become(_State.OPEN, inf)
+
+    def turn_served(self, now: float, is_long: bool) -> None:
+        is_impatient = now < self._impatient_until
+        if self._state is _State.OPEN and is_long:
+            self._become(_State.IMPATIENT if is_impatient else _State.SHORT, SHORT_QUEUE)
+        elif self._state is _State.IMPATIENT and not is_impatient:
+            self._become(_State.SHORT, self.length)
+
+    def arrival_rejected(self) -> None:
+        # Without this, a few callers that retry at once would raise the limit for all.
+        if self.length > SHORT_QUEUE and self._state is _State.SHORT:
+            self.length -= 1
+
+    def caller_returned(self) -> None:
+        if self._state is _State.SHORT:
+            self.length += STARTS_PER_TURN
+
+    def callers_left(self, now: float, waiting: int) -> None:
+        # The wait at this length has used up their patience. A quarter leaves time for the commit,
+        # and for turns that rejections make longer.
+        self._become(_State.IMPATIENT, min(self.length, waiting // 4))
+        self._impatient_until = now + IMPATIENT_FOR
+
+
 class StartQueue:
     """The requests without priority that wait at one node.
 
     Args:
-        max_wait: seconds after which a request is overdue. An eighth of that is a long wait.
+        max_wait: seconds after which a request is overdue.
         is_behind: returns whether the work of earlier requests piles up.
 
     Attributes:
@@ -72,17 +126,22 @@ class StartQueue:
         self.length = 0
         self.waits = Timing()
         self.rejected: Counter[str] = Counter()
-        self._max_wait, self._long_wait = max_wait, max_wait / 8
+        self._max_wait = max_wait
+        # By default 0.25 s, so that the queue reacts well before a caller's timeout of 1 s.
+        self._long_wait = max_wait / 8
+        # A queue above its limit rejects requests of this age. The margin over a long wait lets
+        # retries raise the limit first. With twice that margin, the oldest requests start so late
+        # that their callers leave before the commit, and their new connections delay the holders'.
+        self._max_excess_wait = 1.5 * self._long_wait
         self._is_behind = is_behind
         self._arrivals = 0  # since a turn began with an empty queue
         self._turned_away = 0  # arrivals that this turn has rejected
         self._size = 0
         self._served_at = -inf  # when a turn last found waiting requests
-        self._limit = inf
+        self._limit = _Limit()
         self._waiting: OrderedDict[str, OrderedDict[object, list[_Waiter]]] = OrderedDict()
         self._just_rejected: set[object] = set()  # connections
         self._departed: list[object] = []
-        self._impatient_until: float | None = None
 
     def admit(self) -> bool:
         """Return whether a request may start without waiting, and count it."""
@@ -109,14 +168,14 @@ class StartQueue:
             connections = self._waiting[identity] = OrderedDict()
         elif self._size >= CAPACITY:
             return None
-        elif self.length >= self._limit:
+        elif self.length >= (limit := self._limit.length):
             rounds = 1 + len(connections.get(connection, ()))
-            if rounds * len(connections) * len(self._waiting) >= self._limit:  # above a fair share
+            if rounds * len(connections) * len(self._waiting) >= limit:  # above a fair share
                 self._reject_arrival(connection)
                 return None
         loop = self._loop
         if not self.length and loop.time() - self._served_at > self._long_wait:
-            self._limit = inf  # the overload has ended
+            self._limit.overload_ended()
         waiter = _Waiter(loop.time(), REQUEST_BYTES + size, loop.create_future())
         connections.setdefault(connection, []).append(waiter)
         self.length += 1
@@ -128,8 +187,7 @@ class StartQueue:
             self._loop.call_later(RETRY_AFTER, self._just_rejected.clear)
         self._just_rejected.add(connection)
         self._turned_away += 1
-        if self._impatient_until is None:  # a few callers that retry at once must not raise it
-            self._limit = max(self._limit - 1, SHORT_QUEUE)
+        self._limit.arrival_rejected()
 
     def heard_from(self, connection: object) -> bool:
         """Record a connection's input or end. Return whether it has just been rejected."""
@@ -137,8 +195,7 @@ class StartQueue:
             return False
         self._just_rejected.remove(connection)
         self._turned_away -= 1  # other input passes that of retries, so starts need not yield
-        if self._impatient_until is None:
-            self._limit += STARTS_PER_TURN
+        self._limit.caller_returned()
         return True
 
     def abandoned(self, caller: object, waited: float) -> None:
@@ -147,8 +204,7 @@ class StartQueue:
             self._departed.append(caller)
         if len(self._departed) >= STARTS_PER_TURN:
             self._departed.clear()
-            self._limit = max(min(self._limit, self.length // 4), SHORT_QUEUE)
-            self._impatient_until = self._loop.time() + IMPATIENT_FOR
+            self._limit.callers_left(self._loop.time(), self.length)
 
     def _begin_turn(self) -> None:
         if not self._waiting:
@@ -156,20 +212,21 @@ class StartQueue:
             return
         loop = self._loop
         now = self._served_at = loop.time()
-        if self._impatient_until is not None and now >= self._impatient_until:
-            self._impatient_until = None
-        if self._serve(now) > self._long_wait and self.length > LONG_QUEUE and self._limit == inf:
-            self._limit = SHORT_QUEUE
+        is_long = self._serve(now) > self._long_wait and self.length > LONG_QUEUE
+        self._limit.turn_served(now, is_long)
         del self._departed[:FEW]
         loop.call_soon(self._begin_turn)  # `admit` fails until then, so no request overtakes these
 
     def _serve(self, now: float) -> float:
         """Start and reject the requests of one turn. Return the longest of their waits."""
         # Rejections must keep up with arrivals, or else the input would wait, with its keepalives.
+        # A turn parses eight times as many requests as it starts, so eight rejections displace one
+        # start. An eighth of the starts remains, so that a flood cannot stop all work.
         starts = max(STARTS_PER_TURN - max(self._turned_away, 0) // 8, STARTS_PER_TURN // 8)
         starts = 1 if self._is_behind() else starts
         self._turned_away, rejected, longest = 0, 0, 0.0
-        excess = min(self.length - self._limit, LONG_QUEUE // 4)
+        # Rejecting a long queue at once would delay the heartbeats, so that takes four turns.
+        excess = min(self.length - self._limit.length, LONG_QUEUE // 4)
         while self._waiting and starts:
             waiter = self._pop()
             if waiter.may_start.cancelled():
@@ -177,7 +234,7 @@ class StartQueue:
             waited = now - waiter.since
             self.waits.add(waited)
             longest = waited if waited > longest else longest
-            is_excess = rejected < excess and waited > 2 * self._long_wait
+            is_excess = rejected < excess and waited > self._max_excess_wait
             if is_excess or (waited > self._max_wait and rejected < FEW):
                 rejected += 1
                 waiter.may_start.set_result(False)
