@@ -40,6 +40,8 @@ HEAD_TIMEOUT = 10.0
 one byte at a time from occupying a connection for long."""
 MAX_DEFERRED = 16 << 10
 """Bytes of waiting input above which more input is parsed at once, so that flow control applies."""
+ENDED_INPUT_WEIGHT = 4
+"""Reads that a client's last input counts as, because closing its connection follows."""
 _QUOTATION = re.compile(r"""[\s:(]*(?:\n|(?:bytearray\(|\b)b['"]|(?<!\w)['"]).*""", re.DOTALL)
 """The end of a parser's message that quotes the input, which may be an Authorization line."""
 
@@ -199,14 +201,30 @@ class Connection(Handler):
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether the connection stays open for responses."""
+        if self._deferred and self._request is None and self._can_stay_half_open():
+            # The client has probably given up. Thousands may do so in one turn, so parsing their
+            # requests now would delay keepalives and heartbeats. Clients that still wait go first.
+            self._inputs.discard(self._process_deferred)
+            self._inputs.defer(self._end_deferred_input, ENDED_INPUT_WEIGHT, last=True)
+            return True
+        return self._end_input()
+
+    def _end_deferred_input(self) -> None:
+        if not self._end_input() and self.transport is not None:
+            self.transport.close()
+
+    def _end_input(self) -> bool:
+        """Parse the remaining input. Return whether the connection stays open for responses."""
         self._process_deferred()
         self._input_ended = True
         if self._request is not None:
             self._request.input_ended = True
             if self._request.ends_with_input:
                 return False
-        is_plain = self.transport is not None and not self.transport.get_extra_info("sslcontext")
-        return is_plain and self._owes_response()
+        return self._can_stay_half_open() and self._owes_response()
+
+    def _can_stay_half_open(self) -> bool:
+        return self.transport is not None and not self.transport.get_extra_info("sslcontext")
 
     def begin(self, request: Request) -> None:
         """Record the request that is now in progress."""

@@ -24,5 +24,9 @@ election. Each row has its own instance, so that a keepalive never waits behind 
 
 Parsing knows no priority. It is much faster than starting, so a lasting backlog forms only in the
 start queue, which requests with `Route.priority` pass. The exception is a crowd that neither waits
-nor backs off; all other input passes its retries.
+nor backs off; all other input passes its retries, and the requests of its callers that have left.
+
+If requests arrive faster than a node can even reject them, keepalives wait with them to be parsed.
+Callers that give up and reconnect then fill the listener's backlog, and the kernel drops further
+connections, including those of holders.
 """

@@ -62,6 +62,11 @@ class TurnQueue:
             await admitted.wait()
         return weight
 
+    def discard(self, work: Callable[[], None]) -> None:
+        """Drop `work` if it waits."""
+        self._waiting.pop(work, None)
+        self._last.pop(work, None)
+
     def clear(self) -> None:
         """Drop the deferred work."""
         self._waiting.clear()

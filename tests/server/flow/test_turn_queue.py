@@ -12,7 +12,7 @@ from tests.server import harness
 from tests.server.connections.helpers import LIVE, PUT, message
 from tests.server.connections.wire import Wire, run_until_idle
 from tests.server.flow.wires import RELEASE, close, connect, frame
-from tests.server.harness import Harness, in_loop, served
+from tests.server.harness import Harness, in_loop, served, until
 
 PER_TURN = 4
 STREAM_OK = msgspec.msgpack.encode(200)
@@ -171,6 +171,32 @@ async def test_a_deferred_release_takes_effect_if_the_client_closes(is_stream: b
             wire.close()
         await close(server, [wire, *others])
         assert "a" not in server.machine.locks.table.rows
+
+
+@in_loop
+async def test_requests_of_clients_that_have_closed_are_paced_and_come_last() -> None:
+    async with served() as server:
+        *closed, waiting = wires = await connect(server, 10 * PER_TURN)
+        for wire in wires:
+            wire.send(LIVE)
+        assert all(wire.protocol.eof_received() for wire in closed)
+        assert server.active_requests <= PER_TURN
+        assert sum(await responses_per_turn([waiting], b"HTTP/1.1 200", turns=5)) == 1
+        assert not closed[-1].written
+        await until(lambda: server.open_connections == 1)
+        assert all(wire.written.startswith(b"HTTP/1.1 200") for wire in closed)
+        await close(server, [waiting])
+
+
+@in_loop
+async def test_a_connection_is_closed_if_its_deferred_input_ends_within_a_request() -> None:
+    async with served() as server:
+        (wire,) = await connect(server, 1)
+        others = await fill_turn(server)
+        wire.send(PUT[:-3])
+        assert wire.protocol.eof_received()
+        await close(server, others)
+        assert wire.is_closing()
 
 
 @in_loop
