@@ -12,6 +12,7 @@ The unmodified server runs on a virtual clock, network and disk. One seed determ
 - `cluster`: the simulated nodes.
 - `clients`: the simulated clients that run the workloads.
 - `programs`: programs that use the Python client, in the profile `client`.
+- `overload`: a crowd and holders of short leases, in the profile `overload`.
 - `faults`: the faults that the nemesis can inject.
 - `judges`: invariant checkers that inspect the nodes during a run.
 - `runner`: the `chaos simulate` command, which runs many seeds in parallel.

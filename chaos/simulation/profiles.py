@@ -28,7 +28,7 @@ class Profile(Struct, frozen=True):
         spares: additional hosts that may join.
         seconds: virtual seconds during which faults are injected.
         load: total operations per virtual second.
-        clients: number of client hosts.
+        clients: number of client hosts; with `crowd`, of its callers.
         pause: mean virtual seconds between faults.
         sync: minimum and maximum duration of a disk job, in virtual seconds.
         faults: fault → weight; if empty, the seed draws a mix from the default weights.
@@ -36,6 +36,7 @@ class Profile(Struct, frozen=True):
         way: the clients' protocol; if None, the seed decides.
         workloads: workload names; empty means `WORKLOADS`.
         programs: kinds of `programs` that each client runs instead of workloads.
+        crowd: run `overload` for `seconds`, instead of workloads and faults.
         sizes: fixed fields of `Sizes`; the seed draws the others.
         extra_faults: fault → weight, added to the drawn mix.
         old: feature levels of old builds. If any, all members start with the one that the seed
@@ -60,6 +61,7 @@ class Profile(Struct, frozen=True):
     way: ClientMode | None = None
     workloads: tuple[str, ...] = ()
     programs: tuple[str, ...] = ()
+    crowd: bool = False
     sizes: dict[str, int] = {}
     extra_faults: dict[str, int] = {}
     old: tuple[int, ...] = ()
@@ -68,6 +70,7 @@ class Profile(Struct, frozen=True):
     lasting_syncs: tuple[float, ...] = (0.0, 0.0, 0.0, 0.0, 0.02, 0.1, 0.3, 0.8)
 
 
+_FULL_QUEUES = {"in_flight": 4_096, "waiting": 16_384, "queue": 20_000, "window": 16_320}
 PROFILES = {
     "three": Profile("three"),
     "five": Profile("five", members=5, spares=1, clients=8),
@@ -123,13 +126,15 @@ PROFILES = {
             *("mirror", "key-watch", "watch", "transaction", "saga", "saga-worker"),
         ),
         # The programs expect no overload, and no transaction that is forgotten during a fault.
-        sizes={
-            "in_flight": 4_096,
-            "waiting": 16_384,
-            "queue": 20_000,
-            "window": 16_320,
-            "retention": 3_600_000,
-        },
+        sizes={**_FULL_QUEUES, "retention": 3_600_000},
+    ),
+    "overload": Profile(
+        "overload",
+        seconds=5.0,
+        clients=2_000,
+        way="http",
+        crowd=True,
+        sizes={**_FULL_QUEUES, "segment": 1 << 20, "snapshot": 1 << 30},
     ),
 }
 

@@ -62,7 +62,7 @@ def draw(seed: int, profile: Profile) -> tuple[Step, ...]:
     """
     rng = Random(f"{seed}/schedule")
     weighed = weights(rng, profile)
-    if not weighed:
+    if not weighed or profile.crowd:
         return ()
     pause = profile.pause * (1.0 if profile.faults else rng.choice(_PAUSE_FACTORS))
     names, shares = list(weighed), list(weighed.values())

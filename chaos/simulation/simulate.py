@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import warnings
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from chaos.checkers import check_history
 from chaos.simulation.cluster.recovery import settle
@@ -14,6 +15,8 @@ from chaos.simulation.judges import all_judges
 from chaos.simulation.lasting_faults import check_progress
 from chaos.simulation.observer import Observer, TraceHash
 from chaos.simulation.outcome import Failure, Outcome, Step
+from chaos.simulation.overload.leader import scaled_limits
+from chaos.simulation.overload.run import play_overload
 from chaos.simulation.profiles import ClientMode, Profile, replace
 from chaos.simulation.programs.run import ProgramRun
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
@@ -70,7 +73,8 @@ def _simulate(
     world = World(seed, profile=profile, observers=observers, way=way)
     if profile.start == "restore":
         restore(world, take_backup(seed, replace(FORMER, old=profile.old)))
-    with deterministic(world.loop.time, seed), world.sizes.in_force():
+    limits = scaled_limits() if profile.crowd else nullcontext()
+    with deterministic(world.loop.time, seed), world.sizes.in_force(), limits:
         world.begin()
         nemesis = Nemesis(world, schedule)
         undecided: dict[str, int] = {}
@@ -119,6 +123,9 @@ def _play(
     undecided: dict[str, int],
 ) -> Failure | None:
     try:
+        if world.profile.crowd:
+            play_overload(world, until)
+            return None
         if programs is not None:
             programs.play(world, nemesis, until)
             return None

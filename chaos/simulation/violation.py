@@ -36,6 +36,7 @@ JUDGES = (
     "feature levels",
     "liveness",
     "progress",
+    "overload",
     "client calls",
     "client holders",
     "client leases",

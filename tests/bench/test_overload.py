@@ -143,9 +143,10 @@ class PatientCluster(Raftcoord):
 
 
 @pytest.mark.slow
-def test_a_real_run_keeps_its_leases_and_fails_only_for_our_missed_target(
+def test_a_real_run_measures_each_system_and_fails_only_for_our_missed_target(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Leases outlast this run; `tests/chaos/simulation/test_overload.py` checks short ones."""
     unreachable = Load(200, factor=3, min_goodput=1_000, keepalive_limit=math.inf)
     monkeypatch.setattr(overload, "LOADS", {"small": unreachable})
     monkeypatch.setattr(overload, "TTL", 60)
@@ -161,4 +162,3 @@ def test_a_real_run_keeps_its_leases_and_fails_only_for_our_missed_target(
     for figure in found.figures:
         (sample,) = figure.samples
         assert sample.value > 0 < sample.keepalive_p99
-        assert sample.lost_kept == sample.lost_new == 0

@@ -96,7 +96,7 @@ class World(Processes):
             {host.name: base + host.number for host in self.hosts.values()},
             self._record,
             http_ports={host.name: HTTP_PORT + host.number for host in self.hosts.values()},
-            count=0 if profile.programs else profile.clients,
+            count=0 if profile.programs or profile.crowd else profile.clients,
             load=profile.load,
             loads=profile.workloads,
             way=way,

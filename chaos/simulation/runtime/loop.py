@@ -20,15 +20,20 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from functools import partial
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 from chaos.simulation.runtime.endpoint import AnyProtocol, Endpoint
 from chaos.simulation.runtime.hosts import CURRENT, Host
 from chaos.simulation.runtime.network import Listener, Network
+from chaos.simulation.runtime.sockets import ListeningSocket
 from chaos.simulation.runtime.timeline import HostHandle, HostTimer, Timeline
 
 _T = TypeVar("_T")
+_Ts = TypeVarTuple("_Ts")
 _P = TypeVar("_P", bound=asyncio.BaseProtocol)
+_SLICE = 4
+"""Callbacks that a throttled host runs at one instant. A timer for each would slow the run down."""
 
 
 class _Task(asyncio.Task[Any]):
@@ -113,6 +118,21 @@ class VirtualLoop(Timeline):
         host.paused_for, host.blocked = self.paused_for(name), False
         self._ready.extend(cast(deque[HostHandle | HostTimer], host.held))
         host.held.clear()
+
+    def throttle(self, name: str, rate: float) -> None:
+        """Pause a host, but run `rate` of its callbacks per second, in order, until it resumes."""
+        self.pause(name)
+        host, processor = self._hosts[name], Host(name)
+
+        def run_slice() -> None:
+            for _ in range(min(len(host.held), _SLICE)):
+                handle = cast(HostHandle, host.held.popleft())
+                handle.host = processor
+                self._ready.append(handle)
+            if host.alive and host.blocked:
+                self.later(self.now + _SLICE / rate, run_slice)
+
+        run_slice()
 
     def kill(self, name: str) -> None:
         """End a host as SIGKILL does. If it kills itself, the current callback still finishes."""
@@ -252,7 +272,30 @@ class VirtualLoop(Timeline):
         if sock is not None:
             port = sock.getsockname()[1]
         here = self._host_of(None)
-        return self.net.listen(here, contextvars.copy_context(), protocol_factory, port or 0)
+        listener = Listener(self.net, here, contextvars.copy_context(), protocol_factory, port or 0)
+        self.net.listen(listener)
+        return listener
+
+    def bind(self, port: int) -> ListeningSocket:
+        """Return a socket for `add_reader`. Raises OSError if the port is in use."""
+        socket = ListeningSocket(self.net, self._host_of(None), contextvars.copy_context(), port)
+        self.net.listen(socket)
+        return socket
+
+    def add_reader(self, fd: Any, callback: Callable[[*_Ts], object], *args: *_Ts) -> None:
+        if not isinstance(fd, ListeningSocket):
+            raise RuntimeError("the virtual loop has no real sockets")
+        fd.set_reader(partial(callback, *args))
+
+    def remove_reader(self, fd: Any) -> bool:
+        fd.set_reader(None)
+        return True
+
+    async def connect_accepted_socket(
+        self, protocol_factory: Callable[[], _P], sock: Any, **_: Any
+    ) -> tuple[Endpoint, _P]:
+        """Serve a connection that a `ListeningSocket` has accepted."""
+        return await self._attach(sock.endpoint, protocol_factory())
 
     async def create_connection(
         self,
@@ -265,8 +308,9 @@ class VirtualLoop(Timeline):
         connected: asyncio.Future[Endpoint] = self.create_future()
         here = self._host_of(None)
         self.net.connect(here, contextvars.copy_context(), port or 0, connected)
-        endpoint = await connected
-        protocol = protocol_factory()
+        return await self._attach(await connected, protocol_factory())
+
+    async def _attach(self, endpoint: Endpoint, protocol: _P) -> tuple[Endpoint, _P]:
         endpoint.begin(cast(AnyProtocol, protocol))
         begun = self.create_future()
         self.call_soon(wake, begun)

@@ -11,6 +11,7 @@ import errno
 import math
 import struct
 import zlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
@@ -32,28 +33,31 @@ Watch = Callable[[str, str, float, bytes], None]
 """Called with source host, target host, send time of the first byte, and the bytes."""
 
 
-class Listener(asyncio.AbstractServer):
-    """A listening port, as returned by `create_server`."""
+class Port(ABC):
+    """A listening port.
+
+    Attributes:
+        waiting: established connections that the process has not accepted yet.
+        backlog: their maximum. Beyond it, a SYN is dropped, and its sender retries.
+    """
 
     def __init__(
-        self,
-        network: "Network",
-        host: Host,
-        context: contextvars.Context,
-        factory: Callable[[], asyncio.BaseProtocol],
-        port: int,
+        self, network: "Network", host: Host, context: contextvars.Context, port: int
     ) -> None:
         self.host = host
         self.context = context
-        self.factory = factory
         self.port = port
         self.waiting = 0
+        self.backlog = _BACKLOG
         self._network = network
 
-    @property
-    def sockets(self) -> tuple["Listener", ...]:
-        """The listener itself, which provides `getsockname` in place of a socket."""
-        return (self,) if self.is_serving() else ()
+    @abstractmethod
+    def established(self, endpoint: Endpoint) -> None:
+        """Offer a new connection to the process."""
+
+    def call_soon(self, callback: Callable[..., object], *args: object) -> None:
+        """Schedule a callback in the listening process."""
+        self._network._loop.on_host(self.context, callback, *args)
 
     def getsockname(self) -> tuple[str, int]:
         return (ADDRESS, self.port)
@@ -64,6 +68,37 @@ class Listener(asyncio.AbstractServer):
     def close(self) -> None:
         if self.is_serving():
             del self._network.listeners[self.port]
+
+
+class Listener(Port, asyncio.AbstractServer):
+    """A port that accepts each connection at once, as returned by `create_server`."""
+
+    def __init__(
+        self,
+        network: "Network",
+        host: Host,
+        context: contextvars.Context,
+        factory: Callable[[], asyncio.BaseProtocol],
+        port: int,
+    ) -> None:
+        super().__init__(network, host, context, port)
+        self.factory = factory
+
+    def established(self, endpoint: Endpoint) -> None:
+        self.call_soon(self._accept, endpoint)
+
+    def _accept(self, endpoint: Endpoint) -> None:
+        self.waiting -= 1
+        if not self.is_serving():
+            endpoint.vanish()
+            return
+        protocol: Any = self.factory()
+        endpoint.begin(protocol)
+
+    @property
+    def sockets(self) -> tuple["Listener", ...]:
+        """The listener itself, which provides `getsockname` in place of a socket."""
+        return (self,) if self.is_serving() else ()
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
         return asyncio.get_running_loop()
@@ -92,7 +127,7 @@ class Network(Links):
         super().__init__(loop, latency, tcp_timeout)
         self.trace = 0
         self.watch: Watch | None = None
-        self.listeners: dict[int, Listener] = {}
+        self.listeners: dict[int, Port] = {}
         self.recordings: dict[int, bytes] = {}
         self._owners: dict[int, str] = {}
         self._ports = _FIRST_PORT
@@ -168,20 +203,13 @@ class Network(Links):
 
     # Listening and connecting.
 
-    def listen(
-        self,
-        host: Host,
-        context: contextvars.Context,
-        factory: Callable[[], asyncio.BaseProtocol],
-        port: int,
-    ) -> Listener:
-        """Create a listener. Raises OSError if the port is in use."""
-        if port in self.listeners:
-            raise OSError(errno.EADDRINUSE, f"address already in use: port {port}")
-        listener = Listener(self, host, context, factory, port or self._new_port())
+    def listen(self, listener: Port) -> None:
+        """Open a port; for port 0, a free one. Raises OSError if it is in use."""
+        if listener.port in self.listeners:
+            raise OSError(errno.EADDRINUSE, f"address already in use: port {listener.port}")
+        listener.port = listener.port or self._new_port()
         self.listeners[listener.port] = listener
-        self._owners[listener.port] = host.name
-        return listener
+        self._owners[listener.port] = listener.host.name
 
     def connect(
         self,
@@ -210,7 +238,7 @@ class Network(Links):
         owner = self._owners.get(port, "")
         listener = self.listeners.get(port)
         lost = self.is_cut(host.name, owner) or self.is_cut(owner, host.name)
-        if lost or (listener is not None and listener.waiting >= _BACKLOG):
+        if lost or (listener is not None and listener.waiting >= listener.backlog):
             again = self._loop.time() + _SYN_RETRY * 2**tries
             if tries < _SYN_TRIES:
                 self._loop.later(again, self.connect, host, context, port, connected, tries + 1)
@@ -237,16 +265,8 @@ class Network(Links):
         other.last_arrival = back
         self._endpoints[mine] = self._endpoints[other] = None
         listener.waiting += 1
-        self._loop.on_host(listener.context, self._accept, listener, other)
+        listener.established(other)
         self._loop.later(back, self._established, mine, connected)
-
-    def _accept(self, listener: Listener, endpoint: Endpoint) -> None:
-        listener.waiting -= 1
-        if not listener.is_serving():
-            endpoint.vanish()
-            return
-        protocol: Any = listener.factory()
-        endpoint.begin(protocol)
 
     def _established(self, endpoint: Endpoint, connected: "asyncio.Future[Endpoint]") -> None:
         if not endpoint.host.alive or connected.done():

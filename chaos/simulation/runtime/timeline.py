@@ -100,11 +100,11 @@ _absent: Any = _refuse
 class BareLoop(asyncio.AbstractEventLoop):
     """Event loop base that rejects real I/O and stubs the trivial asyncio methods."""
 
-    add_reader = remove_reader = add_writer = remove_writer = _absent
+    add_writer = remove_writer = _absent
     add_signal_handler = remove_signal_handler = _absent
     sock_recv = sock_recv_into = sock_recvfrom = sock_recvfrom_into = _absent
     sock_sendall = sock_sendto = sock_sendfile = sock_connect = sock_accept = _absent
-    connect_read_pipe = connect_write_pipe = connect_accepted_socket = _absent
+    connect_read_pipe = connect_write_pipe = _absent
     create_unix_server = create_unix_connection = create_datagram_endpoint = _absent
     subprocess_exec = subprocess_shell = start_tls = sendfile = _absent
     run_in_executor = set_default_executor = getaddrinfo = getnameinfo = _absent

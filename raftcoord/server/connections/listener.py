@@ -21,6 +21,8 @@ from raftcoord.server.connections.server import HttpServer
 HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds allowed for the TLS handshake, and for the TLS shutdown."""
 ACCEPTS_PER_TURN: Final = 64
+BACKLOG: Final = 1_024
+"""In a longer backlog, clients with a timeout of 1 s would leave before they are accepted."""
 PAUSE: Final = 0.5
 """Seconds to pause after the system failed to provide a socket."""
 
@@ -130,8 +132,7 @@ def listen(listener: socket.socket) -> None:
     """Begin to accept connections. Raises CannotListen."""
     host, port = listener.getsockname()[:2]
     try:
-        # In a longer backlog, clients with a timeout of 1 s would leave before they are accepted.
-        listener.listen(1_024)
+        listener.listen(BACKLOG)
     except OSError as error:
         raise _port_problem(host, port, error) from error
 
