@@ -1,6 +1,7 @@
 """Status reports of a member and its peers."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Literal
 
 from raftcoord.consensus.environment import UNLIMITED
@@ -168,33 +169,37 @@ def node_status(
 
 def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     core = raft.core
-    last = core.log.last_index
-    status = PeerStatus(True, member.voter, member.peer, member.http)
+    is_connected = name == core.me or name in core.net.connected
+    status = partial(PeerStatus, is_connected, member.voter, member.peer, member.http)
     if name == core.me:
-        lag = 0 if core.role == LEADER else None
-        status = replace(status, sync_seconds=core.sync_seconds, tail_cut=core.log.tail_cut)
-        return replace(
-            status, lag=lag, level=core.settings.supported_level, full=core.log.full, answers=True
+        return status(
+            lag=0 if core.role == LEADER else None,
+            level=core.settings.supported_level,
+            full=core.log.full,
+            answers=True,
+            sync_seconds=core.sync_seconds,
+            tail_cut=core.log.tail_cut,
         )
     link = core.net.connection(name)
     level = None if link is None else link.level
-    status = replace(status, connected=name in core.net.connected, level=level)
     if core.role != LEADER:
-        status = replace(status, sync_seconds=raft.surveys.sync_times().get(name))
-        status = replace(status, tail_cut=core.leader is None and raft.surveys.has_tail_cut(name))
-        responsive_peers = raft.elections.responsive_peers()
-        if responsive_peers is None:
-            return status
+        seconds, responsive = raft.surveys.sync_times().get(name), raft.elections.responsive_peers()
         # A member that syncs its vote sends no pre-vote message, but responds to surveys.
-        return replace(status, answers=name in responsive_peers or status.sync_seconds is not None)
-    match = raft.replication.position(peer_node(name))
-    lag = None if match is None else last - match
-    full, answers = core.followers[name].full, name in raft.replication.responding_peers()
-    status = replace(status, match=match, lag=lag, full=full, answers=answers)
-    status = replace(status, sync_seconds=core.followers[name].sync_seconds)
-    if status.connected and not full and _lacks_old_entries(raft, name):
-        return replace(status, behind=core.followers[name].outrun or ("slow" if answers else None))
-    return status
+        answers = None if responsive is None else name in responsive or seconds is not None
+        tail_cut = core.leader is None and raft.surveys.has_tail_cut(name)
+        return status(level=level, answers=answers, sync_seconds=seconds, tail_cut=tail_cut)
+    follower, match = core.followers[name], raft.replication.position(peer_node(name))
+    answers = name in raft.replication.responding_peers()
+    is_behind = is_connected and not follower.full and _lacks_old_entries(raft, name)
+    return status(
+        match=match,
+        lag=None if match is None else core.log.last_index - match,
+        level=level,
+        full=follower.full,
+        answers=answers,
+        behind=(follower.outrun or ("slow" if answers else None)) if is_behind else None,
+        sync_seconds=follower.sync_seconds,
+    )
 
 
 def _lacks_old_entries(raft: Raft, name: str) -> bool:

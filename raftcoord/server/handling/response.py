@@ -46,6 +46,10 @@ class Pieces(list[bytearray]):
     """The encoded value of a large response; see `encode_ahead`."""
 
 
+class Small(dict[str, Any]):
+    """An object that is encoded at once although it has a long list or object; see `is_large`."""
+
+
 Rest = Sequence[bytearray]
 """The body of a large response; empty for any other."""
 

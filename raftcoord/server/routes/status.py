@@ -9,7 +9,7 @@ from raftcoord.server.context import AppContext
 from raftcoord.server.handling import queries
 from raftcoord.server.handling.media import metrics_type
 from raftcoord.server.handling.request import Request
-from raftcoord.server.handling.response import NO_STORE, Response
+from raftcoord.server.handling.response import NO_STORE, Response, Small
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.operations.health import is_cut_off
 from raftcoord.server.operations.metrics import render
@@ -20,7 +20,8 @@ from raftcoord.server.schemas import cluster as schemas
 async def get_status(context: AppContext, request: Request) -> Response:
     """Get this node's role, term, revision, peers, feature levels and alarms."""
     status = context.status()
-    return Response(_view(context, status), status.revision, headers=NO_STORE)
+    # A client reads it before it renews on a new connection, so it must not queue with long work.
+    return Response(Small(_view(context, status)), status.revision, headers=NO_STORE)
 
 
 async def live(context: AppContext, request: Request) -> Response:

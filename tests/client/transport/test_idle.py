@@ -1,5 +1,6 @@
 """What an idle client sends, and how soon it notices a new leader or a silent node."""
 
+import asyncio
 from collections import Counter
 
 import pytest
@@ -8,6 +9,7 @@ from aiohttp import ClientWebSocketResponse, WSMsgType
 from chaos.simulation.cluster.members import HTTP_PORT
 from raftcoord.client.transport.stream import HEARTBEAT, Stream
 from raftcoord.client.transport.terms import LEADER_CHECK_INTERVAL, ReportedTerm
+from raftcoord.server.flow.pacing import Pacer
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
@@ -114,6 +116,14 @@ def test_watch_of_an_idle_holder_knows_that_a_follower_has_failed(scene):
             return client._binding.connection.nodes.watches.status["peers"]
 
     assert not scene.finish(scene.start("idle", peers_of_a_watch), 1)[failed]["connected"]
+
+
+def test_new_connection_does_not_queue_with_the_long_work_of_a_node(scene, monkeypatch):
+    grant = idle_holder(scene)
+    monkeypatch.setattr(Pacer, "next_turn", lambda _: asyncio.Event().wait())
+    scene.world.kill(scene.world.leader())
+    scene.run(20)
+    assert grant.remaining() > 0
 
 
 def test_failed_pong_closes_the_stream_without_a_traceback(scene, monkeypatch):
