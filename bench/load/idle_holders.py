@@ -1,4 +1,4 @@
-"""Imitations of a Python client that holds one lock with the default ttl, and does nothing else.
+"""Imitations of a Python client that holds one lock, and does nothing else.
 
 10,000 real clients would take the processor time that the nodes need. An imitation sends the same
 requests at the same times, and changes its node for the same reasons. It differs in two ways: it
@@ -20,8 +20,8 @@ from msgspec import msgpack
 
 from raftcoord.client import leases
 from raftcoord.client.transport.stream import CONNECT_TIMEOUT, HEADERS, HEARTBEAT, STATUS
+from raftcoord.client.transport.terms import LEADER_CHECK_INTERVAL
 
-TTL = 15.0
 _HANDSHAKE = {
     **HEADERS,
     "Upgrade": "websocket",
@@ -38,12 +38,14 @@ class _Stream(asyncio.Protocol):
     """A WebSocket (RFC 6455) for one small request at a time.
 
     Attributes:
-        status: the node's status when the connection was opened.
+        status: the node's status when it was last read.
+        check_at: when to look for the leader from here, on the monotonic clock.
     """
 
     def __init__(self, address: str, sent: Counter[str]) -> None:
         self.address = address
         self.status: dict[str, Any] = {}
+        self.check_at = 0.0
         self.transport: asyncio.Transport
         self._sent = sent
         self._loop = asyncio.get_running_loop()
@@ -75,7 +77,8 @@ class _Stream(asyncio.Protocol):
 
     def _send(self, kind: int, payload: bytes = b"") -> None:
         assert len(payload) < 126, "the length fits into the frame's second byte"
-        self.transport.write(bytes((kind, 0x80 | len(payload), 0, 0, 0, 0)) + payload)
+        if not self.transport.is_closing():
+            self.transport.write(bytes((kind, 0x80 | len(payload), 0, 0, 0, 0)) + payload)
 
     def _ping(self) -> None:
         self._sent["ping"] += 1
@@ -109,6 +112,7 @@ class IdleHolder:
     """One holder.
 
     Args:
+        ttl: seconds of its lease.
         addresses: "host:port" of each node, in the order in which to try them.
         sent: counts handshakes, pings, and requests by the last part of their path.
 
@@ -117,8 +121,9 @@ class IdleHolder:
         least_left: the least seconds that its lease has had left when a renewal succeeded.
     """
 
-    def __init__(self, name: str, addresses: Sequence[str], sent: Counter[str]) -> None:
-        self.renewed_at, self.least_left = monotonic(), TTL
+    def __init__(self, name: str, ttl: float, addresses: Sequence[str], sent: Counter[str]) -> None:
+        self.renewed_at, self.least_left = monotonic(), ttl
+        self._ttl = ttl
         self._name = name
         self._addresses = list(addresses)
         self._sent = sent
@@ -127,48 +132,51 @@ class IdleHolder:
 
     def left(self) -> float:
         """Return the seconds until a client would report the lock as lost."""
-        return self.renewed_at + TTL * (1 - leases.RATE_ERROR) - leases.MARGIN - monotonic()
+        return self.renewed_at + self._ttl * (1 - leases.RATE_ERROR) - leases.MARGIN - monotonic()
 
     async def acquire(self) -> None:
         """Open a session and take the lock. Raises OSError."""
         stream = self._stream = await self._connect(self._addresses[0])
         self.renewed_at, meta = monotonic(), {"host": self._name, "pid": 1}
-        session = (await stream.request("POST", "/v1/sessions", {"ttl": TTL, "meta": meta}))["id"]
+        body = {"ttl": self._ttl, "meta": meta}
+        session = (await stream.request("POST", "/v1/sessions", body))["id"]
         holder = {"session": session, "owner": self._name}
         await stream.request("POST", f"/v1/locks/{self._name}/acquire", holder)
         self._keepalive = f"/v1/sessions/{session}/keepalive"
 
     async def hold(self) -> None:
         """Renew the lease until it is lost, or until cancelled."""
-        interval = leases.renewal_interval(TTL)
+        interval = leases.renewal_interval(self._ttl)
+        due = monotonic() + random.uniform(0, interval)  # real clients start independently
         try:
-            await asyncio.sleep(random.uniform(0, interval))  # real clients start independently
             while self.left() > 0:
+                if self._stream is not None and self._stream.check_at < due:
+                    await asyncio.sleep(self._stream.check_at - monotonic())
+                    with suppress(OSError):
+                        await self._follow_leader(self._stream)
+                    continue
+                await asyncio.sleep(due - monotonic())
                 try:
-                    term = await self._renew()
+                    await self._renew()
+                    due = self.renewed_at + interval
                 except OSError:  # including a timeout
                     self._leave()
-                    await asyncio.sleep(0.05)
-                    continue
-                with suppress(OSError):
-                    async with asyncio.timeout(CONNECT_TIMEOUT):
-                        await self._follow_leader(term)
-                await asyncio.sleep(self.renewed_at + interval - monotonic())
+                    due = monotonic() + 0.05
         finally:
             self._leave()
 
-    async def _renew(self) -> int:
+    async def _renew(self) -> None:
         sent = monotonic()
-        async with asyncio.timeout(TTL / leases.ATTEMPTS_PER_TTL):
-            self._stream = self._stream or await self._connect(self._addresses[0])
-            response = await self._stream.request("POST", self._keepalive)
+        async with asyncio.timeout(self._ttl / leases.ATTEMPTS_PER_TTL):
+            stream = self._stream = self._stream or await self._connect(self._addresses[0])
+            response = await stream.request("POST", self._keepalive)
         self.least_left, self.renewed_at = min(self.least_left, self.left()), sent
-        return int(response["term"])
+        if stream.status["role"] == "leader" and stream.status["term"] == response["term"]:
+            stream.check_at = monotonic() + LEADER_CHECK_INTERVAL
 
-    async def _follow_leader(self, term: int) -> None:
-        old = self._stream
-        assert old is not None
-        if old.status["term"] != term or not old.status["leader"]:
+    async def _follow_leader(self, old: _Stream) -> None:
+        is_new, old.check_at = not old.check_at, monotonic() + LEADER_CHECK_INTERVAL
+        if not is_new:
             old.status = await old.request("GET", STATUS)
         if old.status["role"] != "leader" and (leader := old.status["leader_http"]):
             self._stream = await self._connect(leader)
@@ -177,15 +185,16 @@ class IdleHolder:
 
     async def _connect(self, address: str) -> _Stream:
         host, _, port = address.rpartition(":")
-        transport, stream = await asyncio.get_running_loop().create_connection(
-            lambda: _Stream(address, self._sent), host, int(port)
-        )
-        try:
-            await stream.response
-            stream.status = await stream.request("GET", STATUS)
-        except BaseException:
-            transport.close()
-            raise
+        async with asyncio.timeout(CONNECT_TIMEOUT):
+            transport, stream = await asyncio.get_running_loop().create_connection(
+                lambda: _Stream(address, self._sent), host, int(port)
+            )
+            try:
+                await stream.response
+                stream.status = await stream.request("GET", STATUS)
+            except BaseException:
+                transport.close()
+                raise
         return stream
 
     def _leave(self) -> None:

@@ -19,7 +19,7 @@ def test_leases_survive_the_leader_only_with_a_majority(has_majority, tmp_path, 
         monkeypatch.setattr(system, "roles", lambda: roles)
         if not has_majority:
             roles[1][0].child.kill()
-        found = asyncio.run(fleet.measure(system, 20, 4, signal.SIGKILL))
+        found = asyncio.run(fleet.measure(system, 20, 15, 4, signal.SIGKILL))
     assert found.idle.keys() - {"ping"} == {"keepalive"}  # a slow response causes a ping
     assert found.failover["handshake"] >= 20
     assert found.lost == (0 if has_majority else 20)
