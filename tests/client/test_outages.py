@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.cluster.members import HTTP_PORT
-from raftcoord.client import LockTimeout, OutcomeUnknown, Unavailable
+from raftcoord.client import LockTimeout, Unavailable
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport import window
 from raftcoord.local.chaos.faults import LONG_OUTAGE
@@ -252,5 +252,5 @@ def test_release_gives_up_within_the_long_outage_of_local_chaos(scene, survivor,
     release = scene.hold("a")
     for member in sorted(scene.world.members.keys() - {survivor}):
         scene.world.kill(member)
-    with pytest.raises((Unavailable, OutcomeUnknown)):
+    with pytest.raises(Unavailable):
         scene.finish(release(), LONG_OUTAGE - 0.5)

@@ -64,14 +64,14 @@ while True:
 """One process with a holder and a waiter, whose session outlasts the freeze."""
 CALLER = """
 import pathlib, sys, time
-from raftcoord.client import Client, OutcomeUnknown, Unavailable
+from raftcoord.client import Client, Unavailable
 
 with Client() as client:
     while True:
         try:
             with client.lock("job"):
                 time.sleep(0.2)
-        except (Unavailable, OutcomeUnknown):  # the latter if a node had accepted the release
+        except Unavailable:
             pathlib.Path(sys.argv[1]).touch()
 """
 
@@ -182,7 +182,7 @@ def test_first_outage_outlasts_the_retries_of_a_default_client(
     program = [sys.executable, "-c", CALLER, str(tmp_path / "raised")]
     screen = start("--faults=lose-majority", "--seconds=600", "--copies=2", "--", *program)
     screen.shows("restarted node", 90)
-    wait_for((tmp_path / "raised").exists, "an error in the program")
+    wait_for((tmp_path / "raised").exists, "Unavailable")
 
 
 def test_pass_without_a_running_successor_is_exit_2_if_locks_were_taken(start: Start) -> None:

@@ -89,19 +89,29 @@ async def _release_once(
     body: dict[str, Any],
     sent: SentRequest | None = None,
 ) -> int:
-    """Release one hold, and return the number that remain. The token makes a retry safe."""
-    until, backoff = now() + RATE_LIMIT_TIMEOUT, Backoff()
+    """Release one hold, and return the number that remain. Raises the last attempt's error."""
+    unsure, until, backoff, started = False, 0.0, Backoff(), now()
     while True:
         first, sent = sent, None
         try:
             async with connection.deadlines.exempt():
                 response = await connection.request(
-                    "POST", target, body, sent=first, traffic="urgent"
+                    "POST", target, body, once=True, sent=first, traffic="urgent", until=until
                 )
+        except (NotHolder, SessionGone) as error:
+            error.repeated = unsure
+            raise
         except RateLimited as error:
+            if now() > started + RATE_LIMIT_TIMEOUT:
+                raise
+            until = 0.0  # the node responds again
+            await backoff.sleep(started + RATE_LIMIT_TIMEOUT, requested_delay(error))
+        except OutcomeUnknown:
+            until = until or now() + connection.retry_timeout
             if now() > until:
                 raise
-            await backoff.sleep(until, requested_delay(error))
+            unsure = True
+            await backoff.sleep(until)
         else:
             return int(response.value.get("count", 0))
 

@@ -118,6 +118,7 @@ class ClusterConnection:
         repeatable: bool = False,
         once: bool = False,
         retry_timeout: float | None = None,
+        until: float = 0.0,
         wait: float = 0.0,
         version: int | None = None,
         if_absent: bool = False,
@@ -137,6 +138,7 @@ class ClusterConnection:
                 renewal, so the request never raises OutcomeUnknown. A GET is always repeatable.
             once: never resend the request if it may have been executed, and add no default key.
             retry_timeout: overrides the connection's value.
+            until: end of the retries (`clock.now`) if the caller has begun them; otherwise 0.
             wait: seconds for which the node may hold the request. A write then needs `once`.
             version: ring version that the change is conditional on.
             if_absent: create the resource only if it does not exist; needs feature level 2.
@@ -165,6 +167,7 @@ class ClusterConnection:
                 return await self._send(
                     (method, target, body, headers),
                     retry_timeout,
+                    until,
                     wait,
                     sent,
                     repeatable=repeatable,
@@ -204,6 +207,7 @@ class ClusterConnection:
         self,
         request: tuple[str, str, Any, dict[str, str]],
         retry_timeout: float,
+        until: float,
         wait: float,
         sent: SentRequest | None,
         *,
@@ -212,7 +216,7 @@ class ClusterConnection:
         patient: bool,
     ) -> Response:
         """Send a method, target, body and headers, with retries; see `request`."""
-        until, backoff, unsure, is_replaced = 0.0, Backoff(), False, False
+        backoff, unsure, is_replaced = Backoff(), False, False
         is_waiting_write = wait > 0 and not repeatable
         failure: Exception | None = None
         while True:
