@@ -1,15 +1,16 @@
-"""docs/reference/command-list.md names every command, and `--help` explains every option."""
+"""docs/reference/commands-generated.md names every command, and `--help` explains every option."""
 
 import re
 
 import click
 
-from tests.project.reference_pages import FOLDER, commands
+from tests.project.reference_pages import FOLDER
+from tests.project.reference_pages.cli import commands
 
 
 def test_the_page_names_exactly_the_commands_that_exist() -> None:
-    page = (FOLDER / "command-list.md").read_text()
-    listed = set(re.findall(r"^- `([a-z -]*[a-z])", page, re.M))
+    page = (FOLDER / "commands-generated.md").read_text()
+    listed = set(re.findall(r"^```text\nraftcoord ([a-z -]*[a-z])", page, re.M))
     assert listed == {path for path, _ in commands()}
 
 

@@ -15,7 +15,7 @@ from tests.project.reader import DOCS, Reader, code_blocks
 from tests.project.runner import ROOT
 
 README = "../README.md"
-PAGES = re.findall(r" ((?:index|start/\w+|guides/\w+)\.md)", (DOCS / "site/mkdocs.yml").read_text())
+PAGES = re.findall(r'"((?:index|start/\w+|guides/\w+)\.md)', (DOCS / "zensical.toml").read_text())
 RUN_ELSEWHERE = {
     "start/install.md": "tests/project/test_first_use.py",
     "guides/examples.md": "tests/project/test_first_use.py",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -54,20 +55,38 @@ def test_links_resolve(page: Path) -> None:
         assert not anchor or anchor in anchors(target), link
 
 
+def test_navigation_lists_every_page_once() -> None:
+    """Zensical reports neither a page that the navigation omits, nor an entry without a page."""
+    docs = ROOT / "docs"
+    listed = re.findall(r'"(\S+\.md)"', (docs / "zensical.toml").read_text())
+    assert sorted(docs / page for page in listed) == sorted(docs.rglob("*.md"))
+
+
 @pytest.mark.slow
 def test_site_builds(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "environment")
     environment.pip("install", f"{environment.wheel}[docs]")
-    site = tmp_path / "site"
-    build = ["build", "--strict", "-f", ROOT / "docs/site/mkdocs.yml", "-d", site]
+    # Zensical writes the site and its cache beside the pages.
+    docs = shutil.copytree(ROOT / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns(".*"))
+    site = docs / ".site"
+    build = ["build", "--strict", "-f", docs / "zensical.toml"]
     done = subprocess.run(
-        [environment.folder / "bin" / "mkdocs", *build], capture_output=True, text=True, timeout=200
+        [environment.folder / "bin/zensical", *build], capture_output=True, text=True, timeout=200
     )
-    assert done.returncode == 0, done.stderr
-    routes = (site / "reference/routes/index.html").read_text()
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "warning" not in (done.stdout + done.stderr).lower()
+    for page in docs.rglob("*.md"):
+        folder = page.parent if page.stem == "index" else page.with_suffix("")
+        assert (site / folder.relative_to(docs) / "index.html").exists(), page
+        # Zensical checks only links to pages, and not those to other files.
+        for link in re.findall(r"(?<!\[Source)\]\((?!https?:)([^)#]+)", page.read_text()):
+            file = (page.parent / link).resolve()
+            assert file.is_relative_to(docs), f"{link} in {page.name} leaves the site"
+            assert file.is_file(), link
+    routes = (site / "reference/routes-generated/index.html").read_text()
     assert all(path in routes for path in ("/v1/locks/{name}/acquire", "hold_at_least"))
     assert 'class="mermaid"' in (site / "guides/fencing/index.html").read_text()
     locks = (site / "reference/python/locks/index.html").read_text()
-    assert 'id="raftcoord.client.Lock.acquire"' in locks, "inherited methods are missing"
+    assert 'id="lockacquire"' in locks, "inherited methods are missing"
     assert "../raftcoord/" not in locks, "a link leaves the site"
     assert "HeldLock" not in locks, "a private constructor is shown"

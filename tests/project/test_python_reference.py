@@ -3,6 +3,7 @@
 import inspect
 import re
 from importlib import import_module
+from pathlib import Path
 from pkgutil import resolve_name
 from typing import is_typeddict
 
@@ -12,6 +13,7 @@ import raftcoord.client
 from raftcoord import errors
 from tests.project.runner import ROOT
 
+FOLDER = ROOT / "docs/reference/python"
 CLIENT_CLASSES = [
     value
     for value in map(vars(raftcoord.client).get, raftcoord.client.__all__)
@@ -19,25 +21,70 @@ CLIENT_CLASSES = [
 ]
 
 
+def entries() -> list[tuple[str, Path]]:
+    """Return each name that has a section in the reference, and the file that it links to."""
+    found = []
+    for page in FOLDER.glob("*.md"):
+        for entry in page.read_text().split("\n### ")[1:]:
+            name = entry.split("`")[1].rpartition(".")[2]
+            link = re.search(r"^\[Source\]\((.*)\)$", entry, re.M)
+            assert link, f"{name} in {page.name} has no link to its source"
+            found.append((name, (FOLDER / link[1]).resolve()))
+    return found
+
+
+def section(page: str, name: str) -> str:
+    """Return the text from the heading of a class or method to the next heading."""
+    return (FOLDER / page).read_text().split(f" `{name}`\n\n")[1].split("\n##")[0]
+
+
 @pytest.mark.parametrize("module", ["client", "simple", "testing", "hashring", "contrib.postgres"])
 def test_every_exported_name_is_in_the_reference(module: str) -> None:
-    pages = "".join(page.read_text() for page in (ROOT / "docs/reference/python").glob("*.md"))
-    listed = set(re.findall(r"^::: (\S+)", pages, re.M))
-    assert errors.__name__ in listed
-    paths = {f"raftcoord.{module}.{name}" for name in import_module(f"raftcoord.{module}").__all__}
-    described = [*vars(errors).values(), *map(resolve_name, listed & paths)]  # also under an alias
+    """Objects are compared, so an alias counts, and another class of the same name does not."""
+    names = import_module(f"raftcoord.{module}").__all__
+    described = [
+        resolve_name(
+            ".".join([*source.relative_to(ROOT).with_suffix("").parts, name]).replace(
+                ".__init__", ""
+            )
+        )
+        for name, source in entries()
+        if name in names
+    ]
+    paths = [f"raftcoord.{module}.{name}" for name in names]
     assert [path for path in paths if resolve_name(path) not in described] == []
 
 
+def test_every_error_is_in_the_reference() -> None:
+    assert {error.__name__ for error in errors.ERRORS.values()} <= dict(entries()).keys()
+
+
 def test_every_name_links_to_the_file_that_defines_it() -> None:
-    for page in (ROOT / "docs/reference/python").glob("*.md"):
-        for entry in page.read_text().split("\n::: ")[1:]:
-            name = entry.split()[0].rpartition(".")[2]
-            link = re.search(r"^\[Source\]\((.*)\)$", entry, re.M)
-            assert link, f"{name} in {page.name} has no link to its source"
-            source = page.parent / link[1]
-            definition = rf"^(class |def |async def )?{name}( =|[(:])"
-            assert source.stem == name or re.search(definition, source.read_text(), re.M), name
+    for name, source in entries():
+        assert re.search(rf"^(class |def |async def )?{name}( =|[(:])", source.read_text(), re.M), (
+            name
+        )
+
+
+def test_every_public_method_of_the_clients_is_in_the_reference() -> None:
+    pages = "".join(page.read_text() for page in FOLDER.glob("*.md"))
+    methods = {
+        f"{kind.__name__}.{name}"
+        for kind in CLIENT_CLASSES
+        if not issubclass(kind, Exception)
+        for name, member in inspect.getmembers(kind)
+        if inspect.isfunction(function := getattr(member, "fget", member))
+        if not name.startswith("_") and function.__module__.startswith("raftcoord")
+    }
+    internal = {"Transaction.deal", "AsyncTransaction.deal"}
+    assert methods - set(re.findall(r"^#### `(.*)`", pages, re.M)) <= internal
+
+
+def test_signatures_show_what_the_caller_passes_and_gets() -> None:
+    assert "(**options: Unpack[WaitOptions]) -> Grant\n" in section("locks.md", "Lock.acquire")
+    assert "async def acquire(" in section("asyncio.md", "AsyncLock.acquire")
+    assert "-> AsyncContextManager[Step]" in section("contrib.md", "async_step")
+    assert re.search(r"retry_timeout: .* = 10\.0,", section("client.md", "Client"))
 
 
 def test_every_option_and_result_field_is_described() -> None:

@@ -10,11 +10,11 @@ from tests.project.reference_pages import FOLDER
 
 
 def test_every_route_is_on_the_page() -> None:
-    listed = re.findall(r"^- `(\w+) (\S+)`", (FOLDER / "route-list.md").read_text(), re.M)
+    listed = re.findall(r"^### `(\w+) (\S+)`", (FOLDER / "routes-generated.md").read_text(), re.M)
     assert set(listed) == {(route.method, route.path) for route in ALL}
 
 
-@pytest.mark.parametrize("page", ["api.md", "errors.md"])
+@pytest.mark.parametrize("page", ["api.md", "errors.md", "routes-generated.md"])
 def test_every_line_of_a_table_has_its_columns(page: str) -> None:
     """A `|` inside a cell would split it."""
     for table in re.findall(r"(?:^\|.*\n)+", (FOLDER / page).read_text(), re.M):
