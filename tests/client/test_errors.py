@@ -21,6 +21,9 @@ ESCAPED = "a\\u202e\\u2028b"
 def manual() -> str:
     """Return the pages of the manual, and the docstrings of the clients' public classes."""
     pages = set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/reference/errors.md"}  # lists all
+    # The Python reference also has other packages' docstrings; its outline has the written part.
+    pages -= set(ROOT.glob("docs/reference/python/*.md"))
+    pages.add(ROOT / "tests/project/reference_pages/python_outline.md")
     texts = [page.read_text() for page in pages]
     for package in ("sync", "aio"):
         for file in (ROOT / "raftcoord" / "client" / package).glob("*.py"):
