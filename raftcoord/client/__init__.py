@@ -15,7 +15,7 @@ The implementation, from top to bottom:
 - `options`: option types and their validation.
 - `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
 - `guards`: the conditions that keys and transactions share.
-- `leases`: sessions and their renewal.
+- `leases`, `session_ttls`: sessions, their TTLs and their renewal.
 - `transport`: connections, leader discovery and retries.
 - `runtime`: the background thread, the clock and process exit.
 - `errors`: errors that originate in the client.

@@ -5,6 +5,7 @@
 - `chaos`: the command that tests a user's program under faults.
 - `supervision`: the process that starts, watches and restarts the nodes.
 - `data`: the data folder.
+- `http`, `errors`: the HTTP client and the error type of these commands.
 
 Nodes are child processes, and all that this package knows about them comes over HTTP. It imports
 only the standard library, because a clone prints its help before any package is installed.

@@ -2,6 +2,7 @@
 
 - `process` wires one node together, `config` reads its settings, and `app` lists its routes.
 - `connections` accepts connections and dispatches requests.
+- `grpc` turns etcd's gRPC messages into requests.
 - `flow` decides which work runs now, and which waits; `collector` limits garbage collection.
 - `routes` declares the operations of the API, and `schemas` the types of their responses.
 - `handling` and `context` have the parts that handlers are built from.
@@ -9,4 +10,5 @@
 - `saga_callbacks` runs and retries the steps of sagas, and sends decisions to participants.
 - `operations` has metrics, health checks, the audit log, traces, and certificates.
 - `console` has the files of the web console.
+- `addresses` normalizes IP addresses and host names.
 """

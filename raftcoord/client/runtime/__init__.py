@@ -7,6 +7,8 @@
 - `exits`: release at process exit and on signals.
 - `logs`: escaping of names in log records.
 - `forks`: detection of forked children.
+- `imports`: imports that are safe in a process that forks.
+- `waits`: waits that Ctrl-C interrupts on every system.
 - `jitter`: random delays, orders and names.
 - `callables`: checks for user-supplied functions.
 - `interpreter`: all inspection of frames, opcodes and reference counts.

@@ -7,6 +7,8 @@
 - `proposals`: commands from submission to outcome, with `pending`.
 - `snapshotter`: snapshots and log compaction, with `snapshot_transfer` and `retention`.
 - `surveys`: questions about the other members' connections.
+- `repair`: replacement of damaged files from memory.
+- `first_command`, `identity`: the numbers that tell this cluster from others of the same name.
 
 `interfaces` defines the protocols that the components call.
 

@@ -3,6 +3,7 @@
 - `locks`, `multi_locks`: commands and reads; `options` and `errors` support them.
 - `scheduler`, `grants`, `queue`: holders, waiters, and the order of grants.
 - `deadlocks`: cycle detection.
+- `credentials`: each waiter's credential, so that its wait ends with it.
 - `elections`, `once`: leader elections and run-once slots.
 - `events`: their events for watchers.
 

@@ -7,6 +7,8 @@
 - `group_commit`: when to propose the next batch.
 - `waiters`, `decision_waiters`: requests that wait for a lock or a transaction's decision.
 - `early_rejection`: rejects acquires on held locks without a log entry.
+- `remaining`: the time that a lease has left when the response is sent.
+- `handoff_ages`: how long ring members have owed a handoff.
 - `read_batcher`: linearizable and stale reads.
 - `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
 - `shared_changes`: large changes of keys, encoded once for all their watchers.

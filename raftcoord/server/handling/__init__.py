@@ -1,7 +1,8 @@
 """The parts that handlers are built from, independent of how a request arrived.
 
 - `route` declares an operation and its policy, and `router` finds it by its path.
-- `request`, `bodies`, `fields`, `media` and `conditions` parse and validate the input.
+- `request`, `bodies`, `queries`, `fields`, `guards`, `media` and `conditions` parse and validate
+  the input. `meanings` describes it for /openapi.json.
 - `auth` and `client_certificates` authenticate and authorize the caller.
-- `response`, `problems` and `streaming` produce the output.
+- `response`, `problems`, `encoded` and `streaming` produce the output.
 """

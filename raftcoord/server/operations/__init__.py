@@ -11,9 +11,7 @@
 - `audit`, `audit_file`: the audit log.
 - `line_writer`, `stderr`: output that never blocks the event loop.
 - `certificates`, `expiry`: loading and reloading of TLS certificates, and their expiry dates.
-- `quotas`: per-caller rate limits.
 - `members`: member removal and leadership transfer.
-- `collector`: limits on the passes of the garbage collector.
 - `restarts`: the probe and the delayed stop that protect the quorum during a rollout.
 - `majority`: the rule by which a node may stop.
 - `leader_duties`: log entries that the leader appends by itself.
