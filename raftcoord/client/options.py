@@ -78,7 +78,8 @@ class LockOptions(WaitOptions, total=False):
         wait_for_release: if False, a release and the end of a block do not wait for the cluster.
             The client retries the release, and orders its later acquires of the lock after it. A
             release by force that no renewal has shown yet goes unnoticed, and other clients and
-            reads may see the lock held for a moment. Defaults to True.
+            reads may see the lock held for a moment. A normal exit completes the release, and a
+            lock that is known to be lost still raises `LockLost`. Defaults to True.
     """
 
     ttl: Duration

@@ -58,6 +58,8 @@ class AsyncClient(Handle):
     The first client of a process imports aiohttp, which blocks the loop for a moment. Create it at
     startup.
 
+    `Client` describes concurrent calls and time limits.
+
     Args:
         addresses: `host:port` of one or more nodes, comma-separated or as a list. One node is
             enough to find the leader. Defaults to RAFTCOORD_NODES, then to `127.0.0.1:8080`.

@@ -199,6 +199,9 @@ class AsyncKeys(Handle):
     ) -> int:
         """Create or replace a key, including its lifetime, and return its new version.
 
+        An `on_lost` that puts an ephemeral key back can undo another client's deliberate deletion.
+        If instances share one key, add `if_version=0`, so that none overwrites its successor.
+
         Args:
             key: 1 to 1,024 bytes of UTF-8 without control characters.
             value: a JSON value or bytes, up to 256 KiB. Tuples come back as lists, and a

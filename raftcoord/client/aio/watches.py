@@ -64,4 +64,6 @@ class AsyncWatch(BaseAsyncWatch[Change]):
         async with client.watch("locks/") as watch:
             async for change in watch:
                 print(change.kind, change.path)
+
+    At 10,000 unread changes or 16 MiB, a watch pauses until its reader has caught up.
     """

@@ -20,6 +20,10 @@ MIN_SECRET: Final = 16
 class Message(msgspec.Struct, frozen=True):
     """A request from the leader to one participant of a transaction.
 
+    If a step returns its result after the transaction has aborted, the cluster does not store it.
+    The leader or worker that received the result keeps it in memory, and adds it to `results` for
+    that step's undo. If another leader or worker takes over, the undo lacks it.
+
     Attributes:
         cluster: name of the cluster that began the transaction.
         transaction: id of the transaction.

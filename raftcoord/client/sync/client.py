@@ -56,6 +56,17 @@ class Client(Forkable, Handle):
     objects; it gets connections and locks of its own. Grants, members, transactions and watches
     stay with the parent.
 
+    **Concurrent calls.** You can start any number at once. The client queues them, and lets
+    renewals, releases and votes pass. Time in that queue counts towards `wait`. If `wait` ends
+    there, the acquire makes one attempt, like `try_lock`.
+
+    **Time limits.** `retry_timeout` starts at the first failure and interrupts no attempt, so a
+    request can take 20 seconds more. An acquire can take 5 seconds more, on top of its `wait`.
+    `request_timeout` does interrupt an attempt, and also limits the opening of a watch or a mirror.
+    Cleanup and background work are exempt, so leaving a `with lock:` block can take longer. Choose
+    a limit well above the round trip to each node, because the client may stay at a node that
+    responds too slowly for it.
+
     Args:
         addresses: `host:port` of one or more nodes, comma-separated or as a list. One node is
             enough to find the leader. Defaults to RAFTCOORD_NODES, then to `127.0.0.1:8080`.

@@ -49,6 +49,8 @@ class Mirror(Forkable, BaseMirror):
 
     Use it in a `with` block, or keep it until the client is closed. All readers share the values,
     so do not change them.
+
+    In a forked child, `on_change` is called too, once the child has read the mirror.
     """
 
     def __init__(self, core: Core, prefix: str, on_change: OnChange | None) -> None:
@@ -148,6 +150,9 @@ class Keys(Forkable, Handle):
         if_version: int | None = None,
     ) -> int:
         """Create or replace a key, including its lifetime, and return its new version.
+
+        An `on_lost` that puts an ephemeral key back can undo another client's deliberate deletion.
+        If instances share one key, add `if_version=0`, so that none overwrites its successor.
 
         Args:
             key: 1 to 1,024 bytes of UTF-8 without control characters.

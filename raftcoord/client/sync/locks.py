@@ -276,6 +276,10 @@ class Lock(Acquirable[Grant]):
       `asyncio.wait_for(lock.acquire(), 5)` does.
     - It is kept if nothing refers to the grant or the lock object, as after
       `client.lock("x").acquire()`.
+
+    **Waiting through a failure.** A waiter keeps its place through an outage of the whole cluster,
+    unless its session or connection ends. If only its node fails, it moves to another within 15
+    seconds, or 40 over plain HTTP, and may lose its place.
     """
 
     def __init__(self, core: Core, options: AcquireOptions) -> None:

@@ -38,6 +38,9 @@ class Member(Handle):
 
     It stays in the ring until its `with` block ends or `leave` is called.
 
+    If its session expires, it calls `on_revoked` and rejoins. If another process takes its name, or
+    an operator removes it, `lost` is set and `on_lost` is called, without waiting for `on_revoked`.
+
     Attributes:
         lost: event that is set if the member is removed or replaced before it leaves.
     """
@@ -70,6 +73,9 @@ class Member(Handle):
 
         Entering the block sends no request, and yields the key's range.
 
+        Blocks for one key do not exclude each other. The member may serve a key once `on_assigned`
+        has returned, and until it learns that it has lost the key.
+
         Raises:
             NotOwner: on entry, if the key is moving or belongs to another member.
             Misused: on entry, if the ring has no `handoff`.
@@ -86,6 +92,9 @@ class Member(Handle):
 
     def update(self, **fields: Unpack[MemberFields]) -> None:
         """Change fields of the member. A value of None removes the field.
+
+        This reads the member and then writes it, so it can overwrite a change that an operator
+        makes at the same moment.
 
         Args:
             **fields: `weight`, `state`, `zone`, `address` or `meta`; see `MemberFields`.

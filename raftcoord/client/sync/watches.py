@@ -80,4 +80,6 @@ class Watch(BaseWatch[Change]):
         with client.watch("locks/") as watch:
             for change in watch:
                 print(change.kind, change.path)
+
+    At 10,000 unread changes or 16 MiB, a watch pauses until its reader has caught up.
     """

@@ -14,6 +14,9 @@ A candidate asks for votes while its own is being synced. Otherwise the others w
 for two syncs, and any campaign in that time would split the vote. If it crashes before the sync, it
 has counted no vote, and may campaign in the same term again. A vote for its first request is then
 still valid: the log in that request was durable, so it has kept every committed entry of it.
+
+A vote takes two syncs, so that damage to it cannot pass for an incomplete write. Of two nodes that
+ask for pre-votes at once, the higher id yields. A late pre-vote does not count.
 """
 
 import math

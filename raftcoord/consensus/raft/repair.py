@@ -6,6 +6,9 @@
 
 The journal and the snapshotter delete the old files once the new ones are durable. A failed attempt
 is repeated for as long as a restart would read a damaged file.
+
+`storage.verification` finds the damage. It reads 1.25 MiB/s, on Linux past the page cache, and
+pauses for a minute between passes. A leader checks its snapshot at once if a follower rejects it.
 """
 
 import logging

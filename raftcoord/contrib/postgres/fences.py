@@ -76,6 +76,9 @@ def fence(
         with client.lock("orders/42") as grant, connection.transaction():
             postgres.fence(connection, grant)
 
+    Delete a row of `raftcoord.fences` only when no current or former holder of its name can still
+    use its token. `recover` deletes none.
+
     Args:
         connection: a psycopg, psycopg2, SQLAlchemy or Django connection, or a SQLAlchemy session.
         grant: the grant of one or several exclusive locks, or the term of an election.

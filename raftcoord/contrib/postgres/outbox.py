@@ -74,6 +74,13 @@ def send(
 
     If the transaction commits, `recover` delivers the message at least once to each receiver.
 
+    A message that fails or is rejected delays only those with the same `order`. To skip a rejected
+    one, delete its row from `raftcoord.queue`; the next one follows within 5 minutes. To skip a
+    failing one, give up on its receiver with `raftcoord tx forget`.
+
+    The `order` name stays locked until the transaction ends. As with row locks, use several names
+    in the same sequence everywhere, or PostgreSQL reports a deadlock.
+
     Args:
         connection: a psycopg, psycopg2, SQLAlchemy or Django connection, or a SQLAlchemy session.
         urls: URL of each receiver, by name.

@@ -74,6 +74,10 @@ def transaction(
     - If `statement_timeout` interrupts `COMMIT PREPARED`, the part is left to `recover`.
     - The names of the cluster and a participant may have 158 bytes together.
 
+    If the wait for a standby is cancelled, the call raises your driver's error. Before the
+    decision, all databases roll back. After it, the part is acknowledged only once the standby has
+    it.
+
     Args:
         client: client of the cluster that decides.
         databases: for each participant name, an idle psycopg, SQLAlchemy or Django connection, or
