@@ -1,7 +1,7 @@
 """What a call of the Python client may raise, and how long it may take.
 
 The simulation judges `AsyncClient` by these rules, and `chaos run` the blocking `Client`. Their
-source is docs/reference/client.md, "Errors and retries", and each method's docstring.
+source is docs/reference/client.md, "Errors and retries", and the client's docstrings.
 """
 
 from __future__ import annotations

@@ -146,17 +146,23 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     ("number", "then", "output"),
     [
         (1, FASTAPI, ""),
-        (5, "", "only this worker changes volume-7\n"),
+        (6, "", "only this worker changes volume-7\n"),
     ],
     ids=["FastAPI", "tooz"],
 )
 def test_a_program_of_the_page(
     environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, output: str
 ) -> None:
-    code = examples(PAGE)[number] + BUSY + then
-    assert (
-        environment.run("-c", code.replace("localhost:8080", raftcoord_cluster.address)) == output
-    )
+    address = raftcoord_cluster.address
+    code = (examples(PAGE)[number] + BUSY + then).replace("localhost:8080", address)
+    assert environment.run("-c", code, RAFTCOORD_NODES=address) == output
+
+
+def test_fastapi_application_passes_its_test(environment: Environment, tmp_path: Path) -> None:
+    application, test = examples(PAGE)[1:3]
+    (tmp_path / "main.py").write_text(application)
+    (tmp_path / "test_main.py").write_text(test)
+    assert "1 passed" in environment.run("-m", "pytest", str(tmp_path))
 
 
 @pytest.fixture(scope="module")
@@ -179,7 +185,7 @@ def shop(server: Server) -> Server:
 
 @pytest.mark.parametrize(
     ("number", "before", "then", "taken"),
-    [(0, "", TRANSACTIONS, 20), (2, DJANGO_SITE, DJANGO, 20), (3, "", FLASK, 20)],
+    [(0, "", TRANSACTIONS, 20), (3, DJANGO_SITE, DJANGO, 20), (4, "", FLASK, 20)],
     ids=["SQLAlchemy", "Django with ATOMIC_REQUESTS", "Flask"],
 )
 def test_no_update_under_a_lock_is_lost(
@@ -268,7 +274,7 @@ def test_participants_and_commit_hooks_in_web_frameworks(
 
 def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCluster) -> None:
     """A worker imports the module of the job."""
-    code = examples(PAGE)[4].replace("localhost:8080", raftcoord_cluster.address)
+    code = examples(PAGE)[5].replace("localhost:8080", raftcoord_cluster.address)
     (environment.folder / "reports.py").write_text(code)
     environment.run("-c", RQ)
 
@@ -309,8 +315,8 @@ def test_commands_of_the_schedules_page(
 
 
 def test_frameworks_page_has_no_untested_block() -> None:
-    """The tests select six programs by position, and the line of the crontab."""
-    assert (len(examples(PAGE)), len(blocks(PAGE))) == (6, 7)
+    """The tests select seven programs by position, and the line of the crontab."""
+    assert (len(examples(PAGE)), len(blocks(PAGE))) == (7, 8)
 
 
 def test_schedulers_repeat_no_run_when_the_leader_is_killed(

@@ -24,7 +24,7 @@ def check_examples(port: int, folder: Path) -> None:
     code = "\n".join(examples(GUIDE) + examples(REFERENCE))
     output = run_example(code.replace(".cluster/", f"{folder}/"), port)
     assert output[:2] == ["reserve bolt", "release bolt"]
-    assert output[2:7] == blocks(GUIDE)[3].splitlines()
+    assert output[2:7] == blocks(GUIDE)[-1].splitlines()
     assert output[-1] == "stock do"
     assert unfinished(f"127.0.0.1:{port}") == []
 
