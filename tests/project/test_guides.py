@@ -1,4 +1,4 @@
-"""Follow the README, the start and the guides in the site's order, in one folder, and twice."""
+"""Follow the README, the start, the guides and zh.md in order, in one folder, and twice."""
 
 import re
 import shutil
@@ -91,10 +91,11 @@ def tour(tmp_path: Path) -> Iterator[Tour]:
 @pytest.mark.timeout(1200)
 def test_pages_run_in_order_and_twice(tour: Tour, subtests: pytest.Subtests) -> None:
     for reading in (1, 2):
-        for page in (README, *PAGES):
-            with subtests.test(page=page, reading=reading):
-                tour.follow(page)
-        tour.manage("down")
+        for pages in ([README, *PAGES], ["zh.md"]):  # each begins by starting the cluster
+            for page in pages:
+                with subtests.test(page=page, reading=reading):
+                    tour.follow(page)
+            tour.manage("down")
 
 
 @pytest.mark.parametrize(("page", "test"), RUN_ELSEWHERE.items())

@@ -90,10 +90,10 @@ def test_front_page_links_every_page() -> None:
     assert {page for part in parts for page in (docs / part).glob("*.md")} <= linked
 
 
-def test_chinese_page_uses_the_readme_examples() -> None:
-    readme = blocks("README.md")
-    for block in blocks("docs/zh.md"):
-        assert any(block in known for known in readme), block
+def test_chinese_page_starts_and_installs_like_the_readme() -> None:
+    """`test_guides` runs the page, but changes or skips these commands."""
+    start, test, *_, install = blocks("docs/zh.md")
+    assert {start, test, install} <= set(blocks("README.md"))
 
 
 def ready(port: int) -> bool:
