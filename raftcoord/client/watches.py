@@ -166,6 +166,7 @@ class EventSource(ABC, Generic[_T]):
     async def _listen(self) -> None:
         """Receive changes, with reconnects, until the buffer is full or an error is final."""
         self._last_message_at, backoff = now(), Backoff()
+        until, has_failed = self._last_message_at + self._connection.retry_timeout, False
         while True:
             target, headers = self._target, dict[str, str]()
             if self._last_event_id is not None:
@@ -183,13 +184,12 @@ class EventSource(ABC, Generic[_T]):
                 raise error
             if self._last_message_at != previous:
                 self._last_message_at, backoff = now(), Backoff()
-            # Once established, a watch outlasts any outage of the cluster.
-            until = (
-                self._last_message_at + self._connection.retry_timeout
-                if self._last_event_id is None
-                else math.inf
-            )
-            if now() > until:
+            if self._last_event_id is not None:
+                until = math.inf  # once established, a watch outlasts any outage of the cluster
+            elif isinstance(error, NoResponse) and not has_failed:
+                until += min(now() - previous, OPEN_GRACE)  # retries count from the first failure
+            has_failed = True
+            if now() >= until:
                 raise self._connection.final_error(error, unsure=False)
             await backoff.sleep(until, requested_delay(error))
 

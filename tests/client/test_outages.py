@@ -254,3 +254,14 @@ def test_release_gives_up_within_the_long_outage_of_local_chaos(scene, survivor,
         scene.world.kill(member)
     with pytest.raises(Unavailable):
         scene.finish(release(), LONG_OUTAGE - 0.5)
+
+
+def test_watch_is_retried_after_an_attempt_that_outlasts_the_retry_timeout(scene, monkeypatch):
+    async def open_watch(client):
+        async with client.watch("locks/"):
+            return "opened"
+
+    monkeypatch.setattr(jitter, "shuffle", lambda _: None)  # watches go to n1
+    assert scene.start("watcher", open_watch, retry_timeout=4).result() == "opened"
+    scene.world.loop.net.cut("watcher", "n1")
+    assert scene.finish(scene.start("watcher", open_watch), 10) == "opened"

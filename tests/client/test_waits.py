@@ -259,3 +259,13 @@ def test_a_silent_node_ends_a_simple_prepare() -> None:
         server = Server(f"http://127.0.0.1:{listener.getsockname()[1]}", 0.05, "/")
         with pytest.raises(OutcomeUnknown):
             run(TransactionRetries(server, "a", 0.05).prepare(10))
+
+
+def test_acquire_without_a_response_ends_exactly_at_its_limit() -> None:
+    async def acquire(client: AsyncClient) -> None:
+        await client.lock("b", ttl=600, wait=0.3).acquire()
+
+    with virtual_world(retry_timeout=1) as world, pytest.MonkeyPatch.context() as patch:
+        world.run(lambda client: client.lock("a", ttl=600).acquire())
+        patch.setattr("raftcoord.client.transport.stream.Stream._enqueue", lambda *_: None)
+        assert seconds_until(OutcomeUnknown, world, acquire) == pytest.approx(0.3 + 1 + 5, abs=0.01)

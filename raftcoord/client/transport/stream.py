@@ -37,7 +37,7 @@ SLICE = 32
 and the node works on those while this process handles the remaining responses.
 """
 TICK = 1.0
-"""Seconds between checks for timed-out requests, which share one timer."""
+"""Most seconds between checks for timed-out requests, which share one timer."""
 HEADERS = {"User-Agent": f"raftcoord/{__version__}", "Accept-Encoding": "identity"}
 """Fixed, because the defaults vary with the Python version and the available codecs."""
 CLOSED = "the client closed the connection"
@@ -269,7 +269,7 @@ class Stream:
 
         Args:
             done: called once with the outcome.
-            timeout: seconds after which the outcome is TimeoutError, at most `TICK` late.
+            timeout: seconds after which the outcome is TimeoutError; at least `TICK`.
 
         Returns the request number, for `cancel`. Raises as `NodeConnection.request`.
         """
@@ -311,8 +311,10 @@ class Stream:
                 done, pending.until = pending.done, math.inf
                 self.cancel(number)
                 done(TimeoutError())
-        is_needed = any(one.until != math.inf for one in self._pending.values())
-        self._timer = self._loop.call_later(TICK, self._expire_requests) if is_needed else None
+        due = min((one.until for one in self._pending.values()), default=math.inf)
+        self._timer = None
+        if due != math.inf:  # a later request may have a shorter timeout
+            self._timer = self._loop.call_at(min(due, time + TICK), self._expire_requests)
 
     def _enqueue(self, number: int, data: bytes) -> None:
         self._rows.append((number, data))
