@@ -39,7 +39,7 @@ REAL = (
 )
 ALLOWED = {
     ("chaos.simulation.simulate", "monotonic"),  # measures the real duration of the run
-    ("raftcoord.client.transport.nodes", "uniform"),  # seeded by `deterministic`
+    ("raftcoord.client.transport.terms", "uniform"),  # seeded by `deterministic`
     ("raftcoord.client.transport.retries", "uniform"),
     ("raftcoord.client.sagas.worker", "uniform"),
 }
