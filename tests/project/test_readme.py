@@ -53,9 +53,8 @@ def test_readme_example_takes_a_lock(node: int) -> None:
 def test_readme_quotes_the_measured_rates_of_etcd_clients() -> None:
     page = (ROOT / "docs/internals/performance.md").read_text()
     puts, gets = re.findall(r"gRPC : gRPC \| ([\d,]+)\S* \| ([\d,]+)", page)
-    readme = " ".join((ROOT / "README.md").read_text().split())
-    assert f"{puts[0]} puts and {gets[0]} gets per second" in readme
-    assert f"etcd serves {puts[1]} and {gets[1]}." in readme
+    readme = (ROOT / "README.md").read_text()
+    assert re.findall(r"gRPC clients \| ([\d,]+) \| ([\d,]+)", readme) == [puts, gets]
 
 
 def test_simple_example_needs_only_the_standard_library(node: int) -> None:
