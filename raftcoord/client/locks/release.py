@@ -12,7 +12,7 @@ from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff, is_transient, requested_delay
-from raftcoord.client.transport.stream import SentRequest
+from raftcoord.client.transport.stream import CONNECT_TIMEOUT, SentRequest
 from raftcoord.errors import (
     AlreadyHeld,
     NotHolder,
@@ -93,10 +93,12 @@ async def _release_once(
     unsure, until, backoff, started = False, 0.0, Backoff(), now()
     while True:
         first, sent = sent, None
+        # The last attempt needs time to connect, or it would report a reachable cluster as down.
+        due = until and max(until, now() + min(CONNECT_TIMEOUT, connection.retry_timeout))
         try:
             async with connection.deadlines.exempt():
                 response = await connection.request(
-                    "POST", target, body, once=True, sent=first, traffic="urgent", until=until
+                    "POST", target, body, once=True, sent=first, traffic="urgent", until=due
                 )
         except (NotHolder, SessionGone) as error:
             error.repeated = unsure
