@@ -39,12 +39,26 @@ class Monitor:
     async def follow(self, member: Member) -> None:
         """Poll one node forever: every 50 ms while a change is expected, otherwise every 500 ms."""
         while True:
-            if member.running:
+            if member.running and not await self._still_leads(member):
                 await self.poll(member)
             calm = self.leader is not None and (member.phase == "ready" or not member.running)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.5 if calm else 0.05):
                     await self._poll_requested.wait()
+
+    async def _still_leads(self, member: Member) -> bool:
+        """Return whether the node is the known leader, and is ready in the newest known term.
+
+        It uses the readiness probe, so the leader's metrics of `/v1/` count only its clients.
+        """
+        newest = max(map(Member.term, self.members))
+        if self.leader != (member.id, newest) or member.phase != "ready":
+            return False
+        with contextlib.suppress(NoResponse):
+            if (await request(member.place.port, "GET", "/readyz", tls=self.tls)).status == 200:
+                member.answered = time.monotonic()
+                return True
+        return False
 
     def poll_now(self) -> None:
         """Poll all nodes now."""
