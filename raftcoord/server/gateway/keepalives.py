@@ -14,8 +14,9 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
 from raftcoord.server.gateway.pending_commands import PendingCommands
 
-DELAY = 0.05
-"""Maximum seconds for which keepalives are collected."""
+DELAY = 0.075
+"""Maximum seconds for which keepalives are collected. An entry costs the leader as much as ten of
+them. From 0.1 s on, idle Python clients would send a ping before their response arrives."""
 MAX_MERGED = 1_024
 """Maximum number of keepalives in one command."""
 
