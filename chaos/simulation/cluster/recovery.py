@@ -20,7 +20,7 @@ from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.commands import SetBudget, level_of
 from raftcoord.errors import LimitReached
 from raftcoord.machine.budget import HISTORY, NAMES
-from raftcoord.server.context import LEVEL_WAIT
+from raftcoord.server.handling.submit import LEVEL_WAIT
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member

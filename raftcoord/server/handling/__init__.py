@@ -4,5 +4,6 @@
 - `request`, `bodies`, `queries`, `fields`, `guards`, `media` and `conditions` parse and validate
   the input. `meanings` describes it for /openapi.json.
 - `auth` and `client_certificates` authenticate and authorize the caller.
+- `submit` passes every write to the gateway.
 - `response`, `problems`, `encoded` and `streaming` produce the output.
 """

@@ -23,14 +23,12 @@ from raftcoord.commands.access import (
 from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
 from raftcoord.server.context import (
-    IDEMPOTENCY_KEY,
     AppContext,
     ListQuery,
     ReadQuery,
     list_by_name,
     read,
     seconds_left,
-    submit,
 )
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.auth import Credential, new_credential
@@ -41,6 +39,7 @@ from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import FULL_ADMIN, Route
+from raftcoord.server.handling.submit import IDEMPOTENCY_KEY, submit
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 

@@ -9,17 +9,14 @@ from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.machine.successor import without_history
-from raftcoord.server.context import (
-    IDEMPOTENCY_KEY,
-    AppContext,
-    seconds,
-)
+from raftcoord.server.context import AppContext, seconds
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
+from raftcoord.server.handling.submit import IDEMPOTENCY_KEY
 from raftcoord.server.operations.health import (
     disk_warnings,
     is_cut_off,

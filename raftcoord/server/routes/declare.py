@@ -21,7 +21,7 @@ from raftcoord.commands import Need
 from raftcoord.errors import Malformed
 from raftcoord.kinds import Kind
 from raftcoord.machine import COLLECTIONS
-from raftcoord.server.context import AppContext, PageQuery, ReadQuery, read, submit, to_response
+from raftcoord.server.context import AppContext, PageQuery, ReadQuery, read, to_response
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import Body, body_of
@@ -29,6 +29,7 @@ from raftcoord.server.handling.queries import Parser, Query, parser_of
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route
+from raftcoord.server.handling.submit import submit
 
 Execute = Callable[[AppContext, Request, Any], Awaitable[CommandResult]]
 Respond = Callable[[AppContext, Request, Any, CommandResult], Response]

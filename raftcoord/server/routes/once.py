@@ -12,16 +12,12 @@ from raftcoord.server.context import (
     AppContext,
     ListQuery,
     PageQuery,
-    authorize,
-    idempotency_key,
     page,
     read,
     read_paced,
-    reauthorize,
     seconds,
     seconds_ago,
     seconds_left,
-    submit,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields, queries
@@ -29,6 +25,7 @@ from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.fields import Milliseconds
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.submit import authorize, idempotency_key, reauthorize, submit
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
 

@@ -16,7 +16,7 @@ import msgspec
 from raftcoord import __version__, results
 from raftcoord.commands import KeyBounds
 from raftcoord.incremental import Incremental, finish
-from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext
+from raftcoord.server.context import AppContext
 from raftcoord.server.handling import fields, meanings
 from raftcoord.server.handling.bodies import Body
 from raftcoord.server.handling.conditions import HEADERS
@@ -25,6 +25,7 @@ from raftcoord.server.handling.problems import Problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route, Untyped
+from raftcoord.server.handling.submit import IDEMPOTENCY_KEY
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
 

@@ -28,17 +28,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
-from raftcoord.server.context import (
-    AppContext,
-    ListQuery,
-    ReadQuery,
-    authorize,
-    idempotency_key,
-    page,
-    read_paced,
-    submit,
-    to_response,
-)
+from raftcoord.server.context import AppContext, ListQuery, ReadQuery, page, read_paced, to_response
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Fields
@@ -47,6 +37,7 @@ from raftcoord.server.handling.fields import Allowed
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
+from raftcoord.server.handling.submit import authorize, idempotency_key, submit
 from raftcoord.server.routes import declare, ring_lookups
 from raftcoord.server.schemas import rings as schemas
 

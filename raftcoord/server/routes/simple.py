@@ -18,12 +18,7 @@ from raftcoord.commands import (
     SimpleUnlock,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.server.context import (
-    AppContext,
-    replay_header,
-    seconds,
-    submit,
-)
+from raftcoord.server.context import AppContext, replay_header, seconds
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import fields, queries
 from raftcoord.server.handling.bodies import Body, Fields
@@ -33,6 +28,7 @@ from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Protocol, Route
+from raftcoord.server.handling.submit import submit
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks, transactions
 

@@ -73,7 +73,7 @@ async def test_a_saga_keeps_its_trace_if_the_last_member_arrives_later(
     server: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(first_level, "MAX_WAIT", 0)
-    monkeypatch.setattr("raftcoord.server.context.LEVEL_WAIT", TIMEOUT)
+    monkeypatch.setattr("raftcoord.server.handling.submit.LEVEL_WAIT", TIMEOUT)
     async with served(server=server):
         begun = begin_traced(server)
         await until(lambda: begun.done() or server.gateway.reads.awaits_revision())
@@ -120,7 +120,7 @@ async def test_the_wait_for_the_level_counts_towards_the_timeout(
 async def test_the_budget_cannot_be_set_below_its_level(
     server: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.context.LEVEL_WAIT", 0.01)
+    monkeypatch.setattr("raftcoord.server.handling.submit.LEVEL_WAIT", 0.01)
     async with served(server=server):
         problem = (await server.post("/v1/budget", {"memory": "2GiB"})).json()
         assert problem["type"] == "upgrade-unfinished"

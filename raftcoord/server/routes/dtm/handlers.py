@@ -29,7 +29,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.transactions.dtm import DtmTransaction
 from raftcoord.machine.transactions.dtm_plan import OPS
-from raftcoord.server.context import AppContext, submit
+from raftcoord.server.context import AppContext
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.problems import problem
@@ -37,6 +37,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Protocol, Route
 from raftcoord.server.handling.router import DTM_PREFIX
+from raftcoord.server.handling.submit import submit
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.dtm import bodies
 

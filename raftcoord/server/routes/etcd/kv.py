@@ -7,8 +7,9 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import LimitReached, Overloaded, RevisionForgotten
 from raftcoord.machine.keys.conditions import Plan
-from raftcoord.server.context import AppContext, authorize, reauthorize
+from raftcoord.server.context import AppContext
 from raftcoord.server.handling.request import Request
+from raftcoord.server.handling.submit import authorize, reauthorize
 from raftcoord.server.routes.etcd import requests
 from raftcoord.server.routes.etcd.encoding import Body, encoding_of
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write

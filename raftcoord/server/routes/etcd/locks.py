@@ -18,10 +18,11 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import RevisionForgotten
 from raftcoord.machine.keys.records import Entry, unpack_optional
-from raftcoord.server.context import AppContext, authorize, reauthorize
+from raftcoord.server.context import AppContext
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import JSON, NO_STORE, Response
 from raftcoord.server.handling.streaming import Message as StreamMessage
+from raftcoord.server.handling.submit import authorize, reauthorize
 from raftcoord.server.routes.etcd.encoding import Body, encoding_of
 from raftcoord.server.routes.etcd.queues import Contender, Queue
 from raftcoord.server.routes.etcd.requests import check_size, put_of

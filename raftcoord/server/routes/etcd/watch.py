@@ -17,11 +17,12 @@ from raftcoord.errors import NotReady, RaftcoordError, RevisionForgotten
 from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.history import EMPTY_VERSION
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
-from raftcoord.server.context import AppContext, authorize, reauthorize
+from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.key_watches import KeyWatch
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import JSON, NO_STORE, Response
 from raftcoord.server.handling.streaming import Message as StreamMessage
+from raftcoord.server.handling.submit import authorize, reauthorize
 from raftcoord.server.routes.etcd.encoding import Body, encoding_of
 from raftcoord.server.routes.etcd.wire import (
     Code,

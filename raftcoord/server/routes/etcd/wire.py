@@ -19,11 +19,12 @@ import msgspec
 from raftcoord.commands import AFTER_ALL_KEYS, Command, KeyBounds, Span
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine.keys.records import Entry
-from raftcoord.server.context import AppContext, submit
+from raftcoord.server.context import AppContext
 from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import JSON, Response
+from raftcoord.server.handling.submit import submit
 from raftcoord.server.routes.etcd.encoding import Body, GrpcRequest
 
 
