@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Runners of `raftcoord` commands, scripted HTTP responses, and a sample configuration."""
 
 from __future__ import annotations
 

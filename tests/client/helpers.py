@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""A check that a ring's members agree on the owner of each sample key."""
 
 from __future__ import annotations
 

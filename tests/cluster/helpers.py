@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Addresses and roles of a local cluster's nodes, and operator commands against them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Navigation, sign-in and layout checks for the console, and an API client to set up its data."""
 
 from __future__ import annotations
 

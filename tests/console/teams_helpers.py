@@ -1,4 +1,4 @@
-"""Helpers of `test_teams.py` that other tests also use."""
+"""A team with one resource of each kind, for the console to show."""
 
 from raftcoord.testing import MemoryCluster
 from tests.console.helpers import Caller

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Running a released build against PostgreSQL, and simulating an absent synchronous standby."""
 
 from __future__ import annotations
 

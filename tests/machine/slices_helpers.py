@@ -1,4 +1,4 @@
-"""Helpers of `test_slices.py` that other tests also use."""
+"""Wrapping a command in a log entry, and applying that entry one step at a time."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Helpers of `test_stories.py` that other tests also use."""
+"""The paths of the scripted scenarios in `stories/`."""
 
 from pathlib import Path
 

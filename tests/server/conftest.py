@@ -1,4 +1,4 @@
-"""Fixtures shared by the server tests."""
+"""Fixtures that repeat a test with and without batches, and with either HTTP parser."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""A fixture that limits clients to the conditions of one feature level."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Running a client in another process: a new interpreter or a fork."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Enabling access control on an in-memory cluster, backing it up and restoring it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Steps that many lockstep scenarios share."""
+"""Steps of lockstep scenarios: electing a leader, proposing, and filling a disk."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Helpers of `test_node.py` that other tests also use."""
+"""Running a `Node` on a real event loop with a simulated disk, and awaiting its progress."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Lockstep steps that upgrade a member, or make a follower catch up from a snapshot."""
 
 import dataclasses
 from typing import Any

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""The administrator of a cluster with access control, for tests of etcd clients."""
 
 from __future__ import annotations
 

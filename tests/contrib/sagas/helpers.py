@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""A sample saga message, SQLAlchemy URLs, and recovery that skips its pauses."""
 
 from psycopg import Connection
 

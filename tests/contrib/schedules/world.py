@@ -1,4 +1,4 @@
-"""Fixtures and helpers of the schedulers' cases; a pytest plugin."""
+"""A pytest plugin with a clock, competing schedulers and faults for the schedulers' cases."""
 
 import os
 import signal

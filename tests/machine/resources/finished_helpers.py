@@ -1,4 +1,4 @@
-"""Helpers of `test_finished.py` that other tests also use."""
+"""Sample sagas, and a machine without checks that commits many of them quickly."""
 
 from typing import Any
 

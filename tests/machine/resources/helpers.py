@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Machines for tests of the memory budget and of sagas, and a reference walk around a ring."""
 
 from hashlib import md5
 from itertools import count

@@ -1,4 +1,4 @@
-"""Helpers of `test_keys.py` that other tests also use."""
+"""A machine with key commands, and functions that read its keys as decoded values."""
 
 from raftcoord import commands as c
 from raftcoord.commands import Span

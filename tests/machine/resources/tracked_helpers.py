@@ -1,4 +1,4 @@
-"""Helpers of `test_tracked.py` that other tests also use."""
+"""Generators of random commands for native and dtm transactions."""
 
 from random import Random
 from typing import Any

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Founding a successor cluster from a machine's state, as a restore does."""
 
 from raftcoord.machine import Machine
 from raftcoord.machine.successor import Successor

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Raw HTTP requests, a server with an in-memory connection, and a stream client."""
 
 import asyncio
 import json

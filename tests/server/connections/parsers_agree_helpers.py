@@ -1,4 +1,4 @@
-"""Helpers of `test_parsers_agree.py` that other tests also use."""
+"""Usual and unusual raw requests, and faults, with which to compare the two HTTP parsers."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Helpers of `test_group_commit.py` that other tests also use."""
+"""A gateway whose node commits after a chosen delay, in virtual time."""
 
 import asyncio
 from collections.abc import Callable, Coroutine

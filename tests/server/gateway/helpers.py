@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""An open gateway and its node, without an HTTP server."""
 
 from raftcoord.machine.machine import Machine
 from raftcoord.server.gateway.gateway import Gateway

@@ -1,4 +1,4 @@
-"""Helpers of `test_calls.py` that other tests also use."""
+"""A credential and a large value for gRPC calls."""
 
 from tests.server.handling.access_helpers import ApiClient, identity
 

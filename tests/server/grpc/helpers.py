@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Granting leases and queueing for a lock over gRPC."""
 
 from tests.server.grpc.harness import watch_count
 from tests.server.harness import until

@@ -1,4 +1,4 @@
-"""Helpers of `test_access.py` that other tests also use."""
+"""A server with access control, clients with credentials, and a sample request for each route."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

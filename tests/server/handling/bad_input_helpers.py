@@ -1,4 +1,4 @@
-"""Helpers of `test_bad_input.py` that other tests also use."""
+"""A table of invalid requests, and an assertion on problem responses (RFC 9457)."""
 
 from typing import Any
 

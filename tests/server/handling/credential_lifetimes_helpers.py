@@ -1,4 +1,4 @@
-"""Helpers of `test_credential_lifetimes.py` that other tests also use."""
+"""Issuing credentials that expire, and collecting the health problems that they cause."""
 
 from tests.server.handling.access_helpers import ApiClient, locked_down
 

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Applying another node's command, at once or at the next read barrier."""
 
 from collections.abc import Callable
 

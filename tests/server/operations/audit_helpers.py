@@ -1,4 +1,4 @@
-"""Helpers of `test_audit.py` that other tests also use."""
+"""A server with an audit log that a test can read back."""
 
 import json
 from collections.abc import AsyncIterator

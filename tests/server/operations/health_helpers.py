@@ -1,4 +1,4 @@
-"""Helpers of `test_health.py` that other tests also use."""
+"""Causing health problems in the replicated state, and reading their messages and metrics."""
 
 from dataclasses import replace
 from typing import Any

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Capturing metrics, logs and traces, and causing memory and certificate problems."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers of `test_members.py` that other tests also use."""
+"""A fake node with a scripted status, behind the membership routes."""
 
 from dataclasses import replace
 from typing import Any

@@ -1,4 +1,4 @@
-"""Helpers of `test_memory_limit.py` that other tests also use."""
+"""Running a node's check of its memory limit with chosen sizes."""
 
 from raftcoord.commands import SetBudget
 from raftcoord.server.operations.memory_limit import MIB, Limit, MemoryLimit

@@ -1,4 +1,4 @@
-"""Helpers of `test_slow_disks.py` that other tests also use."""
+"""Node statuses with chosen sync times, and repeated sampling by a `DiskMonitor`."""
 
 from typing import Any
 

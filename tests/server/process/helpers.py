@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""A fixture that starts node processes, and a valid configuration file."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Helpers of `test_etcd.py` that other tests also use."""
+"""A client of etcd's JSON API, and functions that build its requests and read its responses."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""Exceeding a server's memory budget, and looking up a feature's status."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Helpers of `test_keys.py` that other tests also use."""
+"""Writing keys and watching their changes over HTTP."""
 
 import asyncio
 

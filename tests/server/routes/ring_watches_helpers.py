@@ -1,4 +1,4 @@
-"""Helpers of `test_ring_watches.py` that other tests also use."""
+"""Opening a watch on a ring or on one of its members."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Helpers of `test_watch.py` that other tests also use."""
+"""A reader of server-sent events, and functions that watch a lock and change it."""
 
 import asyncio
 import json

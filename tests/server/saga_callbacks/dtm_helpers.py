@@ -1,4 +1,4 @@
-"""Helpers of `test_dtm.py` that other tests also use."""
+"""A leader that serves dtm's routes and calls scripted branches."""
 
 import asyncio
 import socket

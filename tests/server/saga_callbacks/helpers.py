@@ -1,4 +1,4 @@
-"""Helpers that several test files share."""
+"""A server that allows callbacks, requests that begin and vote on sagas, and slow receivers."""
 
 import asyncio
 from collections.abc import AsyncIterator
