@@ -7,6 +7,7 @@ import json
 import select
 import ssl
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -40,6 +41,30 @@ class ConnectOptions:
         if not self.secure:
             return http.client.HTTPConnection(address, timeout=timeout)
         return http.client.HTTPSConnection(address, timeout=timeout, context=_tls_context(self.ca))
+
+    def request(
+        self,
+        method: str,
+        address: str,
+        path: str,
+        body: object = None,
+        *,
+        headers: Mapping[str, str] = {},
+        timeout: float,
+    ) -> tuple[int, bytes]:
+        """Send one request with the credential, and return the response's status and body.
+
+        Args:
+            body: a value to send as JSON; None for no body.
+            headers: additional headers.
+            timeout: seconds for each socket operation.
+        """
+        data = None if body is None else json.dumps(body)
+        content_type = {} if body is None else {"Content-Type": "application/json"}
+        with closing(self.connection(address, timeout)) as connection:
+            connection.request(method, path, data, {**content_type, **self.headers, **headers})
+            response = connection.getresponse()
+            return response.status, response.read()
 
     def fetch_json(
         self,

@@ -18,11 +18,17 @@ class TimedOut(ClusterError):
     """Raised when a condition does not hold in time."""
 
 
-def wait_for(condition: Callable[[], T | None], what: str, seconds: float = PATIENCE) -> T:
-    """Poll until the condition returns a true value, and return that value. Raises TimedOut."""
+def wait_for(
+    condition: Callable[[], T | None],
+    what: str,
+    seconds: float = PATIENCE,
+    *,
+    interval: float = POLL_INTERVAL,
+) -> T:
+    """Poll every `interval` seconds until the result is true, and return it. Raises TimedOut."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
         if time.monotonic() >= deadline:
             raise TimedOut(f"waited {seconds:g} s for: {what}")
-        time.sleep(POLL_INTERVAL)
+        time.sleep(interval)
     return value

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from cluster.harness.waiting import wait_for
 from raftcoord.client import AsyncClient, Change, Client
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
@@ -29,10 +30,7 @@ class InspectedCluster(MemoryCluster):
 
     def until(self, condition: Callable[[InMemoryServer], bool]) -> None:
         """Wait until the condition is true in the server's thread."""
-        end = time.monotonic() + WAIT_TIMEOUT
-        while not self.do(condition):
-            assert time.monotonic() < end, "timed out waiting for the condition"
-            time.sleep(0.002)
+        wait_for(lambda: self.do(condition), "the server's state", WAIT_TIMEOUT, interval=0.002)
 
     def holders(self, name: str) -> list[str]:
         """Return the owners that hold a lock."""

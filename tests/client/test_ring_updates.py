@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.client import Client
 from raftcoord.client.rings import cache, subscription
 from raftcoord.client.rings.assignments import AssignmentReader
@@ -24,13 +24,6 @@ from tests.client.helpers import agree
 from tests.client.proxy import FaultyProxy
 
 ACK = "POST /v1/rings/{name}/members/{id}/ack"
-
-
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + WAIT_TIMEOUT
-    while not condition():
-        assert time.monotonic() < end, "timed out waiting for the condition"
-        time.sleep(0.005)
 
 
 def ring_requests(cluster: InspectedCluster) -> Counter[str]:
@@ -69,12 +62,12 @@ def test_a_change_costs_requests_only_from_members_that_lose_ranges(
         readers = [new_ring() for _ in range(4)]
         readers[0].configure(handoff=handoff, virtual_nodes=2)
         members = {f"m{n}-": stack.enter_context(new_ring().join(f"m{n}-")) for n in range(12)}
-        until(lambda: all(agree(reader, members) for reader in readers))
+        wait_for(lambda: all(agree(one, members) for one in readers), "agreement", interval=0.005)
         cluster.until(lambda server: not (handoff and server.machine.rings.handoff.waited_for("r")))
 
         before = ring_requests(cluster)
         members["new"] = stack.enter_context(new_ring().join("new"))
-        until(lambda: all(agree(reader, members) for reader in readers))
+        wait_for(lambda: all(agree(one, members) for one in readers), "agreement", interval=0.005)
         added = ring_requests(cluster) - before
         assert added.pop(ACK, 0) <= (4 if handoff else 0), "two new points, two unfinished acks"
         assert added.total() <= 6, f"only the new member has anything to ask: {added}"
@@ -93,10 +86,10 @@ def test_a_client_polls_a_released_node_until_it_is_upgraded(
         ring = client.ring("r")
         ring.configure(handoff=handoff)
         members = {name: stack.enter_context(ring.join(name)) for name in "ab"}
-        until(lambda: agree(ring, members))
+        wait_for(lambda: agree(ring, members), "a and b to agree")
         released_node.undo()
         members["c"] = stack.enter_context(ring.join("c"))
-        until(lambda: agree(ring, members))
+        wait_for(lambda: agree(ring, members), "a, b and c to agree")
         cluster.until(lambda server: len(server.gateway.watches.publishers) == 4)
 
 
@@ -189,7 +182,7 @@ def test_a_reader_takes_a_lower_version_from_a_cluster_founded_again() -> None:
             assert list(ring.members()) == ["a", "b", "c"]
             proxy.node = new.address
             old.hang_up()
-            until(lambda: list(ring.members()) == ["z"])
+            wait_for(lambda: list(ring.members()) == ["z"], "the new ring")
 
 
 def test_a_callback_can_look_up_the_new_owner_of_a_lost_range(
@@ -206,7 +199,7 @@ def test_a_callback_can_look_up_the_new_owner_of_a_lost_range(
     with cluster.client() as client:
         ring = client.ring("r")
         with ring.join("a", on_revoked=lambda _: seen.append(list(ring.members()))) as member:
-            until(lambda: member.range_of("key"))
+            wait_for(lambda: member.range_of("key"), "a to own the key")
             client._core.request("PUT", "/v1/rings/r/members/b", {})
-            until(lambda: seen)
+            wait_for(lambda: seen, "the callback")
     assert seen[0] == ["a", "b"]

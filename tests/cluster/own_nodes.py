@@ -6,8 +6,6 @@ import json
 import os
 import signal
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -16,6 +14,7 @@ from click.testing import CliRunner, Result
 
 from cluster.environment import ROOT
 from cluster.harness.child import Child
+from cluster.harness.connect import PLAINTEXT
 from cluster.harness.nodes import RAFTCOORD
 from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.cli import main
@@ -71,15 +70,18 @@ class NodeProcess(Child):
 
 def request(port: int, path: str, body: Any = None) -> tuple[int, Any]:
     """Send a GET, or a POST if there is a body. Return the status and the decoded response."""
-    data = None if body is None else json.dumps(body).encode()
-    headers = {"Content-Type": "application/json"} if body is not None else {}
-    asked = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
-    try:
-        with urllib.request.urlopen(asked, timeout=PATIENCE) as reply:
-            return reply.status, json.load(reply)
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, json.load(error)
+    method = "GET" if body is None else "POST"
+    status, content = PLAINTEXT.request(
+        method, f"127.0.0.1:{port}", path, body, headers={"Connection": "close"}, timeout=PATIENCE
+    )
+    return status, json.loads(content)
+
+
+def download(port: int, path: str) -> bytes:
+    """Send a GET that must succeed, and return the response's body."""
+    status, content = PLAINTEXT.request("GET", f"127.0.0.1:{port}", path, timeout=PATIENCE)
+    assert status == 200, content
+    return content
 
 
 class OwnNodes:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
-from http.client import HTTPConnection
 from typing import Any
 from urllib.parse import quote
 
 from playwright.sync_api import Page, expect
 
+from cluster.harness.connect import ConnectOptions
 from raftcoord.testing import MemoryCluster
 from tests.console.browser import TIMEOUT, Window
 
@@ -26,20 +26,13 @@ class Caller:
 
     def __init__(self, cluster: MemoryCluster, credential: str | None = None) -> None:
         self.address = cluster.address
-        self.headers = {"Content-Type": "application/json"}
-        if credential is not None:
-            self.headers["Authorization"] = f"Bearer {credential}"
+        self._connect = ConnectOptions(credential=credential or "")
 
     def __call__(self, method: str, *path: str, body: Any = None) -> Any:
-        connection = HTTPConnection(self.address, timeout=60)
         target = "/v1/" + "/".join(quote(part, safe=":") for part in path)
-        data = None if body is None else json.dumps(body)
-        connection.request(method, target, data, self.headers)
-        with connection.getresponse() as response:
-            found = json.load(response)
-            assert response.status == 200, found
-        connection.close()
-        return found
+        status, content = self._connect.request(method, self.address, target, body, timeout=60)
+        assert status == 200, content
+        return json.loads(content)
 
     def acquire(self, name: str, owner: str = "worker-1") -> int:
         return self("POST", "locks", name, "acquire", body={"owner": owner, "ttl": 600})["token"]

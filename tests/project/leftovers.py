@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
-from http.client import HTTPConnection
 from typing import Any
+
+from cluster.harness.connect import PLAINTEXT
 
 
 def _listed(address: str, kind: str, query: str = "") -> list[Any]:
-    with closing(HTTPConnection(address, timeout=30)) as connection:
-        connection.request("GET", f"/v1/{kind}?{query}")
-        return json.load(connection.getresponse())[kind]
+    _, content = PLAINTEXT.request("GET", address, f"/v1/{kind}?{query}", timeout=30)
+    return json.loads(content)[kind]
 
 
 def unfinished(address: str) -> list[Any]:

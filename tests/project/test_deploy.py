@@ -15,7 +15,6 @@ import signal
 import subprocess
 import sys
 import tomllib
-import urllib.request
 from contextlib import ExitStack, closing
 from pathlib import Path
 from textwrap import fill
@@ -31,6 +30,7 @@ from raftcoord.server.config.keys import Key
 from raftcoord.server.config.sections import KEYS
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.cluster.own_nodes import download
 from tests.contrib.environment import Environment
 from tests.contrib.servers import Server
 from tests.project.runner import ROOT
@@ -202,9 +202,7 @@ def test_compose_services_form_a_cluster(tmp_path: Path) -> None:
             wait_for(members.ready, "all nodes to be ready")  # each health check is a process
             for name in nodes.services:
                 wait_for(lambda name=name: nodes.healthy(name), f"{name} is healthy", 60)
-            url = f"http://127.0.0.1:{nodes.port}/v1/cluster"
-            with urllib.request.urlopen(url, timeout=60) as response:
-                found = json.load(response)
+            found = json.loads(download(nodes.port, "/v1/cluster"))
             assert [member["id"] for member in found["members"]] == ["n1", "n2", "n3"]
             assert [nodes.stop(name) for name in list(nodes.running)] == [0, 0, 0]
         assert not nodes.healthy("n1")

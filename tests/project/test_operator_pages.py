@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
@@ -134,12 +133,9 @@ def request(
     site: Site, credential: str, method: str, path: str, body: object = None
 ) -> tuple[int, str]:
     """Return the status and body of n1's response."""
-    options = site.connect(credential)
-    headers = {**options.headers, "Content-Type": "application/json"}
-    with closing(options.connection(f"{site.hosts['n1'].address}:{site.port}", 60)) as connection:
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        return response.status, response.read().decode()
+    address = f"{site.hosts['n1'].address}:{site.port}"
+    status, content = site.connect(credential).request(method, address, path, body, timeout=60)
+    return status, content.decode()
 
 
 def backup_ages(site: Site) -> tuple[float, float]:

@@ -239,7 +239,7 @@ def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return run
 
 
-async def until(condition: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], object]) -> None:
     """Run the event loop until the condition holds."""
     async with asyncio.timeout(TIMEOUT):
         while not condition():

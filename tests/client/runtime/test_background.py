@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.background import WAKE_AGAIN, Background
 
@@ -49,8 +50,7 @@ def test_jobs_of_many_threads_wake_a_busy_loop_once(
     threads = [threading.Thread(target=background.run, args=(_one(),)) for _ in range(20)]
     for thread in threads:
         thread.start()
-    while len(background._jobs) < len(threads):
-        time.sleep(0.001)
+    wait_for(lambda: len(background._jobs) >= len(threads), "the jobs to queue", interval=0.001)
     go_on.set()
     for thread in threads:
         thread.join(TIMEOUT)

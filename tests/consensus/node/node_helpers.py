@@ -59,6 +59,13 @@ def settings(start: str = "normal", *, node: str = "n1", cluster: str = "c") -> 
     )
 
 
+async def until(condition: Callable[[], object]) -> None:
+    """Run the event loop until the condition holds."""
+    async with asyncio.timeout(60):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
 async def proposed(node: Node, *payloads: bytes) -> list[Outcome]:
     """Propose the payloads and wait for their outcomes."""
     outcomes: list[Outcome] = []

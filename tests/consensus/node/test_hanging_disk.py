@@ -18,7 +18,7 @@ from raftcoord.errors import NotReady
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.operations.health import problems
 from tests.consensus.harness.lockstep import Log, acknowledged
-from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings, until
 
 PATIENT = CoreSettings(election_min=2.0, election_max=3.0)
 
@@ -44,12 +44,6 @@ class HangingEnvironment(LoopEnvironment):
         jobs, self.held = self.held or [], None
         for job in jobs:
             job()
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 @asynccontextmanager

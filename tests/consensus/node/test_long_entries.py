@@ -10,7 +10,7 @@ from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.node import Node
 from raftcoord.consensus.timing import SLICE, slice_timer
 from tests.consensus.harness.lockstep import Log
-from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings, until
 
 
 class SlowLog(Log):
@@ -32,9 +32,7 @@ def test_timers_and_syncs_add_no_slices_to_an_iteration() -> None:
         node = Node(settings("init"), machine, LoopEnvironment(SimDisk()))
         await node.start()
         try:
-            async with asyncio.timeout(60):
-                while not node.status().ready:
-                    await asyncio.sleep(0.01)
+            await until(lambda: node.status().ready)
             outcome = asyncio.ensure_future(proposed(node, b"long"))
             while not outcome.done():
                 await asyncio.sleep(0)

@@ -14,7 +14,7 @@ from raftcoord.errors import CannotListen, ConfigInvalid, DataDamaged, DataLocke
 from raftcoord.local.data.layout import free_port
 from tests.consensus.harness.journal_world import NothingKept
 from tests.consensus.harness.lockstep import Log
-from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings, until
 
 
 async def leads(node: Node) -> None:
@@ -149,8 +149,7 @@ def test_a_follower_syncs_before_it_applies() -> None:
             await node.start()
         try:
             async with asyncio.timeout(60):
-                while not all(node.status().ready for node in nodes.values()):
-                    await asyncio.sleep(0.01)
+                await until(lambda: all(node.status().ready for node in nodes.values()))
                 leader, follower = sorted(nodes, key=lambda name: nodes[name].status().role)[::-1]
                 began = orders[follower].began
                 before: list[str] = []
@@ -192,9 +191,7 @@ def test_members_find_each_other_by_addresses_in_brackets(start: str) -> None:
         for node in nodes:
             await node.start()
         try:
-            async with asyncio.timeout(60):
-                while not all(node.status().ready and node.status().peers for node in nodes):
-                    await asyncio.sleep(0.01)
+            await until(lambda: all(node.status().ready and node.status().peers for node in nodes))
         finally:
             for node in nodes:
                 await node.stop()

@@ -8,7 +8,7 @@ from raftcoord.consensus.node import MemberAddress, Node
 from raftcoord.consensus.settings import CoreSettings
 from raftcoord.local.data.layout import free_port
 from tests.consensus.harness.lockstep import Log
-from tests.consensus.node.node_helpers import LoopEnvironment, settings
+from tests.consensus.node.node_helpers import LoopEnvironment, settings, until
 
 LONG_TIMEOUTS = CoreSettings(election_min=1.0, election_max=5.0)
 
@@ -35,9 +35,7 @@ class Pair:
     async def __aenter__(self) -> "Pair":
         await self.leader.start()
         await self.follower.start()
-        async with asyncio.timeout(60):
-            while not (self.leader.leads and self.follower.status().ready):
-                await asyncio.sleep(0.01)
+        await until(lambda: self.leader.leads and self.follower.status().ready)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -47,12 +45,12 @@ class Pair:
     async def seconds_until_follower_stands(self) -> float:
         loop, raft = asyncio.get_running_loop(), self.follower.raft
         began, elections = loop.time(), raft.core.counters["elections"]
-        async with asyncio.timeout(60):
-            while (
-                raft.core.counters["elections"] == elections
-                and raft.elections._pre_vote_term is None
-            ):
-                await asyncio.sleep(0.01)
+        await until(
+            lambda: (
+                raft.core.counters["elections"] != elections
+                or raft.elections._pre_vote_term is not None
+            )
+        )
         return loop.time() - began
 
 

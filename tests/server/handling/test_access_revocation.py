@@ -42,9 +42,7 @@ async def test_a_keepalive_fails_after_a_concurrent_revocation() -> None:
         assert (await ann("POST", f"/v1/sessions/{number}/keepalive")).status == 200
         server.node.hold()
         pending = asyncio.create_task(ann("POST", f"/v1/sessions/{number}/keepalive"))
-        async with asyncio.timeout(TIMEOUT):
-            while not server.node.held:
-                await asyncio.sleep(0.001)
+        await until(lambda: server.node.held)
         apply_remotely(server, DeleteCredential(public))
         server.node.resume()
         assert (await pending).status == 401
@@ -81,9 +79,7 @@ async def test_membership_changes_are_authorized_when_executed() -> None:
         assert (await server.post("/v1/cluster/transfer")).status == 200
         connection = await server.connect()
         connection.send("POST", "/v1/cluster/transfer", None, {"Content-Length": "2"})
-        async with asyncio.timeout(TIMEOUT):
-            while not server.active_requests:
-                await asyncio.sleep(0.001)
+        await until(lambda: server.active_requests)
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
         connection.writer.write(b"{}")
         assert (await connection.read_response()).status == 401
@@ -127,9 +123,7 @@ async def test_a_lagging_node_authenticates_after_catching_up(credential: str | 
         object.__setattr__(server.context, "auth", Auth(SECRET))
         server.node.hold()
         pending = asyncio.create_task(ApiClient(server, credential).acquire("a"))
-        async with asyncio.timeout(TIMEOUT):
-            while not server.node.held:
-                await asyncio.sleep(0.001)
+        await until(lambda: server.node.held)
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
         server.node.resume()
         reply = await pending

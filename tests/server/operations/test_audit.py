@@ -5,13 +5,13 @@ import json
 import os
 import socket
 import time
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace as Namespace
 from typing import Any
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.app import ALL
@@ -209,13 +209,6 @@ async def test_lines_have_the_request_id_of_the_response(tmp_path: Path) -> None
 # The file.
 
 
-def until(reached: Callable[[], object]) -> None:
-    end = time.monotonic() + TIMEOUT
-    while not reached():
-        assert time.monotonic() < end
-        time.sleep(0.005)
-
-
 def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,7 +236,7 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
         *lines, _ = seen.split(b"\n")
         return sum(json.loads(text)["dropped"] for text in lines if b"dropped" in text)
 
-    until(read)
+    wait_for(read, "the report of dropped lines")
     assert reported() == file.dropped
     file.close()
     os.close(pipe)
@@ -264,13 +257,13 @@ def test_a_full_disk_drops_lines_until_it_recovers(
 
     monkeypatch.setattr(line_writer, "os", Namespace(**{**vars(os), "write": filling}))
     file.add(b'"lost"')
-    until(lambda: file.dropped == 1)
+    wait_for(lambda: file.dropped == 1, "the dropped line")
     assert [problem.text for problem in file.problems("n1")] == [
         "the audit log of n1 cannot be written, so lines are lost: No space left on device"
     ]
     full[0] = False
     file.add(b'"there"')
-    until(lambda: file.written == 1)
+    wait_for(lambda: file.written == 1, "the written line")
     file.close()
     assert file.problems("n1") == []
     torn, *lines = (tmp_path / "audit").read_bytes().splitlines()
@@ -283,10 +276,10 @@ def test_a_rotated_file_is_recreated(tmp_path: Path) -> None:
     path, old = tmp_path / "audit", tmp_path / "audit.1"
     file = AuditFile(str(path))
     file.add(b"1")
-    until(lambda: file.written == 1)
+    wait_for(lambda: file.written == 1, "the first line")
     path.rename(old)
     file.add(b"2")
-    until(lambda: file.written == 2)
+    wait_for(lambda: file.written == 2, "the second line")
     file.close()
     assert (old.read_bytes(), path.read_bytes()) == (b"1\n", b"2\n")
     assert path.stat().st_mode & 0o077 == 0

@@ -7,13 +7,13 @@ import os
 import signal
 import socket
 import ssl
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.errors import ConfigInvalid
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.config.sections import TlsConfig
@@ -146,11 +146,13 @@ def start(tmp_path: Path) -> Iterator[Callable[[], tuple[NodeProcess, int]]]:
         serving.process.wait()
 
 
-def until(reached: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PROCESS_TIMEOUT
-    while not reached():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
+def responds(node: NodeProcess, port: int, office: CertificateFolder) -> bool:
+    """Return whether the node serves a read over TLS. Fails if it has exited."""
+    assert node.process.poll() is None, node.log.read_text()
+    try:
+        return Caller(port, office).status() == 200
+    except OSError:
+        return False
 
 
 class Greeter(asyncio.Protocol):
@@ -205,17 +207,9 @@ def test_a_node_waits_until_its_certificate_is_valid(
     """After a boot with a clock that is behind, nothing would restart the node."""
     office.wrong("early")
     node, port = start()
-    until(lambda: "n1 waits: tls.cert_file" in node.log.read_text(), "it says why it waits")
+    wait_for(lambda: "n1 waits: tls.cert_file" in node.log.read_text(), "it says why it waits")
     office.files("n1")
-
-    def answers() -> bool:
-        assert node.process.poll() is None, node.log.read_text()
-        try:
-            return Caller(port, office).status() == 200
-        except OSError:
-            return False
-
-    until(answers, "the node answers")
+    wait_for(lambda: responds(node, port, office), "the node responds")
     assert node.log.read_text().count("n1 waits") == 1
 
 
@@ -224,7 +218,7 @@ def test_a_node_that_waits_for_its_certificate_can_be_stopped(
 ) -> None:
     office.wrong("early")
     node, _ = start()
-    until(lambda: "n1 waits: tls.cert_file" in node.log.read_text(), "it waits")
+    wait_for(lambda: "n1 waits: tls.cert_file" in node.log.read_text(), "it waits")
     node.process.send_signal(signal.SIGTERM)
     assert node.ended()[0] == 0
 
@@ -236,7 +230,7 @@ def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(
     certificates = Certificates(office.files("n1", end=8), "n1")
     old = certificates.http_context()
     office.files("n1", begin=2 / 86_400, end=9)
-    until(lambda: certificates._poll() or certificates.http_context() is not old, "it is loaded")
+    wait_for(lambda: certificates._poll() or certificates.http_context() is not old, "it is loaded")
     assert certificates.problems() == []
 
 
@@ -245,15 +239,7 @@ def test_a_certificate_is_reloaded_without_interrupting_requests(
 ) -> None:
     files = office.files("n1")
     node, port = start()
-
-    def answers() -> bool:
-        assert node.process.poll() is None, node.log.read_text()
-        try:
-            return Caller(port, office).status() == 200
-        except OSError:
-            return False
-
-    until(answers, "the node answers")
+    wait_for(lambda: responds(node, port, office), "the node responds")
     old = Caller(port, office)
 
     def connect() -> Caller:
@@ -265,13 +251,15 @@ def test_a_certificate_is_reloaded_without_interrupting_requests(
 
     whole = Path(files.cert).read_bytes()
     Path(files.cert).write_bytes(whole[:200])
-    until(lambda: connect() and "stays in use" in node.log.read_text(), "damage is logged")
+    wait_for(lambda: connect() and "stays in use" in node.log.read_text(), "damage is logged")
     assert connect().certificate == old.certificate
 
     office.files("n1")
-    until(lambda: connect().certificate != old.certificate, "the new certificate is shown")
-    until(lambda: "get the new certificate" in node.log.read_text(), "it is logged")
-    until(lambda: "the certificate of n1 expires at 20" in node.log.read_text(), "its end is near")
+    wait_for(lambda: connect().certificate != old.certificate, "the new certificate is shown")
+    wait_for(lambda: "get the new certificate" in node.log.read_text(), "it is logged")
+    wait_for(
+        lambda: "the certificate of n1 expires at 20" in node.log.read_text(), "its end is near"
+    )
     (problem,) = connect().read("/v1/cluster")["problems"]
     assert problem.startswith("the certificate of n1 expires at 20")
     assert node.log.read_text().count("are not a PEM certificate") == 1

@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -15,7 +14,7 @@ import pytest
 from cluster.environment import ROOT
 from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.local.data.layout import free_port
-from tests.cluster.own_nodes import request
+from tests.cluster.own_nodes import download, request
 
 PROGRAM = """
 import logging, os, sys, threading, warnings
@@ -111,8 +110,7 @@ def test_a_node_serves_and_reports_its_blocked_log(pipe: Pipe, level: str) -> No
     pipe.read()
     wait_for(lambda: problems(port) == [], "the end of the problem")
     assert ("listening at" in pipe.read()) == (level == "info")
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=PATIENCE) as metrics:
-        assert b'raftcoord_log_lines_total{state="dropped"} 0.0' in metrics.read()
+    assert b'raftcoord_log_lines_total{state="dropped"} 0.0' in download(port, "/metrics")
     pipe.fill()
     node.send_signal(signal.SIGTERM)
     assert node.wait(PATIENCE) == 0

@@ -1,15 +1,14 @@
 """A real node with damaged or missing files reports them and never starts empty."""
 
 import shutil
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from raftcoord.consensus.storage import records
 from raftcoord.local.data.layout import free_port
-from tests.cluster.own_nodes import request
-from tests.server.process.helpers import PROCESS_TIMEOUT, started
+from tests.cluster.own_nodes import download, request
+from tests.server.process.helpers import started
 
 __all__ = ["started"]
 NODE = """\
@@ -81,10 +80,7 @@ def test_lost_files_stop_startup_with_a_recovery_hint(started: Any, tmp_path: Pa
     config.write_text(NODE.format(http=http, peer=peer))
     node = started("--config", "n1.toml", "--init")
     node.ready(http)
-    with urllib.request.urlopen(
-        f"http://127.0.0.1:{http}/v1/snapshot", timeout=PROCESS_TIMEOUT
-    ) as backup:
-        assert backup.read()
+    assert download(http, "/v1/snapshot")
     # The journal records the snapshot before this entry, so the response means both are durable.
     assert request(http, "/v1/sessions", {"ttl": 60})[0] == 200
     node.process.kill()

@@ -9,22 +9,20 @@ import socket
 import subprocess
 import sys
 import threading
-import time
-import urllib.error
-import urllib.request
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
 
+from cluster.harness.waiting import wait_for
 from raftcoord.errors import CannotListen
 from raftcoord.local.data.layout import free_port
 from raftcoord.server import process
 from raftcoord.server.collector import loading
 from raftcoord.server.config.config import development
 from raftcoord.server.connections.listener import bind
-from tests.cluster.own_nodes import request
+from tests.cluster.own_nodes import download, request
 from tests.project.runner import ROOT
 from tests.server.process.helpers import PROCESS_TIMEOUT, started
 
@@ -56,10 +54,8 @@ def test_a_single_node_keeps_its_state_across_restarts(started: Any, tmp_path: P
     node = started("--dev", "--port", str(port))
     node.ready(port)
     assert request(port, "/v1/locks/b")[1]["holders"][0]["token"] == 2
-    until = time.monotonic() + PROCESS_TIMEOUT
-    while request(port, "/v1/status")[1]["leader_http"] != f"127.0.0.1:{port}":
-        assert time.monotonic() < until, "the new port is recorded"
-        time.sleep(0.02)
+    address = f"127.0.0.1:{port}"
+    wait_for(lambda: request(port, "/v1/status")[1]["leader_http"] == address, "the new port")
 
 
 def test_a_signal_during_the_exit_leaves_the_status_at_zero(tmp_path: Path) -> None:
@@ -100,10 +96,7 @@ def test_a_node_counts_its_syncs_and_entries(started: Any) -> None:
     port = free_port(1)
     started("--dev", "--port", str(port)).ready(port)
     request(port, "/v1/locks/a/acquire", {"owner": "w", "ttl": 3600})
-    with urllib.request.urlopen(
-        f"http://127.0.0.1:{port}/metrics", timeout=PROCESS_TIMEOUT
-    ) as reply:
-        lines = dict(line.rsplit(" ", 1) for line in reply.read().decode().splitlines())
+    lines = dict(line.rsplit(" ", 1) for line in download(port, "/metrics").decode().splitlines())
     for name in ("sync", "apply"):
         assert float(lines[f"raftcoord_{name}_seconds_count"]) >= 1
         assert 0 < float(lines[f"raftcoord_{name}_seconds_sum"]) < PROCESS_TIMEOUT
@@ -123,9 +116,7 @@ def test_shutdown_responds_to_waiters(started: Any) -> None:
 
     waiter = threading.Thread(target=wait)
     waiter.start()
-    until = time.monotonic() + PROCESS_TIMEOUT
-    while request(port, "/v1/locks/a")[1]["queue"] == 0:
-        assert time.monotonic() < until
+    wait_for(lambda: request(port, "/v1/locks/a")[1]["queue"] != 0, "the waiter to queue")
     node.process.send_signal(signal.SIGINT)
     code, message = node.ended()  # times out long before the waiter's ten minutes
     waiter.join(PROCESS_TIMEOUT)
@@ -285,10 +276,12 @@ def test_a_callback_is_delivered_after_a_crash(started: Any, tmp_path: Path) -> 
     body = {"participants": ["a"], "timeout": 9, "decide": "auto", "votes": {"a": "commit"}}
     begun = request(http, "/v1/transactions", {**body, "callbacks": {"a": url}})[1]
     path = f"/v1/transactions/{begun['id']}"
-    until = time.monotonic() + PROCESS_TIMEOUT
-    while not (seen := request(http, path)[1]["participants"]["a"]["callback"])["attempts"]:
-        assert time.monotonic() < until
-        time.sleep(0.05)
+
+    def attempted() -> Any:
+        callback = request(http, path)[1]["participants"]["a"]["callback"]
+        return callback if callback["attempts"] else None
+
+    seen = wait_for(attempted, "the callback's first attempt")
     assert "127.0.0.1" in seen["error"]
     node.process.kill()
     node.ended()
@@ -296,10 +289,7 @@ def test_a_callback_is_delivered_after_a_crash(started: Any, tmp_path: Path) -> 
         threading.Thread(target=server.serve_forever, daemon=True).start()
         node = started("--config", "n1.toml")
         node.ready(http)
-        until = time.monotonic() + PROCESS_TIMEOUT
-        while request(http, path)[1]["state"] != "finished":
-            assert time.monotonic() < until
-            time.sleep(0.05)
+        wait_for(lambda: request(http, path)[1]["state"] == "finished", "the transaction to finish")
         server.shutdown()
     expected = {"cluster": "t", "transaction": begun["id"], "participant": "a"}
     (message,) = Receiver.received
