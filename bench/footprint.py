@@ -27,7 +27,7 @@ from bench.systems.raftcoord import Raftcoord
 from raftcoord.client import Client
 from raftcoord.errors import LimitReached
 from raftcoord.inputs import parse_size
-from raftcoord.server.operations.memory_limit import memory_needed
+from raftcoord.server.operations.health.memory_limit import memory_needed
 
 MIB = 1 << 20
 SAMPLING = 0.2

@@ -27,14 +27,14 @@ from raftcoord.server.handling.encoded import to_json
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.backlog import Surveyor
-from raftcoord.server.operations.capacity import Capacity
-from raftcoord.server.operations.expiry import Expiry
+from raftcoord.server.operations.audit.log import Audit
+from raftcoord.server.operations.certificates.expiry import Expiry
+from raftcoord.server.operations.health.backlog import Surveyor
+from raftcoord.server.operations.health.capacity import Capacity
 from raftcoord.server.operations.health_problems import HealthProblem
-from raftcoord.server.operations.members import Members
-from raftcoord.server.operations.request_metrics import RequestMetrics
-from raftcoord.server.operations.traces import Traces
+from raftcoord.server.operations.leader.members import Members
+from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
+from raftcoord.server.operations.telemetry.traces import Traces
 from raftcoord.server.saga_callbacks.urls import AllowList
 
 MAX_PAGE_SIZE = 1_000

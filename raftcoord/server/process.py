@@ -34,24 +34,28 @@ from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.flow.start_queue import StartQueue
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.handling.auth import Auth
-from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.audit_file import AuditFile
-from raftcoord.server.operations.capacity import Capacity
-from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
+from raftcoord.server.operations.audit.file import AuditFile
+from raftcoord.server.operations.audit.log import Audit
+from raftcoord.server.operations.certificates.loading import (
+    CertificateHealth,
+    Certificates,
+    NotValidNow,
+)
+from raftcoord.server.operations.health.capacity import Capacity
+from raftcoord.server.operations.health.memory_limit import MemoryLimit, read_limit
 from raftcoord.server.operations.health_problems import HealthProblem
-from raftcoord.server.operations.leader_duties import (
+from raftcoord.server.operations.leader.duties import (
     advance_payload,
     features,
     founding_number,
     founding_payload,
     request_of,
 )
-from raftcoord.server.operations.members import Members
-from raftcoord.server.operations.memory_limit import MemoryLimit, read_limit
-from raftcoord.server.operations.request_metrics import RequestMetrics
+from raftcoord.server.operations.leader.members import Members
+from raftcoord.server.operations.output.stderr import log_writer, never_blocking
 from raftcoord.server.operations.restarts import Restarts
-from raftcoord.server.operations.stderr import log_writer, never_blocking
-from raftcoord.server.operations.traces import Traces, open_traces
+from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
+from raftcoord.server.operations.telemetry.traces import Traces, open_traces
 from raftcoord.server.saga_callbacks.limits import MAX_CONCURRENT
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import AddressPolicy, HttpSender, Sender

@@ -8,7 +8,7 @@ from typing import Literal
 from raftcoord.consensus.raft.pending import Done, Outcome, refused, unknown
 from raftcoord.consensus.status import NodeStatus, PeerStatus
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.operations.leader_duties import advance_payload
+from raftcoord.server.operations.leader.duties import advance_payload
 
 Fault = Literal[
     "no-leader", "overloaded", "storage-full", "no-disk", "lost", "answer-lost", "silent"

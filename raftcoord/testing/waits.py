@@ -15,7 +15,7 @@ from raftcoord.commands import AcquireLock, AcquireLocks, AnyCommand
 from raftcoord.machine.events import RequestId
 from raftcoord.server.gateway.gateway import Gateway, Sent
 from raftcoord.server.gateway.waiters import AcquireWait
-from raftcoord.server.operations.leader_duties import advance_payload
+from raftcoord.server.operations.leader.duties import advance_payload
 from raftcoord.testing.node import LocalNode
 
 RETRY_DELAY: Final = 0.01

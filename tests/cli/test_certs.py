@@ -8,7 +8,7 @@ import pytest
 
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.sections import TlsConfig
-from raftcoord.server.operations.certificates import Certificates
+from raftcoord.server.operations.certificates.loading import Certificates
 from tests.cli.helpers import init
 
 x509 = pytest.importorskip("cryptography.x509")

@@ -13,7 +13,7 @@ from raftcoord.commands import LEVELS, Batch, Envelope, decode
 from raftcoord.machine import Machine, levels
 from raftcoord.server.connections.listener import bind
 from raftcoord.server.connections.server import HttpServer
-from raftcoord.server.operations.leader_duties import features
+from raftcoord.server.operations.leader.duties import features
 from raftcoord.server.saga_callbacks.urls import AllowList
 from raftcoord.testing.server import InMemoryServer
 from tests.server import contract

@@ -18,7 +18,7 @@ from raftcoord.consensus.rules.replication import Entry
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.opening import create_first_file
 from raftcoord.consensus.storage.segments import Owner
-from raftcoord.server.operations.leader_duties import advance_payload, founding_payload
+from raftcoord.server.operations.leader.duties import advance_payload, founding_payload
 
 FAULTS = FaultRegistry()
 

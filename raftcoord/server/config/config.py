@@ -54,7 +54,7 @@ class Config:
         members: maps each id to (peer address, HTTP address), both as "host:port".
         tls: None if traffic is not encrypted.
         audit: None if there is no audit log.
-        spans: the `endpoint` argument of `operations.traces.open_traces`.
+        spans: the `endpoint` argument of `operations.telemetry.traces.open_traces`.
         is_initial: False if `cluster.initial` leaves this node out.
         stop_wait: maximum seconds for which a stop waits while the quorum needs this node.
         first_token: lowest fencing token of a new or restored cluster.

@@ -21,7 +21,7 @@ from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import NO_STORE, SAFE_METHODS, Response, Rest, serialize
 from raftcoord.server.handling.route import Route
 from raftcoord.server.handling.router import Router
-from raftcoord.server.operations.request_log import RequestLog
+from raftcoord.server.operations.telemetry.request_log import RequestLog
 
 _log = logging.getLogger("raftcoord.door")
 

@@ -16,7 +16,7 @@ from raftcoord.consensus.rules.slow_disks import is_slow
 from raftcoord.consensus.status import NodeStatus, available_voters
 from raftcoord.errors import NotReady
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.operations.health import is_cut_off, voters_of
+from raftcoord.server.operations.health.checks import is_cut_off, voters_of
 from raftcoord.server.operations.majority import connected_majority, missing_connections
 
 _log = logging.getLogger("raftcoord.process")

@@ -25,10 +25,10 @@ from raftcoord.server.handling.bodies import Fields
 from raftcoord.server.handling.meanings import means
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.operations.capacity import Outlook
-from raftcoord.server.operations.health import memory_problems, warnings_of
+from raftcoord.server.operations.health.capacity import Outlook
+from raftcoord.server.operations.health.checks import memory_problems, warnings_of
+from raftcoord.server.operations.health.shares import may_name
 from raftcoord.server.operations.health_problems import report
-from raftcoord.server.operations.shares import may_name
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import budget as schemas
 

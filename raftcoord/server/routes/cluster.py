@@ -17,7 +17,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.submit import IDEMPOTENCY_KEY
-from raftcoord.server.operations.health import (
+from raftcoord.server.operations.health.checks import (
     disk_warnings,
     is_cut_off,
     problems_of,
@@ -25,7 +25,7 @@ from raftcoord.server.operations.health import (
     warnings_of,
 )
 from raftcoord.server.operations.health_problems import report
-from raftcoord.server.operations.members import Members, members_of
+from raftcoord.server.operations.leader.members import Members, members_of
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 

@@ -16,7 +16,7 @@ from raftcoord.server.handling.media import accepts_html
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
-from raftcoord.server.operations.members import members_of
+from raftcoord.server.operations.leader.members import members_of
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 

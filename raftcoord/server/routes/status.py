@@ -11,8 +11,8 @@ from raftcoord.server.handling.media import metrics_type
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response, Small
 from raftcoord.server.handling.route import Untyped
-from raftcoord.server.operations.health import is_cut_off
-from raftcoord.server.operations.metrics import render
+from raftcoord.server.operations.health.checks import is_cut_off
+from raftcoord.server.operations.telemetry.metrics import render
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 

@@ -29,7 +29,7 @@ from raftcoord.consensus.rules.liveness import (
 )
 from raftcoord.server.config.sections import RaftConfig
 from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, MAX_WAITING, SUBMIT_TIMEOUT
-from raftcoord.server.operations.health import is_cut_off
+from raftcoord.server.operations.health.checks import is_cut_off
 
 DEFAULT = RaftConfig()
 SIZES = {

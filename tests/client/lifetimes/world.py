@@ -19,7 +19,7 @@ from raftcoord.client.runtime import clock
 from raftcoord.client.sagas import worker
 from raftcoord.client.transport import retries
 from raftcoord.server.gateway import keepalives, key_watches, read_batcher
-from raftcoord.server.operations.leader_duties import founding_payload
+from raftcoord.server.operations.leader.duties import founding_payload
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
 from tests.client.transport.helpers import backup_of, found_cluster
 

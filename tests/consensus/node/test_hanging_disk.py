@@ -16,7 +16,7 @@ from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.status import available_voters
 from raftcoord.errors import NotReady
 from raftcoord.local.data.layout import free_port
-from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.health.checks import problems
 from tests.consensus.harness.lockstep import Log, acknowledged
 from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings, until
 

@@ -7,7 +7,7 @@ from chaos.simulation.cluster.builds import NEW
 from raftcoord.commands import Envelope, Levels, encode
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.machine import Machine
-from raftcoord.server.operations.leader_duties import features
+from raftcoord.server.operations.leader.duties import features
 from tests.consensus.harness.lockstep import RunningMember, World, acknowledged
 
 

@@ -11,7 +11,7 @@ from raftcoord.consensus.raft.core import time_of
 from raftcoord.consensus.rules.identity import NO_FIRST_COMMAND
 from raftcoord.machine import Machine
 from raftcoord.machine.founding import NEW_BASES
-from raftcoord.server.operations.leader_duties import features, founding_number, founding_payload
+from raftcoord.server.operations.leader.duties import features, founding_number, founding_payload
 from tests.consensus.harness.lockstep import Stopped, World
 from tests.consensus.raft.helpers import build, submit, upgrade
 

@@ -9,7 +9,7 @@ from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.levels import common_level
 from raftcoord.errors import NodeTooOld, UpgradeUnfinished
 from raftcoord.machine import Machine
-from raftcoord.server.operations.leader_duties import features
+from raftcoord.server.operations.leader.duties import features
 from tests.consensus.harness.lockstep import Stopped, World, kinds
 from tests.consensus.raft.helpers import build, submit, upgrade
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.server.operations.certificates import TlsContexts, load_contexts
+from raftcoord.server.operations.certificates.loading import TlsContexts, load_contexts
 from tests.certificates import WRONG, CertificateFolder, authority
 from tests.consensus.harness.peers_world import RawConnection, World, on_each_loop, rogue
 

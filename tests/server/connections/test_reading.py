@@ -17,7 +17,7 @@ import pytest
 
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
 from raftcoord.server.connections import reading
-from raftcoord.server.operations.metrics import render
+from raftcoord.server.operations.telemetry.metrics import render
 from tests.server.connections.helpers import handled, wired
 from tests.server.connections.parsers_agree_helpers import (
     ACQUIRE,

@@ -9,7 +9,7 @@ import pytest
 
 from raftcoord.server.connections.listener import ACCEPTS_PER_TURN, Listener, bind, listen
 from raftcoord.server.flow.start_queue import CAPACITY, STARTS_PER_TURN
-from raftcoord.server.operations.metrics import render
+from raftcoord.server.operations.telemetry.metrics import render
 from tests.server import harness
 from tests.server.connections.helpers import message
 from tests.server.flow.wires import RELEASE, UPGRADE, close, connect, frame

@@ -11,7 +11,7 @@ from raftcoord.errors import NoLeader, UpgradeUnfinished
 from raftcoord.server.gateway import first_level
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.operations.leader_duties import features, founding_payload
+from raftcoord.server.operations.leader.duties import features, founding_payload
 from tests.server.harness import TIMEOUT, Harness, Reply, in_loop, raise_level, served, until
 
 SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 60}

@@ -16,7 +16,7 @@ from raftcoord.server.gateway import read_batcher
 from raftcoord.server.grpc import calls, connection, limits, stream
 from raftcoord.server.grpc.messages import decode, encode
 from raftcoord.server.grpc.services import METHODS
-from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.audit.log import Audit
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.calls_helpers import LARGE, token_for
 from tests.server.grpc.harness import ALL, create, put, serving, status, watch_count

@@ -20,7 +20,7 @@ from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.connections.listener import Listener
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.client_certificates import identity_in
-from raftcoord.server.operations.certificates import Certificates
+from raftcoord.server.operations.certificates.loading import Certificates
 from tests.server.handling.access_helpers import SECRET
 from tests.server.harness import TIMEOUT, Harness, in_loop, opened
 

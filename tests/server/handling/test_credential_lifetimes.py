@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcoord.server.operations import expiry
+from raftcoord.server.operations.certificates import expiry
 from tests.server.handling.access_helpers import ApiClient, identity, locked_down
 from tests.server.handling.credential_lifetimes_helpers import (
     issue,

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from raftcoord.machine.machine import Applied
-from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.audit_file import AuditFile
+from raftcoord.server.operations.audit.file import AuditFile
+from raftcoord.server.operations.audit.log import Audit
 from tests.server.handling.access_helpers import ApiClient, locked_down
 from tests.server.harness import Harness
 

@@ -9,7 +9,7 @@ from raftcoord.commands import RecordBackup, TransactionBounds
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.gateway.gateway import TransactionAges
-from raftcoord.server.operations.backlog import LISTED_HANDOFFS
+from raftcoord.server.operations.health.backlog import LISTED_HANDOFFS
 from tests.server.harness import Harness, served
 from tests.server.operations.helpers import samples, value
 from tests.server.operations.members_helpers import member, status

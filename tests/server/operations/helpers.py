@@ -17,12 +17,12 @@ from raftcoord.cli.authority import Authority
 from raftcoord.commands import SetBudget
 from raftcoord.machine.budget import Share
 from raftcoord.machine.store.accounts import Account
-from raftcoord.server.operations import capacity
-from raftcoord.server.operations.capacity import INTERVAL, Outlook
-from raftcoord.server.operations.certificates import Certificates
-from raftcoord.server.operations.expiry import expiry_problems
+from raftcoord.server.operations.certificates.expiry import expiry_problems
+from raftcoord.server.operations.certificates.loading import Certificates
+from raftcoord.server.operations.health import capacity
+from raftcoord.server.operations.health.capacity import INTERVAL, Outlook
 from raftcoord.server.operations.health_problems import HealthProblem
-from raftcoord.server.operations.traces import Traces
+from raftcoord.server.operations.telemetry.traces import Traces
 from tests.certificates import DAY, CertificateFolder
 from tests.server.harness import Harness, served
 from tests.server.operations.stuck_sagas import apply

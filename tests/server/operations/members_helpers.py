@@ -5,7 +5,7 @@ from typing import Any
 
 from raftcoord.consensus.raft.pending import Done, Outcome
 from raftcoord.consensus.status import NodeStatus, PeerStatus
-from raftcoord.server.operations.members import Members
+from raftcoord.server.operations.leader.members import Members
 from tests.server.harness import Harness
 
 

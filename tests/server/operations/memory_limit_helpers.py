@@ -1,7 +1,7 @@
 """Running a node's check of its memory limit with chosen sizes."""
 
 from raftcoord.commands import SetBudget
-from raftcoord.server.operations.memory_limit import MIB, Limit, MemoryLimit
+from raftcoord.server.operations.health.memory_limit import MIB, Limit, MemoryLimit
 from tests.server.harness import Harness
 from tests.server.operations.stuck_sagas import apply
 

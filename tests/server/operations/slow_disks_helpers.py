@@ -3,7 +3,7 @@
 from typing import Any
 
 from raftcoord.consensus.status import NodeStatus
-from raftcoord.server.operations.disk_monitor import SUSTAINED, DiskMonitor
+from raftcoord.server.operations.leader.disk_monitor import SUSTAINED, DiskMonitor
 from tests.server.operations.members_helpers import member, status
 
 DOWN = 99

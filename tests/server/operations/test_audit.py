@@ -15,8 +15,8 @@ from cluster.harness.waiting import wait_for
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.app import ALL
-from raftcoord.server.operations import line_writer
-from raftcoord.server.operations.audit_file import AuditFile
+from raftcoord.server.operations.audit.file import AuditFile
+from raftcoord.server.operations.output import line_writer
 from tests.memory import kept_bytes
 from tests.server.handling.access_helpers import (
     OPEN,

@@ -6,8 +6,8 @@ from math import inf
 import pytest
 
 from raftcoord.commands import BudgetBounds, SetBudget
-from raftcoord.server.operations import capacity
-from raftcoord.server.operations.capacity import QUIET
+from raftcoord.server.operations.health import capacity
+from raftcoord.server.operations.health.capacity import QUIET
 from tests.server.harness import in_loop, raise_level, served, until
 from tests.server.operations.helpers import (
     LIMIT,

@@ -20,7 +20,7 @@ from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.connections.admission import SPARE, Admission
 from raftcoord.server.connections.listener import Listener
 from raftcoord.server.connections.server import HttpServer
-from raftcoord.server.operations.certificates import Certificates
+from raftcoord.server.operations.certificates.loading import Certificates
 from tests.certificates import WRONG, CertificateFolder
 from tests.cluster.own_nodes import NodeProcess
 from tests.server.process.helpers import PROCESS_TIMEOUT

@@ -9,8 +9,8 @@ import pytest
 from raftcoord.commands import AcquireLock, Envelope
 from raftcoord.machine.machine import Applied
 from raftcoord.server.config.logs import configure
-from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.audit_file import AuditFile
+from raftcoord.server.operations.audit.file import AuditFile
+from raftcoord.server.operations.audit.log import Audit
 
 TEXT = "订单\x7f\x9b\u202e\u2028\u2067\nforged"
 

@@ -9,8 +9,12 @@ from cryptography import x509
 
 from raftcoord.server.config.config import Config
 from raftcoord.server.config.sections import CallbacksConfig
-from raftcoord.server.operations.certificates import CertificateHealth, Certificates, NotValidNow
-from raftcoord.server.operations.expiry import expiries_in
+from raftcoord.server.operations.certificates.expiry import expiries_in
+from raftcoord.server.operations.certificates.loading import (
+    CertificateHealth,
+    Certificates,
+    NotValidNow,
+)
 from tests.certificates import CertificateFolder
 from tests.server.harness import in_loop, served
 from tests.server.operations.health_helpers import configure, metric

@@ -16,7 +16,7 @@ from raftcoord.commands import (
 from raftcoord.machine.machine import Machine
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
-from raftcoord.server.operations.backlog import LISTED_HANDOFFS
+from raftcoord.server.operations.health.backlog import LISTED_HANDOFFS
 from tests.memory import kept_entries
 from tests.server.harness import Harness, in_loop, served
 from tests.server.operations.health_helpers import (
@@ -140,7 +140,7 @@ async def test_a_brief_failure_or_a_slow_step_is_no_problem(attempts: int, error
 
 @in_loop
 async def test_a_large_survey_is_reused(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.operations.backlog.ROWS_PER_SECOND", 0.001)
+    monkeypatch.setattr("raftcoord.server.operations.health.backlog.ROWS_PER_SECOND", 0.001)
     async with served() as server:
         body = await owe_handoff(server, "jobs")
         assert await metric(server, "handoffs_owed") == 1

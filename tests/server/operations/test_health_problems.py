@@ -14,10 +14,10 @@ from raftcoord.consensus.status import PeerStatus
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.connections.admission import Admission
-from raftcoord.server.operations.disk_monitor import DiskMonitor
-from raftcoord.server.operations.health import disk_warnings, problems
+from raftcoord.server.operations.health.checks import disk_warnings, problems
+from raftcoord.server.operations.health.shares import FullShare
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
-from raftcoord.server.operations.shares import FullShare
+from raftcoord.server.operations.leader.disk_monitor import DiskMonitor
 from raftcoord.testing.node import LocalNode
 from tests.server.handling.credential_lifetimes_helpers import every_credential_problem
 from tests.server.harness import in_loop, served

@@ -2,7 +2,7 @@
 
 from raftcoord.commands import AcquireLock, AdvanceClock, ClockAdvanced, Envelope, decode, encode
 from raftcoord.machine import Machine
-from raftcoord.server.operations.leader_duties import advance_payload
+from raftcoord.server.operations.leader.duties import advance_payload
 
 
 def test_advancing_the_clock_expires_leases() -> None:

@@ -7,7 +7,7 @@ import pytest
 from raftcoord.consensus.raft.pending import NOT_NOW, Outcome, refused
 from raftcoord.consensus.raft.retention import DiskUse
 from raftcoord.machine.store.alarms import Alarm
-from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.health.checks import problems
 from tests.server.harness import in_loop, served
 from tests.server.operations.members_helpers import fake_cluster, member, status
 

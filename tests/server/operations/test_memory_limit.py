@@ -10,7 +10,7 @@ from cluster.environment import ROOT
 from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.commands import SetBudget
 from raftcoord.local.data.layout import free_port
-from raftcoord.server.operations.memory_limit import (
+from raftcoord.server.operations.health.memory_limit import (
     MIB,
     Limit,
     memory_needed,

@@ -12,7 +12,8 @@ import pytest
 from raftcoord.commands import BeginTransaction, KeyBounds
 from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
-from raftcoord.server.operations import backlog, metrics
+from raftcoord.server.operations.health import backlog
+from raftcoord.server.operations.telemetry import metrics
 from tests.machine.helpers import Driver
 from tests.memory import kept_entries
 from tests.server.harness import in_loop, served, until

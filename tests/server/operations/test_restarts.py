@@ -15,7 +15,7 @@ from raftcoord.commands import LEVELS, Levels, OpenSession
 from raftcoord.consensus.node import HANG, PROBE
 from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.errors import NotReady
-from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.health.checks import problems
 from raftcoord.server.operations.restarts import OLD_LEADER_WAIT
 from raftcoord.server.process import Process
 

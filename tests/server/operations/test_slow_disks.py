@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from raftcoord.server.operations.disk_monitor import SUSTAINED, DiskMonitor
-from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.health.checks import problems
+from raftcoord.server.operations.leader.disk_monitor import SUSTAINED, DiskMonitor
 from tests.server.harness import in_loop, served
 from tests.server.operations.health_helpers import configure
 from tests.server.operations.members_helpers import FakeNode, fake_cluster

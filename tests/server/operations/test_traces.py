@@ -21,8 +21,8 @@ from raftcoord.client import Client
 from raftcoord.errors import ConfigInvalid
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.server.config.config import load
-from raftcoord.server.operations import traces
-from raftcoord.server.operations.traces import open_traces
+from raftcoord.server.operations.telemetry import traces
+from raftcoord.server.operations.telemetry.traces import open_traces
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.server.harness import Harness, in_loop, served, until
 from tests.server.operations.helpers import PARENT, TRACE, traced

@@ -21,7 +21,8 @@ import logging, os, sys, threading, warnings
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.server import process
 from raftcoord.server.config.config import development
-from raftcoord.server.operations import line_writer, stderr
+from raftcoord.server.operations.output import line_writer
+from raftcoord.server.operations.output import stderr
 
 async def serve(config, start):
     log = logging.getLogger("raftcoord.test")

@@ -6,7 +6,7 @@ import pytest
 
 from raftcoord import commands as c
 from raftcoord.machine.keys.history import MAX_AHEAD
-from raftcoord.server.operations.leader_duties import founding_payload
+from raftcoord.server.operations.leader.duties import founding_payload
 from tests.server.harness import in_loop, raise_level, served
 from tests.server.routes.etcd_helpers import Etcd
 from tests.server.routes.keys_helpers import changed_keys, watching

@@ -6,7 +6,7 @@ import pytest
 
 from raftcoord.machine.founding import NEW_BASES, RESTORED_BASES
 from raftcoord.machine.successor import LEAP, Successor
-from raftcoord.server.operations.leader_duties import founding_payload
+from raftcoord.server.operations.leader.duties import founding_payload
 from tests.server.harness import Harness, in_loop, served
 from tests.server.routes.watch_helpers import Watcher, cycle, watching
 

@@ -7,7 +7,7 @@ from raftcoord.errors import ClusterError, Unauthenticated
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
-from raftcoord.server.operations.members import members_of
+from raftcoord.server.operations.leader.members import members_of
 from raftcoord.server.routes.etcd.encoding import Body
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, header, numeric_id, respond
 

@@ -45,7 +45,7 @@ from raftcoord.server.addresses import normalize
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route
-from raftcoord.server.operations.audit_file import AuditFile
+from raftcoord.server.operations.audit.file import AuditFile
 
 _NOT_AUDITED: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
 _REFUSED: Final = (401, 403)

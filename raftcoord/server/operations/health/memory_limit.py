@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from raftcoord.commands import BUDGETED, KeyBounds
 from raftcoord.machine.budget import HISTORY, MEMORY
 from raftcoord.machine.machine import Machine
-from raftcoord.server.operations.capacity import NEARLY_FULL
+from raftcoord.server.operations.health.capacity import NEARLY_FULL
 from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.capacity")

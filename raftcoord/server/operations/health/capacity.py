@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from raftcoord.commands import BUDGETED
 from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Share, Usage
 from raftcoord.machine.machine import Machine
-from raftcoord.server.operations.backlog import ROWS_PER_SECOND, SCAN_BATCH
+from raftcoord.server.operations.health.backlog import ROWS_PER_SECOND, SCAN_BATCH
 from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.capacity")

@@ -16,7 +16,7 @@ from raftcoord.consensus.transport.tls import EXPIRED, NOT_YET_VALID, names_in, 
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import Config
 from raftcoord.server.config.sections import TlsConfig
-from raftcoord.server.operations.expiry import (
+from raftcoord.server.operations.certificates.expiry import (
     CALLBACKS_FILE,
     OWN_FILE,
     Expiry,

@@ -16,8 +16,9 @@ from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, backup_age
-from raftcoord.server.operations.capacity import (
+from raftcoord.server.operations.certificates.expiry import credential_expiries
+from raftcoord.server.operations.health.backlog import Backlog, Failures, Handoffs, backup_age
+from raftcoord.server.operations.health.capacity import (
     NEARLY_FULL,
     Capacity,
     describe,
@@ -25,10 +26,9 @@ from raftcoord.server.operations.capacity import (
     large_shares,
     shortages,
 )
-from raftcoord.server.operations.expiry import credential_expiries
+from raftcoord.server.operations.health.shares import HIDDEN, full_shares, may_name
 from raftcoord.server.operations.health_problems import HealthProblem
-from raftcoord.server.operations.members import members_of
-from raftcoord.server.operations.shares import HIDDEN, full_shares, may_name
+from raftcoord.server.operations.leader.members import members_of
 
 MayRead = Callable[[Kind, str], bool]
 """Returns whether the caller may read the resources of a kind with a name ("" for all)."""

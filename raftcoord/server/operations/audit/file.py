@@ -1,4 +1,4 @@
-"""Non-blocking writer of the audit file; see `line_writer`.
+"""Non-blocking writer of the audit file; see `output.line_writer`.
 
 If the file is moved, as by logrotate, the next write creates a new one.
 """
@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.operations.line_writer import LineWriter
+from raftcoord.server.operations.output.line_writer import LineWriter
 
 _log = logging.getLogger("raftcoord.audit")
 

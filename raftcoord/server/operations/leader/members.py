@@ -22,7 +22,7 @@ from raftcoord.errors import (
     UnknownMember,
 )
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.operations.disk_monitor import DiskMonitor
+from raftcoord.server.operations.leader.disk_monitor import DiskMonitor
 
 REMOVE_TIMEOUT = 5.0
 """Seconds to wait for the outcome of a removal."""

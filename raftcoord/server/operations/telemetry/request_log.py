@@ -15,7 +15,7 @@ from raftcoord.server.gateway.gateway import Gateway, Sent
 from raftcoord.server.gateway.request_ids import HEADER
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.operations.request_metrics import RequestMetrics
+from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
 
 StallsSince = Callable[[float], dict[str, float]]
 """Function that returns the durations of this node's slow operations since a given time."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, TextIO, cast
 
-from raftcoord.server.operations.line_writer import LineWriter
+from raftcoord.server.operations.output.line_writer import LineWriter
 
 ATOMIC_WRITE: Final = 4_096
 """Bytes up to which Linux does not mix a write to a pipe with those of others (pipe(7))."""

@@ -25,11 +25,17 @@ from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.flow.start_queue import StartQueue
-from raftcoord.server.operations.audit import Audit
-from raftcoord.server.operations.backlog import Backlog, Failures, Handoffs, Surveyor, backup_age
-from raftcoord.server.operations.capacity import Outlook, shortages
-from raftcoord.server.operations.expiry import FILES, Expiry, credential_expiries
-from raftcoord.server.operations.health import (
+from raftcoord.server.operations.audit.log import Audit
+from raftcoord.server.operations.certificates.expiry import FILES, Expiry, credential_expiries
+from raftcoord.server.operations.health.backlog import (
+    Backlog,
+    Failures,
+    Handoffs,
+    Surveyor,
+    backup_age,
+)
+from raftcoord.server.operations.health.capacity import Outlook, shortages
+from raftcoord.server.operations.health.checks import (
     HealthSources,
     is_cut_off,
     problems_of,
@@ -37,9 +43,9 @@ from raftcoord.server.operations.health import (
     voters_of,
 )
 from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
-from raftcoord.server.operations.members import members_of
-from raftcoord.server.operations.request_metrics import RequestMetrics
-from raftcoord.server.operations.stderr import log_writer
+from raftcoord.server.operations.leader.members import members_of
+from raftcoord.server.operations.output.stderr import log_writer
+from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
