@@ -188,7 +188,7 @@ class Core:
         self.background.stop()
 
     def stop_serving(self) -> Future[None] | None:
-        """See `exits.Holder`."""
+        """See `exits.SessionOwner`."""
         members = self.members.current()
         if members and self.background.is_running:
             for member in members:
@@ -198,7 +198,7 @@ class Core:
         return None
 
     def release_at_exit(self) -> Future[None] | None:
-        """See `exits.Holder`."""
+        """See `exits.SessionOwner`."""
 
         async def release() -> None:
             self.background.end_with_process()

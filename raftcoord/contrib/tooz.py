@@ -127,10 +127,10 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._running().close()
 
     def stop_serving(self) -> None:
-        """Do nothing: groups have no handoff. See `exits.Holder`."""
+        """Do nothing: groups have no handoff. See `exits.SessionOwner`."""
 
     def release_at_exit(self) -> Future[None] | None:
-        """Leave all groups when the process ends; see `exits.Holder`."""
+        """Leave all groups when the process ends; see `exits.SessionOwner`."""
         background = self._core.background
         return background.submit(self._end_session()) if background.is_running else None
 

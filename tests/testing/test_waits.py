@@ -5,7 +5,7 @@ import time
 import pytest
 
 from raftcoord.client import LockTimeout
-from raftcoord.server.gateway.waiters import GRACE
+from raftcoord.server.gateway.waiters import OVERDUE_GRACE
 from tests.client.conftest import driver  # noqa: F401
 
 WAIT = 0.2
@@ -24,7 +24,7 @@ def test_wait_for_a_busy_resource_ends_in_real_time(driver, create, caplog):  # 
         began = time.monotonic()
         with pytest.raises(LockTimeout):
             await driver.call(create(driver.client, wait=WAIT).acquire())
-        assert WAIT <= time.monotonic() - began < GRACE
+        assert WAIT <= time.monotonic() - began < OVERDUE_GRACE
 
     def cluster_time():
         return driver.cluster.do(lambda server: server.node.time)
@@ -64,7 +64,7 @@ def test_wait_ends_after_a_fault(driver, kind, fault):  # noqa: F811
         driver.cluster.lead_again()
         with pytest.raises(LockTimeout):
             await driver.join(waiting)
-        assert time.monotonic() - began < GRACE
+        assert time.monotonic() - began < OVERDUE_GRACE
 
     with driver.cluster.client() as holder, holder.lock("a"):
         driver.run(scenario)
@@ -75,7 +75,7 @@ def test_wait_for_an_open_transaction_ends_in_real_time(driver):  # noqa: F811
         async with driver.inside(driver.client.transaction(["a"], timeout=0.1)) as transaction:
             began = time.monotonic()
             state = await driver.call(driver.client.transaction_state(transaction.id, wait=WAIT))
-            assert WAIT <= time.monotonic() - began < GRACE
+            assert WAIT <= time.monotonic() - began < OVERDUE_GRACE
             assert state["state"] == "open"
             await driver.call(transaction.rollback())
 

@@ -56,7 +56,7 @@ class _VirtualEnvironment(Environment):
     def process(self) -> tuple[str, int]:
         return "virtual", 1
 
-    def release_at_exit(self, holder: exits.Holder) -> None:
+    def release_at_exit(self, holder: exits.SessionOwner) -> None:
         """Do nothing: the real process outlives the simulation."""
 
 

@@ -33,7 +33,7 @@ from raftcoord.errors import (
     RaftcoordError,
 )
 
-GRACE: Final = 5.0
+OPERATION_GRACE: Final = 5.0
 """Seconds that an operation may take in addition to `wait` and the retry timeout."""
 CLAIM_POLL_INTERVAL: Final = 0.01
 """Seconds between attempts to get a registry claim."""
@@ -142,7 +142,7 @@ class Locker:
 
     def timeout_for(self, wait: float) -> float:
         """Return the overall timeout, in seconds, of an acquire with this `wait`."""
-        return wait + self.connection.retry_timeout + GRACE
+        return wait + self.connection.retry_timeout + OPERATION_GRACE
 
     def _claim_if_clean(self, owner: str, paths: list[str], attempt: Acquire) -> bool:
         """Claim the paths, unless a stray wait or grant could look like a deadlock to the cluster.

@@ -36,7 +36,7 @@ class Environment:
         """Return the host name and the process id, as other clients see them."""
         return socket.gethostname()[:MAX_HOSTNAME], os.getpid()
 
-    def release_at_exit(self, holder: exits.Holder) -> None:
+    def release_at_exit(self, holder: exits.SessionOwner) -> None:
         """End a client's sessions when the process ends."""
         exits.add(holder)
 

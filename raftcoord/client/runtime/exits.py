@@ -35,7 +35,7 @@ _AFTER_CHILDREN: Final = -100
 """multiprocessing calls finalizers with a negative priority after it has joined all children."""
 
 
-class Holder(Protocol):
+class SessionOwner(Protocol):
     """An object with sessions to close at exit."""
 
     def stop_serving(self) -> Future[Any] | None:
@@ -55,7 +55,7 @@ _stopping: dict[int, bool] = {}
 """By id of a process that a signal is ending: whether it still waits for its ring members."""
 
 
-def add(holder: Holder) -> None:
+def add(holder: SessionOwner) -> None:
     """End the client's sessions when this process ends."""
     _holders.add(holder)
     multiprocessing = sys.modules.get("multiprocessing.process")

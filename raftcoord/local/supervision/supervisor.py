@@ -21,7 +21,7 @@ from raftcoord.local.processes import Identity, describe_end, node_environment
 from raftcoord.local.supervision.member import FATAL_EXITS, Member, trim
 from raftcoord.local.supervision.monitor import Monitor, Say
 
-GRACE = 10.0
+CLEAN_STOP_GRACE = 10.0
 """Seconds a node has for a clean stop."""
 FIRST_DELAY, LONGEST_DELAY = 0.25, 30.0
 """Seconds before a restart. The delay doubles with each consecutive failure."""
@@ -136,7 +136,7 @@ class Supervisor:
         self.monitor.poll_now()
 
     async def stop_member(self, member: Member) -> None:
-        """Stop a node, kill it after GRACE seconds, and wait for it to exit."""
+        """Stop a node, kill it after CLEAN_STOP_GRACE seconds, and wait for it to exit."""
         member.forget_timer()
         if not member.running:
             member.phase = "down"
@@ -145,10 +145,10 @@ class Supervisor:
         member.signal(signal.SIGKILL if self._hurry else signal.SIGTERM)
         if member.paused:
             member.signal(signal.SIGCONT)
-        if not await member.until(lambda: not member.running, GRACE):
+        if not await member.until(lambda: not member.running, CLEAN_STOP_GRACE):
             self.say(f"{member.id} does not stop; killing it")
             member.signal(signal.SIGKILL)
-            await member.until(lambda: not member.running, GRACE)
+            await member.until(lambda: not member.running, CLEAN_STOP_GRACE)
 
     def _reap(self) -> None:
         """Reap all children that have exited. One SIGCHLD can stand for several.

@@ -51,7 +51,7 @@ BYTES_PER_CHANGE: Final = 160
 """Bytes of the limit that allow one change. Its Python objects are not counted, and take 120."""
 STUBS_DIVISOR: Final = 4
 """Stubs may take a quarter of the limit, so that long keys cannot displace the recent values."""
-GRACE: Final = 5_000
+OVERSIZE_GRACE: Final = 5_000
 """Milliseconds for which the latest version may exceed the limit, so that current watchers and the
 response to its commit get its values. The end of a session can delete 256 MiB in one version."""
 
@@ -71,8 +71,8 @@ _OLDER, _ALL = 0, 1
 class History:
     """The last `KeyBounds.KEY_HISTORY` changes, within the budget's limit `history`.
 
-    The changes of the latest version are kept whatever their size: for `GRACE`, and below level 5
-    until the next version.
+    The changes of the latest version are kept whatever their size: for `OVERSIZE_GRACE`, and below
+    level 5 until the next version.
     """
 
     def __init__(self, store: Store, deadlines: Deadlines, budget: Budget) -> None:
@@ -221,7 +221,7 @@ class History:
                 if self.size <= limit:
                     return
                 if not self._discard_some(spared):
-                    self._deadlines.arm_by((_TRIM, _ALL), store.time + GRACE)
+                    self._deadlines.arm_by((_TRIM, _ALL), store.time + OVERSIZE_GRACE)
                     return
             if store.change_count() >= MAX_CHANGES:
                 self._deadlines.arm_by((_TRIM, _ALL if spared is None else _OLDER), store.clock)

@@ -33,7 +33,7 @@ _log = logging.getLogger("raftcoord.door")
 
 KEEP_ALIVE = 600.0
 """Seconds that an idle connection stays open."""
-LINGER = 2.0
+UNREAD_BODY_LINGER = 2.0
 """Seconds to read and discard the rest of a body, so that the client can read the response."""
 HEAD_TIMEOUT = 10.0
 """Seconds from the first byte of a request to the end of its head. This keeps a client that sends
@@ -96,7 +96,7 @@ class Connection(Handler):
             loop=asyncio.get_running_loop(),
             access_log=None,  # type: ignore[arg-type]
             keepalive_timeout=KEEP_ALIVE,
-            lingering_time=LINGER,
+            lingering_time=UNREAD_BODY_LINGER,
             auto_decompress=False,
             tcp_keepalive=False,  # aiohttp would raise on macOS if the client has already left
         )

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
-from raftcoord.server.handling.streaming import LINGER
+from raftcoord.server.handling.streaming import LAST_MESSAGE_LINGER
 
 _log = logging.getLogger("raftcoord.door")
 
@@ -70,7 +70,7 @@ class NoGrpc:
             _log.warning("a client tried HTTP/2, but %s", self._reason)
         goaway = bytes(4) + _HTTP_1_1_REQUIRED.to_bytes(4) + self._reason.encode()  # §6.8
         handover.transport.write(_frame(_SETTINGS, b"") + _frame(_GOAWAY, goaway))
-        loop.call_later(LINGER, handover.transport.abort)
+        loop.call_later(LAST_MESSAGE_LINGER, handover.transport.abort)
         return Http2Protocol(handover)
 
 

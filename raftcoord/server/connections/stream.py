@@ -311,7 +311,7 @@ class Stream:
         payload = int(WSCloseCode.POLICY_VIOLATION).to_bytes(2) + reason.encode()
         self._transport.write(bytes((0x88, len(payload))) + payload)
         self._transport.close()
-        self._loop.call_later(streaming.LINGER, self._transport.abort)
+        self._loop.call_later(streaming.LAST_MESSAGE_LINGER, self._transport.abort)
 
 
 def _frame_header(size: int) -> bytes:
@@ -349,7 +349,7 @@ class StreamSocket(WebSocketResponse):
                 await stream.drain()
         except RaftcoordError as error:
             stream.close()
-            asyncio.get_running_loop().call_later(streaming.LINGER, transport.abort)
+            asyncio.get_running_loop().call_later(streaming.LAST_MESSAGE_LINGER, transport.abort)
             reason = f"{error.slug}: {error.detail}".encode()[:120].decode(errors="ignore")
             await self.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
         finally:

@@ -20,7 +20,7 @@ BUSY: Final = 4
 """Minimum number of pending commands for batches to be delayed."""
 MAX_WAIT: Final = 0.005
 """Seconds to wait for the previous batch: a slow disk or network must not double the latency."""
-LINGER, LINGER_PER_COMMAND, MAX_LINGER = 0.002, 0.000_3, 0.02
+BASE_LINGER, LINGER_PER_COMMAND, MAX_LINGER = 0.002, 0.000_3, 0.02
 """Time limit of lingering in seconds: a base, the time for each command, and a cap. On a slow
 machine, writing a response and the Python client's next request take 0.2 ms.
 """
@@ -111,7 +111,7 @@ class GroupCommit:
 
     def _linger(self, expected: int) -> None:
         self._expected = expected
-        limit = min(LINGER + expected * LINGER_PER_COMMAND, MAX_LINGER)
+        limit = min(BASE_LINGER + expected * LINGER_PER_COMMAND, MAX_LINGER)
         self._timer = self._loop.call_later(limit, self._stop_waiting)
 
     def reset(self) -> None:

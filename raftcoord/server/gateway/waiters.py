@@ -58,11 +58,11 @@ CANCEL_TIMEOUT = 30.0
 """Timeout in seconds of each cancel attempt, and the period in which retries may start."""
 CANCEL_PAUSE = 0.5
 """Seconds before retrying a cancel that failed with Overloaded, StorageFull or NotReady."""
-LINGER = 5.0
+RETRY_LINGER = 5.0
 """Seconds for which an acquire with an idempotency key outlives its connection. Within this time
 the client can retry through any node and keep its place in the queue.
 """
-GRACE = 10.0
+OVERDUE_GRACE = 10.0
 """Seconds a wait may be overdue by the local clock: cluster time stops without a leader."""
 
 Acquire = AcquireLock | AcquireLocks | SimpleLock
@@ -138,7 +138,7 @@ class AcquireWait:
             self.queued = True
             self.since = self._owner.loop.time()
             self.replayed = outcome.replayed
-            overdue = outcome.reply.ends_in / 1000 + GRACE
+            overdue = outcome.reply.ends_in / 1000 + OVERDUE_GRACE
             self.timer = self._owner.loop.call_later(overdue, self._overdue)
             self._owner.keep_waiting(self)
         elif self.submission.entry and self.submission.entry.unsure:
@@ -310,7 +310,7 @@ class LockWaiters:
     def abandon(self, wait: AcquireWait) -> None:
         """Release the grant or queue position of a disconnected client.
 
-        With an idempotency key this is delayed by `LINGER`. Further calls have no effect.
+        With an idempotency key this is delayed by `RETRY_LINGER`. Further calls have no effect.
         """
         if wait.abandoned or wait.seq in self._lingering:
             return
@@ -318,7 +318,7 @@ class LockWaiters:
             self._give_up(wait)
         else:
             self._lingering[wait.seq] = wait
-            self.loop.call_later(LINGER, self._linger_over, wait)
+            self.loop.call_later(RETRY_LINGER, self._linger_over, wait)
 
     def _linger_over(self, wait: AcquireWait) -> None:
         if self._lingering.pop(wait.seq, None) is not None:

@@ -18,7 +18,7 @@ from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 from hpack import Encoder, NeverIndexedHeaderTuple
 
-from raftcoord.server.connections.connection import KEEP_ALIVE, LINGER
+from raftcoord.server.connections.connection import KEEP_ALIVE, UNREAD_BODY_LINGER
 from raftcoord.server.connections.dispatch import HttpApp
 from raftcoord.server.connections.http2 import (
     Handover,
@@ -325,7 +325,7 @@ class GrpcConnection(Http2Protocol):
             self.h2.close_connection(code, reason[:200].encode())
             self._flush()
             self._transport.close()
-            self._loop.call_later(LINGER, self._transport.abort)
+            self._loop.call_later(UNREAD_BODY_LINGER, self._transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._end_tasks()

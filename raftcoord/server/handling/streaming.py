@@ -25,7 +25,7 @@ from raftcoord.server.handling.response import (
 
 EVENTS = "text/event-stream"
 SLOW_READER_TIMEOUT = 15.0
-LINGER = 2.0
+LAST_MESSAGE_LINGER = 2.0
 """Seconds that a client has to read the final error message."""
 DRAIN_INTERVAL = 0.01
 """Seconds between checks whether a slow reader has caught up."""
@@ -178,9 +178,9 @@ async def _write(request: BaseRequest, pieces: Iterable[_Piece]) -> None:
 
 
 async def _finish_or_abort(request: BaseRequest, rest: Iterator[_Piece]) -> None:
-    """Give a slow reader `LINGER` to take the rest: an error cannot follow half a message."""
+    """Give a slow reader some time to take the rest: an error cannot follow half a message."""
     try:
-        async with asyncio.timeout(LINGER):
+        async with asyncio.timeout(LAST_MESSAGE_LINGER):
             for data in rest:
                 # aiohttp's drain cannot be awaited again after it was cancelled.
                 while request.protocol.writing_paused:  # noqa: ASYNC110
@@ -202,7 +202,7 @@ def _close(request: BaseRequest, last: bytes) -> None:
     if transport is not None and not transport.is_closing():
         transport.write(last)
         transport.close()
-        asyncio.get_running_loop().call_later(LINGER, transport.abort)
+        asyncio.get_running_loop().call_later(LAST_MESSAGE_LINGER, transport.abort)
 
 
 def _serialize(message: Message) -> bytes:

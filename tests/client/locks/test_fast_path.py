@@ -82,7 +82,7 @@ def test_cancel_interrupts_a_fast_path_wait(driver: Driver) -> None:
 def test_the_fast_path_times_out_and_releases_a_late_grant(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(locker, "GRACE", 0.1)
+    monkeypatch.setattr(locker, "OPERATION_GRACE", 0.1)
     monkeypatch.setattr(stream, "TICK", 0.05)
 
     async def scenario(driver: Driver) -> None:

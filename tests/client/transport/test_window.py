@@ -101,7 +101,7 @@ def test_queueing_does_not_use_up_the_timeout_of_an_acquire(
             monkeypatch.setattr(loop, "time", lambda time=loop.time: time() + 3)
         assert await queued
 
-    monkeypatch.setattr(locker, "GRACE", 0.0)
+    monkeypatch.setattr(locker, "OPERATION_GRACE", 0.0)
     run(cluster, scenario, retry_timeout=2)
 
 

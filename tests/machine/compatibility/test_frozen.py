@@ -104,7 +104,11 @@ def test_constants_that_shape_the_state_keep_their_released_values() -> None:
     assert (budget.SHARE, budget.RESERVE_PERCENT, budget.RETRY_AFTER) == (8, 10, 60)
     assert (budget.PRESSURE_PERCENT, budget.OVERDRAWN_PERCENT) == (75, 125)
     assert (history.DROPPED_AT_ONCE, history.MAX_CHANGES) == (16, 16_384)
-    assert (history.BYTES_PER_CHANGE, history.STUBS_DIVISOR, history.GRACE) == (160, 4, 5_000)
+    assert (history.BYTES_PER_CHANGE, history.STUBS_DIVISOR, history.OVERSIZE_GRACE) == (
+        160,
+        4,
+        5_000,
+    )
     assert (budget.BUFFER_DIVISOR, budget.MIN_BUFFER, payers.ROW_BYTES) == (8, 4 << 20, 100)
     assert (60_000, range(1 << 24, 1 << 30)) == (changes.TICK, founding.FIRST_VERSIONS)
     assert (idempotency.BUCKET, idempotency.ROUNDING, transactions.SHRUNK_AT_ONCE) == (64, 1_000, 8)

@@ -122,7 +122,7 @@ def test_an_idle_cluster_discards_the_values_of_a_closed_session(keys):
     for number in range(20):
         before = keys.put(b"%d" % number, LARGE, session=session).version
     keys.call(c.CloseSession(session))
-    keys.idle(history.GRACE - 1)
+    keys.idle(history.OVERSIZE_GRACE - 1)
     assert len(keys.watch(Span.of_prefix(b""), before, needs_old=True)) == 20
     keys.idle(1)
     assert len(packed(keys.machine)) < 1.1 * MIB
@@ -132,9 +132,9 @@ def test_an_idle_cluster_discards_the_values_of_a_closed_session(keys):
 def test_each_large_version_has_its_own_grace(keys):
     puts = [c.PutKey(b"%d" % number, LARGE) for number in range(6)]
     keys.commit(*puts)
-    keys.idle(history.GRACE - 1)
+    keys.idle(history.OVERSIZE_GRACE - 1)
     version = keys.commit(*puts).version
-    keys.idle(history.GRACE - 1)
+    keys.idle(history.OVERSIZE_GRACE - 1)
     assert keys.history.oldest == version - 1
 
 

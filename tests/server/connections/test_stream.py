@@ -285,7 +285,7 @@ async def test_an_invalid_handshake_is_rejected() -> None:
 @in_loop
 async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.handling.streaming.SLOW_READER_TIMEOUT", 0.3)
-    monkeypatch.setattr("raftcoord.server.handling.streaming.LINGER", 0.1)
+    monkeypatch.setattr("raftcoord.server.handling.streaming.LAST_MESSAGE_LINGER", 0.1)
     async with served() as server, streaming(server) as client:
         for number in range(200):
             await acquire(client, f"{number:0250d}", meta={"text": "x" * 3_000})

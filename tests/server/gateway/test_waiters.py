@@ -301,7 +301,7 @@ async def test_waits_are_resolved_from_the_tables_after_a_snapshot() -> None:
 
 @in_loop
 async def test_a_wait_without_a_leader_does_not_last_for_ever(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.waiters.GRACE", 0.0)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.OVERDUE_GRACE", 0.0)
     async with served() as server:
         await server.acquire("a", "w1")
         reply = await server.acquire("a", "w2", wait=0.05)

@@ -183,7 +183,7 @@ async def test_a_retry_through_another_node_joins_the_wait() -> None:
 
 @in_loop
 async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.waiters.LINGER", 0.2)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.RETRY_LINGER", 0.2)
     async with served() as server:
         await server.acquire("a", "w")
         connection = await server.connect()
@@ -206,7 +206,7 @@ async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPa
 async def test_a_grant_fetched_by_a_retry_is_not_released(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.waiters.LINGER", 0.2)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.RETRY_LINGER", 0.2)
     async with served() as server:
         await server.acquire("a", "w")
         connection = await server.connect()

@@ -107,6 +107,6 @@ async def run_clients(random: Random) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_keyed_command_runs_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiters, "LINGER", 0.02)
+    monkeypatch.setattr(waiters, "RETRY_LINGER", 0.02)
     monkeypatch.setattr(waiters, "CANCEL_TIMEOUT", 0.2)
     asyncio.run(run_clients(Random(seed)))

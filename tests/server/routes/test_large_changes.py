@@ -139,7 +139,7 @@ async def test_a_stalled_watcher_has_only_a_slice_in_its_buffer(protocol):
 @in_loop
 async def test_a_slow_reader_gets_the_whole_message_before_the_error(monkeypatch, protocol, reason):
     monkeypatch.setattr(streaming, "SLOW_READER_TIMEOUT", 0.01)
-    monkeypatch.setattr(streaming, "LINGER", TIMEOUT)
+    monkeypatch.setattr(streaming, "LAST_MESSAGE_LINGER", TIMEOUT)
     timeouts = counted(monkeypatch, streaming, "_finish_or_abort")
     async with served() as server:
         connection, _ = await stalled(server, protocol)
@@ -151,7 +151,7 @@ async def test_a_slow_reader_gets_the_whole_message_before_the_error(monkeypatch
 @in_loop
 async def test_a_reader_that_stops_inside_a_message_is_disconnected(monkeypatch):
     monkeypatch.setattr(streaming, "SLOW_READER_TIMEOUT", 0.01)
-    monkeypatch.setattr(streaming, "LINGER", 0.01)
+    monkeypatch.setattr(streaming, "LAST_MESSAGE_LINGER", 0.01)
     async with served() as server:
         connection, _ = await stalled(server, "etcd")
         await until(lambda: not server.gateway.watches)

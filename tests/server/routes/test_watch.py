@@ -197,7 +197,7 @@ async def test_a_resync_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
 @in_loop
 async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.handling.streaming.SLOW_READER_TIMEOUT", 0.3)
-    monkeypatch.setattr("raftcoord.server.handling.streaming.LINGER", 0.1)
+    monkeypatch.setattr("raftcoord.server.handling.streaming.LAST_MESSAGE_LINGER", 0.1)
     async with served() as server:
         watcher = await watching(server)
         sent = 0
