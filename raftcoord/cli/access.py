@@ -22,6 +22,7 @@ from raftcoord.cli.common import (
     with_client,
 )
 from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.commands.access import VERBS, AccessBounds
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
 from raftcoord.kinds import Kind
@@ -44,7 +45,7 @@ def begin(client: Client, identity: str) -> None:
     IDENTITY (default: admin) gets all permissions. From now on every client must authenticate.
     """
     try:
-        found = client._core.request("POST", "/v1/access:begin", {"identity": identity}, once=True)
+        found = request(client, "POST", "/v1/access:begin", {"identity": identity}, once=True)
     except OutcomeUnknown as error:
         text = (
             f"{error.detail}; if the cluster now requires credentials, create one with the"
@@ -163,7 +164,7 @@ def credential(client: Client, identity: str, ttl: float | None) -> None:
     """Create a credential for IDENTITY and print it. It cannot be shown again."""
     path = f"/v1/identities/{quote(identity, safe='')}/credentials"
     body = {} if ttl is None else {"ttl": ttl}
-    click.echo(client._core.request("POST", path, body, once=True).value["credential"])
+    click.echo(request(client, "POST", path, body, once=True).value["credential"])
 
 
 @access.command()
@@ -204,4 +205,4 @@ def _rule(text: str) -> dict[str, str]:
 
 def _change(client: Client, kind: str, name: str, body: Any) -> None:
     method = "DELETE" if body is None else "PUT"
-    client._core.request(method, f"/v1/{kind}/{quote(name, safe='')}", body)
+    request(client, method, f"/v1/{kind}/{quote(name, safe='')}", body)

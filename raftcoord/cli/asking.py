@@ -14,6 +14,7 @@ from raftcoord.cli.common import get
 from raftcoord.cli.reports import most_informative
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.errors import require_cluster
+from raftcoord.client.extensions import settings_of
 from raftcoord.client.transport.addresses import File, create_tls_context
 from raftcoord.client.transport.stream import HEADERS
 from raftcoord.cluster_name import ClusterName
@@ -83,18 +84,20 @@ def ask_members(
     Args:
         members: returns the HTTP address of each member that a response lists, by id.
     """
-    core = client._core
-    scheme = core.urls[0].partition("://")[0]
-    tls = create_tls_context(core.ca, core.urls)
+    settings = settings_of(client)
+    scheme = settings.urls[0].partition("://")[0]
+    tls = create_tls_context(settings.ca, settings.urls)
 
     def ask(url: str, path: str = path) -> View | RaftcoordError:
         try:
-            view: View = read_node(url, path, ca=core.ca, tls=tls, credential=core.credential.value)
+            view: View = read_node(
+                url, path, ca=settings.ca, tls=tls, credential=settings.credential.value
+            )
         except RaftcoordError as error:
             return error
         return view
 
-    responses, asked, urls = Responses(), set[str](), sorted(core.urls)
+    responses, asked, urls = Responses(), set[str](), sorted(settings.urls)
     while urls:
         with ThreadPoolExecutor(len(urls)) as workers:
             for url, view in zip(urls, workers.map(ask, urls), strict=True):

@@ -7,6 +7,7 @@ import click
 
 from raftcoord.cli.common import AS_JSON, echo, echo_json, get, getter, show, warn, with_client
 from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.kinds import LIMITS
 
 _PATH = "/v1/budget"
@@ -62,7 +63,7 @@ def set_budget(client: Client, as_json: bool, **settings: str | bool | None) -> 
     body = {name: value for name, value in settings.items() if value is not None}
     if not body:
         raise click.UsageError("Give at least one setting, such as --memory 2GiB.")
-    changed = client._core.request("POST", _PATH, body).value
+    changed = request(client, "POST", _PATH, body).value
     for name, limit in changed["limits"].items():
         size = str(body.get(name, "none")).strip()
         if limit is None and size.lower() not in ("none", "default"):

@@ -17,6 +17,7 @@ from rich.cells import cell_len, set_cell_size
 
 from raftcoord import arguments, cluster_name
 from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
@@ -215,7 +216,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
 
 def get(client: Client, path: str) -> Any:
     """Send a GET request and return the decoded body."""
-    return client._core.request("GET", path).value
+    return request(client, "GET", path).value
 
 
 def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object]]) -> None:

@@ -30,6 +30,7 @@ from raftcoord.cli.common import (
 from raftcoord.cli.posix import require_posix
 from raftcoord.cli.prefixes import readable_entries
 from raftcoord.client import Client, LockTimeout
+from raftcoord.client.extensions import request
 from raftcoord.errors import RaftcoordError
 
 LOCK_TIMEOUT = 75
@@ -91,7 +92,7 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
     """
     query = "" if token is None else f"?token={token}"
     target = f"/v1/locks/{quote(name, safe='')}{query}"
-    found = client._core.request("DELETE", target).value
+    found = request(client, "DELETE", target).value
     show(found, as_json, {"name": getter("name"), "ended tokens": getter("tokens")})
     if not found["tokens"]:
         warn(f"{name} is not held{' with that token' if token else ''}")

@@ -14,6 +14,7 @@ from raftcoord.cli.can_stop import can_stop
 from raftcoord.cli.common import AS_JSON, echo, get, getter, show, warn, with_client
 from raftcoord.cli.reports import distinct_records
 from raftcoord.client import Client, Unavailable
+from raftcoord.client.extensions import request
 from raftcoord.errors import Overloaded
 
 HAS_PROBLEMS = 1
@@ -136,7 +137,7 @@ def remove(client: Client, member: str) -> None:
     Stop the member first. Fails if the remaining members would have no quorum, or if the removal
     would make writes wait for a slow disk.
     """
-    client._core.request("DELETE", f"{_PATH}/members/{quote(member, safe='')}", once=True)
+    request(client, "DELETE", f"{_PATH}/members/{quote(member, safe='')}", once=True)
 
 
 @cluster.command("transfer")
@@ -146,5 +147,5 @@ def remove(client: Client, member: str) -> None:
 def transfer(client: Client, member: str | None, as_json: bool) -> None:
     """Transfer leadership to MEMBER or to the most up-to-date voter. Writes pause briefly."""
     body = {} if member is None else {"to": member}
-    found = client._core.request("POST", f"{_PATH}/transfer", body, once=member is None).value
+    found = request(client, "POST", f"{_PATH}/transfer", body, once=member is None).value
     show(found, as_json, {"leader": getter("leader"), "term": getter("term")})

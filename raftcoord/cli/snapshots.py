@@ -38,6 +38,7 @@ from raftcoord.cli.posix import require_posix
 from raftcoord.cli.reports import most_informative
 from raftcoord.client import Client
 from raftcoord.client.errors import Unavailable, require_cluster
+from raftcoord.client.extensions import request
 from raftcoord.client.transport.addresses import (
     create_tls_context,
     parse_addresses,
@@ -117,7 +118,7 @@ def _record(url: str, ca: str | None, cluster: str) -> None:
     """Tell the cluster that its backup is stored. The backup is valid even if this fails."""
     try:
         with Client(url, ca=ca, cluster=cluster) as client:
-            client._core.request("POST", "/v1/snapshot/saved", key=True)
+            request(client, "POST", "/v1/snapshot/saved", key=True)
     except (NotFound, UpgradeUnfinished):
         pass  # below feature level 4, the cluster keeps no record
     except RaftcoordError as error:

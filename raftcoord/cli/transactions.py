@@ -30,6 +30,7 @@ from raftcoord.cli.common import (
 from raftcoord.cli.postgres import recover
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
+from raftcoord.client.extensions import request, request_in_background, run_in_background
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -303,7 +304,7 @@ def _retry_matching(
             ]
             for start in range(0, len(numbers), _CONCURRENT_RETRIES):
                 batch = numbers[start : start + _CONCURRENT_RETRIES]
-                client._core.background.run(_retry_together(client, batch))
+                run_in_background(client, _retry_together(client, batch))
             retried.update(numbers)
     return len(retried)
 
@@ -311,7 +312,7 @@ def _retry_matching(
 async def _retry_together(client: Client, numbers: list[int]) -> None:
     async def retry_one(number: int) -> None:
         with suppress(Forgotten):  # it has finished since it was listed
-            await client._core.connection.request("POST", f"{_PATH}/{number}/retry")
+            await request_in_background(client, "POST", f"{_PATH}/{number}/retry")
 
     await asyncio.gather(*map(retry_one, numbers))
 
@@ -372,8 +373,7 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
 
 
 def _post(client: Client, number: int, action: str) -> Any:
-    core = client._core
-    return core.request("POST", f"{_PATH}/{number}/{action}", key=True).value
+    return request(client, "POST", f"{_PATH}/{number}/{action}", key=True).value
 
 
 def _report(response: Record, text: str, as_json: bool) -> None:

@@ -22,6 +22,7 @@ from raftcoord.cli.common import (
 )
 from raftcoord.cli.prefixes import readable_entries, readable_prefixes, suggesting
 from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.errors import UnknownRing
 
 
@@ -70,7 +71,7 @@ def depose(client: Client, name: str, token: int | None, as_json: bool) -> None:
     there was no such leader.
     """
     query = "" if token is None else f"?token={token}"
-    found = client._core.request("DELETE", f"/v1/elections/{quote(name, safe='')}{query}").value
+    found = request(client, "DELETE", f"/v1/elections/{quote(name, safe='')}{query}").value
     show(found, as_json, {"name": getter("name"), "ended token": getter("token")})
     if found["token"] is None:
         which = " with that token" if token else ""
@@ -159,7 +160,7 @@ def plan(client: Client, name: str, before: int, after: int | None, as_json: boo
 @with_client
 def delete_ring(client: Client, name: str, as_json: bool) -> None:
     """Delete a ring with its members. A handoff ring must be empty."""
-    found = client._core.request("DELETE", f"/v1/rings/{quote(name, safe='')}").value
+    found = request(client, "DELETE", f"/v1/rings/{quote(name, safe='')}").value
     show(found, as_json, {"name": getter("name"), "version": getter("version")})
 
 
@@ -216,7 +217,7 @@ def get_session(client: Client, number: int, as_json: bool) -> None:
 @with_client
 def end(client: Client, number: int) -> None:
     """End a session and release everything it holds."""
-    client._core.request("DELETE", f"/v1/sessions/{number}", key=True)
+    request(client, "DELETE", f"/v1/sessions/{number}", key=True)
 
 
 _WATCHED = {kind: f"{kind}/" for kind in ("locks", "elections", "once", "rings")}

@@ -10,6 +10,7 @@ types and every error that their manual names; `raftcoord.errors` has the cluste
 The implementation, from top to bottom:
 
 - `sagas`: participants of sagas, as web services or as functions.
+- `extensions`: what `cli`, `contrib` and `testing` need beyond the public classes.
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
 - `options`: option types and their validation.

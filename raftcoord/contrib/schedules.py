@@ -24,9 +24,8 @@ from urllib.parse import quote
 import msgspec
 
 from raftcoord.client import AsyncClient, Client, KeyEntry
-from raftcoord.client.core import Forkable
+from raftcoord.client.extensions import blocking_keys, settings_of, start_reading
 from raftcoord.client.keys.values import KEY_BYTES
-from raftcoord.client.sync.keys import Keys
 from raftcoord.errors import ClusterError, Malformed, OutcomeUnknown, PreconditionFailed
 
 PREFIX: Final = "schedules/"
@@ -99,7 +98,7 @@ def mark_removed_jobs(client: Client, prefix: str, jobs: Iterable[str]) -> None:
                 client.keys.put(entry.key, value, if_version=entry.version)
 
 
-class Claim(Forkable):
+class Claim:
     """One process's attempts to claim one run: `read`, then `write` if the run is due.
 
     After an error, retry with the same object. It recognizes its own write whose response was
@@ -110,7 +109,8 @@ class Claim(Forkable):
     """
 
     def __init__(self, client: Client | AsyncClient, key: str) -> None:
-        self._core = client._binding.core if isinstance(client, AsyncClient) else client._core
+        self._keys = blocking_keys(client)
+        self._client_name = settings_of(client).name
         self._key = key
         self._id = secrets.token_hex(8)
         self._version = 0
@@ -119,7 +119,7 @@ class Claim(Forkable):
     def fetch(self, timeout: float | None) -> KeyEntry | None:
         """Return the key's entry without interpreting it. For `timeout`, see `read`."""
         # A timeout does not cancel the request, so the client still moves on from a hanging node.
-        reading = self._core.background.submit(Keys(self._core)._store.entry(self._key))
+        reading = start_reading(self._keys, self._key)
         try:
             return reading.result(timeout)
         except TimeoutError:
@@ -165,7 +165,7 @@ class Claim(Forkable):
             rule: see `Record`.
             ttl: seconds after which the key is deleted; None for never.
         """
-        process = self._core.name or f"{socket.gethostname()}:{os.getpid()}"
+        process = self._client_name or f"{socket.gethostname()}:{os.getpid()}"
         record = Record(time.astimezone(UTC), process if is_run else None, self._id, rule)
         return self._put(record, ttl)
 
@@ -180,7 +180,7 @@ class Claim(Forkable):
     def _put(self, record: Record, ttl: float | None = None) -> bool:
         value = msgspec.to_builtins(record)
         try:
-            Keys(self._core).put(self._key, value, ttl=ttl, if_version=self._version)
+            self._keys.put(self._key, value, ttl=ttl, if_version=self._version)
         except PreconditionFailed:
             return False
         return True

@@ -26,6 +26,7 @@ from tooz import ToozError, coordination, utils
 from raftcoord import arguments
 from raftcoord.client import Client
 from raftcoord.client.core import Core
+from raftcoord.client.extensions import original_core, request, run_in_background
 from raftcoord.client.options import MAX_TTL, MIN_TTL
 from raftcoord.client.runtime import exits
 from raftcoord.contrib.tooz_locks import PREFIX, RaftcoordLock, translate_errors
@@ -114,8 +115,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         with translate_errors():
             self._client = Client(self._nodes, **self._client_options)
             try:
-                self._client._core.request("GET", "/v1/status", retry_timeout=START_STOP_TIMEOUT)
-                self._client._core.background.run(self._open())
+                request(self._client, "GET", "/v1/status", retry_timeout=START_STOP_TIMEOUT)
+                run_in_background(self._client, self._open())
             except BaseException:
                 self._client.close()
                 raise
@@ -399,7 +400,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     @property
     def _core(self) -> Core:
         """The client's core in the process that started the coordinator, even in a forked child."""
-        return self._running()._original_core
+        return original_core(self._running())
 
     def _submit(
         self, operation: Callable[[], Coroutine[Any, Any, T]], *, is_upkeep: bool = False

@@ -9,11 +9,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Self, TypeVar
-from weakref import WeakSet
 
 from raftcoord import arguments
 from raftcoord.client import AsyncClient, Client
-from raftcoord.client.core import Core
+from raftcoord.client.extensions import ClientSet
 from raftcoord.client.sagas.messages import signing_keys
 from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
@@ -52,7 +51,7 @@ class MemoryCluster:
         store = self._server.machine._store
         raise_level(store, self._level)
         store.commit()
-        self._clients: WeakSet[Core] = WeakSet()
+        self._clients = ClientSet()
         self._ready, self._closed = threading.Event(), threading.Event()
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop
@@ -106,14 +105,14 @@ class MemoryCluster:
         """
         options["cluster"] = options.get("cluster") or ""
         client = Client(self.address, **options)
-        self._clients.add(client._core)
+        self._clients.add(client)
         return client
 
     def async_client(self, **options: Any) -> AsyncClient:
         """Return an `AsyncClient` of this cluster. The options are as in `client`."""
         options["cluster"] = options.get("cluster") or ""
         client = AsyncClient(self.address, **options)
-        self._clients.add(client._binding.core)
+        self._clients.add(client)
         return client
 
     def enable_callbacks(self, secret: str | bytes | None = None) -> bytes:
@@ -130,10 +129,7 @@ class MemoryCluster:
 
     def _renew_leases(self) -> None:
         """Renew all leases now, so that clients notice losses without waiting in real time."""
-        for core in list(self._clients):
-            if core.background.is_running:
-                for leases in (*core.all_leases, *(each.leases for each in core.members.current())):
-                    core.background.submit(leases.renew_all()).result(TIMEOUT)
+        self._clients.renew_leases(TIMEOUT)
 
     # Time and faults.
 

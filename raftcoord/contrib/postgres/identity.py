@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.errors import UnknownRing, VersionConflict
 
 PREFIX: Final = "raftcoord:"
@@ -34,19 +35,18 @@ def is_of_cluster(gid: str, name: str) -> bool:
 
 
 def _fetch_identity(client: Client) -> str:
-    request = client._core.request
     while True:
         try:
-            ring = request("GET", _TARGET).value
+            ring = request(client, "GET", _TARGET).value
         except UnknownRing:
-            request("PUT", _TARGET, {})
+            request(client, "PUT", _TARGET, {})
             continue
         if ring["members"]:
             return str(ring["members"][0]["id"])
         # The name tells operators which cluster a part in pg_prepared_xacts belongs to.
-        name = request("GET", "/v1/status").value["cluster"]
+        name = request(client, "GET", "/v1/status").value["cluster"]
         identity = f"{name}-{secrets.token_hex(6)}"
         try:  # only one of several concurrent clients succeeds
-            request("PUT", f"{_TARGET}/members/{identity}", {}, version=ring["version"])
+            request(client, "PUT", f"{_TARGET}/members/{identity}", {}, version=ring["version"])
         except VersionConflict:
             continue

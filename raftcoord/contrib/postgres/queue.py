@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import quote
 
-from raftcoord.client import Client
+from raftcoord.client import Client, extensions
 from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.postgres.databases import alone, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
@@ -171,7 +171,8 @@ def _begin_once(
         return None
     age = marked[0][0]
     if age > request["retention"] / 2:
-        found = client._core.request("GET", f"/v1/transactions?key={quote(key, safe='')}").value
+        target = f"/v1/transactions?key={quote(key, safe='')}"
+        found = extensions.request(client, "GET", target).value
         if not found["transactions"]:
             raise Malformed(_MAY_HAVE_RUN)
         return int(found["transactions"][0]["id"])

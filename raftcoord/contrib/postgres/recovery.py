@@ -14,6 +14,7 @@ from psycopg import errors
 
 from raftcoord import arguments
 from raftcoord.client import Client, Misused
+from raftcoord.client.extensions import request
 from raftcoord.client.options import Duration
 from raftcoord.client.transactions import has_reached
 from raftcoord.contrib.postgres import begin_hooks, copies, queue, relay, schema
@@ -155,7 +156,7 @@ def deliver(client: Client, connection: Connection, wait: float) -> list[Part]:
 
 def _delete_old_steps(client: Client, connection: Connection, key_prefix: str) -> None:
     """Delete old barrier rows of this cluster, unless it may still send a request for them."""
-    cluster = client._core.request("GET", "/v1/status").value["cluster"]
+    cluster = request(client, "GET", "/v1/status").value["cluster"]
     # The extra hour collects rows, so that most runs need not list the transactions.
     query = f"select 1 {_OLD_STEPS} - interval '1 hour' limit 1"
     if not run_alone(connection, query, cluster, STEP_RETENTION):
@@ -198,7 +199,7 @@ def _recover_parts(client: Client, connection: Connection, key_prefix: str) -> l
             return []  # no client can have prepared a part
         raise
     prefix = prefix_of(client)
-    status = client._core.request("GET", "/v1/status").value
+    status = request(client, "GET", "/v1/status").value
     ancestors = status["ancestors"]
     found = _former_parts(connection, prefix, status)
     for gid in prepared(connection, prefix):
@@ -330,7 +331,7 @@ def _listed(client: Client, state: str, key_prefix: str = "") -> Iterator[dict[s
     after = ""
     while True:
         target = f"/v1/transactions?state={state}&limit=1000{narrowed}{after}"
-        page = client._core.request("GET", target).value
+        page = request(client, "GET", target).value
         yield from page["transactions"]
         if page["next"] is None:
             return

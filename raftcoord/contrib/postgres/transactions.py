@@ -13,6 +13,7 @@ import psycopg
 
 from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
+from raftcoord.client.extensions import request
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration, TransactionFields
 from raftcoord.contrib.postgres import copies, orms, timeouts
@@ -200,7 +201,7 @@ def acknowledge(client: Client, number: int, participant: str, decision: str = "
     """Acknowledge a decision; if that fails for a commit, recovery does it."""
     with suppress(RaftcoordError):
         body = {"participant": participant, "decision": decision}
-        client._core.request("POST", f"/v1/transactions/{number}/acks", body)
+        request(client, "POST", f"/v1/transactions/{number}/acks", body)
 
 
 def acknowledge_abort(client: Client, state: Mapping[str, Any], participant: str) -> None:
@@ -275,11 +276,11 @@ def _branch(
         with suppress(psycopg.Error):
             part.finish("abort")
         with suppress(RaftcoordError):
-            client._core.request("POST", target, {"participant": participant, "vote": "abort"})
+            request(client, "POST", target, {"participant": participant, "vote": "abort"})
         acknowledge_abort(client, before, participant)
         raise
     try:
-        client._core.request("POST", target, {"participant": participant, "vote": "commit"})
+        request(client, "POST", target, {"participant": participant, "vote": "commit"})
         state: Mapping[str, Any] = client.transaction_state(number, wait=wait)
     except TransactionDecided as error:
         state = error.fields

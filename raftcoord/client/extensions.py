@@ -1,0 +1,91 @@
+"""What `cli`, `contrib` and `testing` need of a client beyond its public methods.
+
+They use these functions instead of a client's private attributes, so that `Core` can change without
+them. This module is not part of the public API.
+"""
+
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any, NamedTuple, TypeVar
+from weakref import WeakSet
+
+from raftcoord.client.aio.client import AsyncClient
+from raftcoord.client.core import Core
+from raftcoord.client.keys.values import KeyEntry
+from raftcoord.client.sync.client import Client
+from raftcoord.client.sync.keys import Keys
+from raftcoord.client.transport.addresses import File
+from raftcoord.client.transport.credentials import Credential
+from raftcoord.client.transport.stream import Response
+
+_T = TypeVar("_T")
+
+
+class Settings(NamedTuple):
+    """Some arguments of a client, as it has parsed them; see `Client`."""
+
+    urls: tuple[str, ...]
+    ca: File | None
+    credential: Credential
+    name: str | None
+
+
+def settings_of(client: Client | AsyncClient) -> Settings:
+    """Return a client's name, and what a separate connection to its nodes needs."""
+    core = _core_of(client)
+    return Settings(core.urls, core.ca, core.credential, core.name)
+
+
+def request(client: Client, method: str, target: str, body: Any = None, **options: Any) -> Response:
+    """Send a request and block. For options and errors, see `ClusterConnection.request`."""
+    return client._core.request(method, target, body, **options)
+
+
+def run_in_background(client: Client, coroutine: Coroutine[Any, Any, _T]) -> _T:
+    """Run a coroutine in the client's background thread, and block until it returns."""
+    return client._core.background.run(coroutine)
+
+
+async def request_in_background(client: Client, method: str, target: str) -> Response:
+    """Send a request from a coroutine that was passed to `run_in_background`."""
+    return await client._core.connection.request(method, target)
+
+
+def blocking_keys(client: Client | AsyncClient) -> Keys:
+    """Return the keys of either kind of client, with methods that block."""
+    return Keys(_core_of(client))
+
+
+def start_reading(keys: Keys, key: str) -> Future[KeyEntry | None]:
+    """Start reading a key's entry in the background thread. The result is None if it is absent."""
+    return keys._core.background.submit(keys._store.entry(key))
+
+
+def original_core(client: Client) -> Core:
+    """Return the core of the process that created the client, even in a forked child.
+
+    This is only for the tooz driver, which builds its own locks on the core, as `sync` does.
+    """
+    return client._original_core
+
+
+class ClientSet:
+    """A weak set of clients. A client stays in it while any of its objects is in use."""
+
+    def __init__(self) -> None:
+        self._cores: WeakSet[Core] = WeakSet()
+
+    def add(self, client: Client | AsyncClient) -> None:
+        """Add a client without keeping it alive."""
+        self._cores.add(_core_of(client))
+
+    def renew_leases(self, timeout: float) -> None:
+        """Renew all sessions now. Raises TimeoutError if a renewal exceeds `timeout` seconds."""
+        for core in list(self._cores):
+            if core.background.is_running:
+                for leases in (*core.all_leases, *(each.leases for each in core.members.current())):
+                    core.background.submit(leases.renew_all()).result(timeout)
+
+
+def _core_of(client: Client | AsyncClient) -> Core:
+    return client._binding.core if isinstance(client, AsyncClient) else client._core
