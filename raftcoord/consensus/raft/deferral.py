@@ -15,12 +15,13 @@ Source: Moraru, Andersen, Kaminsky: There Is More Consensus in Egalitarian Parli
 from operator import attrgetter
 
 from raftcoord.consensus.raft.core import Core
+from raftcoord.consensus.raft.progress import DEFERRABLE, DEFERRED
 
-_is_deferred = attrgetter("deferred")
+_pace = attrgetter("pace")
 
 
 class DeferredAppends:
-    """The periods for which a leader defers appends. `Progress.deferred` marks the followers.
+    """The periods for which a leader defers appends. `Progress.pace` marks the followers.
 
     Attributes:
         until: end of the period, on the monotonic clock.
@@ -33,7 +34,7 @@ class DeferredAppends:
 
     def is_active(self) -> bool:
         """Return whether any follower is deferred."""
-        return any(map(_is_deferred, self._core.followers.values()))
+        return DEFERRED in map(_pace, self._core.followers.values())
 
     def committed(self) -> None:
         """Start a period if none is running: defer the followers that the commit did not need."""
@@ -42,11 +43,13 @@ class DeferredAppends:
             self.until = core.now() + core.settings.deferral
             for follower in core.followers.values():
                 is_late = follower.match_index < core.commit < follower.next_index
-                follower.deferred = is_late and follower.idle
+                if is_late and follower.pace == DEFERRABLE:
+                    follower.defer()
 
     def end_period(self) -> None:
         """Send to all followers again, until an entry commits that none of them has been sent."""
         followers = self._core.followers.values()
         for follower in followers:
-            follower.deferred = False
+            if follower.pace == DEFERRED:
+                follower.pace = DEFERRABLE
         self._first_to_all = max((follower.next_index for follower in followers), default=0)

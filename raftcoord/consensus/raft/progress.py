@@ -1,9 +1,37 @@
-"""The leader's record of one follower, like `Progress` in etcd-io/raft."""
+"""The leader's record of one follower, like `Progress` in etcd-io/raft.
+
+Its `state` says how many appends may be in flight:
+
+- `REPLICATE`: a whole window, since the logs are assumed to match. Each term and each connection
+  starts here. A rejected append leads to `PROBE`.
+- `PROBE`: one, while the leader searches for the last entry that matches. An accepted append leads
+  to `REPLICATE`.
+
+Its `pace` says when new entries are sent; see `deferral`:
+
+- `PROMPT`: at once, since a client may wait at the follower. A new connection, a forwarded
+  command, a rejection and a response that does not say `idle` all lead here.
+- `DEFERRABLE`: at once. The follower has reported that it is idle, so a commit that does not need
+  its copy may lead to `DEFERRED`.
+- `DEFERRED`: only with a heartbeat or a read's round. The end of the period leads to `DEFERRABLE`.
+
+The two are independent: a follower can report that it is idle while a probe is in flight. `full`,
+`crowded` and `hangs` are not states, but copies of the last response, in any combination. Nor is
+there a state for snapshots: before each send, the leader checks whether the follower needs one.
+"""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 from raftcoord.consensus.transport.peers import PeerNode
+
+# Not enums: looking up a member would cost every append an attribute access.
+REPLICATE: Final = "replicate"
+PROBE: Final = "probe"
+
+PROMPT: Final = "prompt"
+DEFERRABLE: Final = "deferrable"
+DEFERRED: Final = "deferred"
 
 
 @dataclass(slots=True)
@@ -20,7 +48,7 @@ class Progress:
         match_index: highest index up to which the follower's log durably matches the leader's;
             0 if that is unknown, or if the follower's copy must not count.
         in_flight: number of appends with entries that have no response yet.
-        probing: the follower rejected an append, and gets one at a time until the logs match.
+        state: how many appends may be in flight; see above.
         probe_round: the round that began at its last rejection. It also rejects the appends that
             were under way then, and on a slow link a probe for each would be dozens.
         full: the follower's disk was full at its last response.
@@ -31,8 +59,7 @@ class Progress:
         sent_commit: the commit index that was last sent over the current connection.
         awaited_index: index of the last entry that the follower forwarded, until it commits;
             otherwise 0.
-        idle: the follower's log matches and no client waits there, so it may be deferred.
-        deferred: the follower gets no entries until the period ends; see `deferral`.
+        pace: when new entries are sent; see above.
         match_at_disconnect: `match_index` when the connection closed. A follower that then rejects
             an append at or below it has lost acknowledged entries.
         known_index: highest index that the follower had at an earlier connection or in an earlier
@@ -50,7 +77,7 @@ class Progress:
     heard_at: float
     match_index: int = 0
     in_flight: int = 0
-    probing: bool = False
+    state: Literal["replicate", "probe"] = REPLICATE
     probe_round: int = 0
     full: bool = False
     crowded: bool = False
@@ -59,8 +86,7 @@ class Progress:
     echoed_round: int = 0
     sent_commit: int = 0
     awaited_index: int = 0
-    idle: bool = False
-    deferred: bool = False
+    pace: Literal["prompt", "deferrable", "deferred"] = PROMPT
     match_at_disconnect: int = 0
     known_index: int = 0
     catches_up_from: int = 0
@@ -70,7 +96,7 @@ class Progress:
     def check(self, last: int) -> None:
         """Assert the record's invariants on a leader whose last entry has the index `last`."""
         assert 0 <= self.match_index < self.next_index <= last + 1, self
-        assert self.in_flight <= 1 or not self.probing, "a probe is one append at a time"
+        assert self.in_flight <= 1 or self.state != PROBE, "a probe is one append at a time"
         assert not self.in_flight or self.match_index + 1 < self.next_index, "the window leaks"
 
     def for_new_term(self, last: int, now: float) -> "Progress":
@@ -87,8 +113,7 @@ class Progress:
                 its copy stops counting: it may come back without its data.
         """
         self.in_flight = self.sent_commit = 0
-        self.probing = False
-        self.stop_deferring()
+        self.state, self.pace = REPLICATE, PROMPT
         if self.match_index and not connected:
             self.match_at_disconnect = self.match_index
             self.known_index = max(self.known_index, self.match_index)
@@ -96,9 +121,11 @@ class Progress:
         self.next_index = (self.match_index or last) + 1
         self.check(last)
 
-    def stop_deferring(self) -> None:
-        """Send entries at once, until the follower reports again that it is idle."""
-        self.idle = self.deferred = False
+    def defer(self) -> None:
+        """Hold back new entries until the period ends."""
+        assert self.pace == DEFERRABLE, "only an idle follower is deferred"
+        assert not self.awaited_index, "a client waits at this follower"
+        self.pace = DEFERRED
 
     def set_incarnation(self, incarnation: int) -> None:
         """Adopt the configured incarnation, and forget which entries an earlier one had."""

@@ -15,7 +15,14 @@ from raftcoord.consensus.raft.core import LEADER, REGULAR, Core
 from raftcoord.consensus.raft.deferral import DeferredAppends
 from raftcoord.consensus.raft.elections import Elections
 from raftcoord.consensus.raft.first_command import FirstCommand
-from raftcoord.consensus.raft.progress import Progress
+from raftcoord.consensus.raft.progress import (
+    DEFERRABLE,
+    DEFERRED,
+    PROBE,
+    PROMPT,
+    REPLICATE,
+    Progress,
+)
 from raftcoord.consensus.raft.reads import ReadRounds
 from raftcoord.consensus.rules import replication
 from raftcoord.consensus.rules.digests import Digests
@@ -116,7 +123,7 @@ class Replication:
         """
         if (follower := self._core.followers.get(member)) is not None:
             follower.awaited_index = index
-            follower.stop_deferring()
+            follower.pace = PROMPT
 
     def has_space(self) -> bool:
         """Return whether this node and a majority of voters have disk space."""
@@ -177,8 +184,9 @@ class Replication:
         """
         core = self._core
         reads = self.reads.fresh and core.noop_index is not None and core.commit >= core.noop_index
-        broadcast = beat or bool(reads)
-        if broadcast:
+        broadcast = False
+        if beat or reads:
+            broadcast = True
             self._round += 1
             if reads:
                 self.reads.begin(self._round, core.commit)
@@ -192,7 +200,7 @@ class Replication:
         peers, sent = core.peers(), 0
         for node in peers:
             follower = core.followers[node.id]
-            if broadcast or not follower.deferred:
+            if broadcast or follower.pace != DEFERRED:
                 sent += self._replicate_to(follower, last, beat=beat, broadcast=broadcast)
         if beat or sent == len(peers):
             core.next_heartbeat_at = core.now() + core.settings.heartbeat
@@ -200,7 +208,7 @@ class Replication:
     def has_unsent(self, last: int) -> bool:
         """Return whether a follower that is not deferred was not sent all entries up to `last`."""
         for follower in self._core.followers.values():
-            if follower.next_index <= last and not follower.deferred:
+            if follower.next_index <= last and follower.pace != DEFERRED:
                 return True
         return False
 
@@ -216,7 +224,7 @@ class Replication:
             return False
         # A follower with a full disk is retried once per heartbeat.
         if next_index <= last and (beat or not follower.full):
-            window = 1 if follower.full or follower.probing else core.settings.window
+            window = 1 if follower.full or follower.state == PROBE else core.settings.window
             self._send_entries(follower, last, window)
         if follower.next_index > next_index:
             return True
@@ -226,13 +234,12 @@ class Replication:
 
     def _send_entries(self, follower: Progress, last: int, window: int) -> None:
         core = self._core
-        first = core.log.first_index
         while (
             follower.next_index <= last
             and follower.in_flight < window
             and core.net.has_capacity(follower.node)
         ):
-            start = follower.next_index - first
+            start = follower.next_index - core.log.first_index
             batch: list[tuple[int, bytes]] = []
             size = 0
             for command, _, term in core.entries[start : start + 2048]:
@@ -288,31 +295,35 @@ class Replication:
         known = core.same_incarnation(node)
         if known:
             follower.heard_at = core.now()
-        follower.full, follower.crowded = m.full, m.crowded
-        follower.sync_seconds, follower.hangs = m.sync_seconds, m.hangs
+        follower.full = m.full
+        follower.crowded = m.crowded
+        follower.hangs = m.hangs
+        follower.sync_seconds = m.sync_seconds
         follower.echoed_round = max(m.round, follower.echoed_round)
         if self.reads.waiting:
             self._serve_reads()
         if m.digest is not None and self.digests.report(node.id, *m.digest):
             self._compare_digests()
-        if m.idle and m.ok and not follower.awaited_index:
-            follower.idle = True
-        else:
-            follower.stop_deferring()
+        if not m.idle or not m.ok or follower.awaited_index:
+            follower.pace = PROMPT
+        elif follower.pace == PROMPT:
+            follower.pace = DEFERRABLE
         if m.matched and (m.ok or m.round >= follower.probe_round):
             self._update_indices(follower, m, counts=known and m.counts)
 
     def _update_indices(self, follower: Progress, m: msg.AppendAnswer, *, counts: bool) -> None:
         """Apply a response about a follower's log. `counts` is whether its copy may count."""
         core = self._core
-        follower.probing = not m.ok
-        if not m.ok:
+        if m.ok:
+            follower.state = REPLICATE
+            if m.carried and follower.in_flight:
+                follower.in_flight -= 1
+        else:
+            follower.state = PROBE
             self._round += 1
             follower.in_flight, follower.probe_round = 0, self._round
             if counts:
                 self._check_lost_entries(follower, m.index)
-        elif m.carried:
-            follower.in_flight = max(follower.in_flight - 1, 0)
         match, follower.next_index = replication.next_after_response(
             ok=m.ok,
             index=m.index,

@@ -3,6 +3,7 @@
 import pytest
 
 from raftcoord.consensus.raft.core import NO_OP
+from raftcoord.consensus.raft.progress import DEFERRABLE, PROMPT
 from tests.consensus.harness.scenarios import led_by_a
 
 
@@ -11,6 +12,14 @@ def test_a_follower_cannot_match_beyond_its_next_index() -> None:
     world["A"].core.followers["B"].match_index += 5
     with pytest.raises(AssertionError, match="Progress"):
         world.propose("A", "x")
+
+
+@pytest.mark.parametrize(("pace", "awaited_index"), [(PROMPT, 0), (DEFERRABLE, 1)])
+def test_a_follower_with_a_waiting_client_cannot_be_deferred(pace: str, awaited_index: int) -> None:
+    follower = led_by_a()["A"].core.followers["B"]
+    follower.pace, follower.awaited_index = pace, awaited_index
+    with pytest.raises(AssertionError, match="follower"):
+        follower.defer()
 
 
 def test_a_commit_needs_the_copies_of_a_majority(monkeypatch: pytest.MonkeyPatch) -> None:
