@@ -95,7 +95,7 @@ class ElectionState(TypedDict):
 
     Attributes:
         name: name of the election.
-        leader: the current term; null if the election is vacant.
+        leader: the current term, unless the election is vacant.
         last: the previous term, while the election is vacant.
         value: the value that a leader has published last. It outlives the term.
         value_token: the token of the term that set the value.
@@ -140,11 +140,11 @@ class Attempt(TypedDict):
     """An attempt to get a vote or to apply the decision.
 
     Attributes:
-        decision: the decision that the participant was to apply; null for a vote.
+        decision: the decision that the participant was to apply, unless it was asked to vote.
         ago: seconds since the attempt ended.
         failed: it produced no vote or acknowledgement, and is not `ongoing`.
         ongoing: the participant responded that it is still working.
-        status: the HTTP status of the response; null if there was none.
+        status: the HTTP status of the response, if there was one.
         text: the first 200 characters of the response body or the error; empty after a success.
     """
 
@@ -178,7 +178,7 @@ class ParticipantState(TypedDict):
     """A participant's vote and acknowledgement.
 
     Attributes:
-        vote: null until it has voted.
+        vote: its vote, once it has voted.
         acked: whether it has acknowledged the decision.
         callback: the leader's requests to its URL, until it acknowledges.
         result: the result that came with its vote.
@@ -223,7 +223,7 @@ class TransactionState(TransactionFields):
         state: `open` until the decision, then `committed` or `aborted`, and `finished` once all
             participants have acknowledged. A `lost` one was open in the backup that the cluster was
             restored from.
-        decision: null while it is open. A decision never changes.
+        decision: the outcome, once it is decided. A decision never changes.
         decide: whether a `commit` request decides (`on_request`), or the last vote (`auto`).
         participants: by name.
         reason: why it aborted: `vote`, `timeout`, `attempts`, `rollback`, `session-gone` or

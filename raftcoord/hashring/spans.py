@@ -19,16 +19,25 @@ PER_YIELD = 256
 
 
 class Span(NamedTuple):
-    """Positions `first` to `last`, inclusive."""
+    """A range of positions on a ring. It never wraps around.
+
+    Attributes:
+        first: the lowest position in the range.
+        last: the highest position in the range, inclusive.
+    """
 
     first: int
     last: int
 
 
 class Move(NamedTuple):
-    """Positions `first` to `last`, whose owner changes from `before` to `after`.
+    """A range of positions whose owner changes.
 
-    None means no owner.
+    Attributes:
+        first: the lowest position in the range.
+        last: the highest position in the range, inclusive.
+        before: id of the member that owned the range; None if it had no owner.
+        after: id of the member that owns it after the change; None if it has no owner.
     """
 
     first: int

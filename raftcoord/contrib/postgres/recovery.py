@@ -133,7 +133,10 @@ def recover(
         prefix: prefix of the client's rule for transactions, if it has one. Recovery then lists
             only the transactions with such keys, and keeps the rows of those that it may not read.
 
-    Raises psycopg.Error, Misused, and as `Client.transaction_state`.
+    Raises:
+        psycopg.Error: a statement or the connection failed.
+        Misused: the connection or the database cannot be used; the message says why.
+        Unavailable: the cluster could not be reached. Run the recovery again later.
     """
     begin_hooks.connect(connection)
     connection, seconds = driver_of(connection), arguments.seconds("wait", wait)
