@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import AppliedEntry, Observer
 
 if TYPE_CHECKING:
     from chaos.history import Invoke, Result
     from chaos.simulation.cluster.world import World
-    from raftcoord.machine.machine import Applied, Machine
+    from raftcoord.machine.machine import Machine
 
 
 class Recording(Observer):
@@ -69,24 +69,14 @@ class Recording(Observer):
         text = f"resets its log to entry {index} of term {term}"
         self._add(time, member, text + (", keeping later entries" if kept else ""), major=True)
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        text = f"applies entry {index} of term {term} at {stamp} ms"
-        if (envelope := applied.envelope) is not None:
+    def applied(self, entry: AppliedEntry) -> None:
+        text = f"applies entry {entry.index} of term {entry.term} at {entry.stamp} ms"
+        if (envelope := entry.result.envelope) is not None:
             fields = _format(msgspec.structs.asdict(envelope.command))
             text += f": {type(envelope.command).__name__} {fields}"
             if envelope.seq:
                 text += f" (request {envelope.seq} of {envelope.gateway})"
-        self._add(time, member, text)
+        self._add(entry.time, entry.member, text)
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         self._add(time, member, f"restores a snapshot of entry {machine.applied}", major=True)

@@ -22,6 +22,27 @@ World = Any
 """`chaos.simulation.cluster.world.World`, which cannot be imported here without a cycle."""
 
 
+class AppliedEntry(msgspec.Struct, frozen=True):
+    """A log entry that a member has just applied.
+
+    Args:
+        time: when the member applied it, in virtual seconds.
+        stamp: the entry's cluster time in ms; 0 if it has no command.
+        payload: the encoded command; empty if it has none.
+        result: the reply and the events that the entry caused.
+        machine: the member's state machine, which later entries will change.
+    """
+
+    time: float
+    member: str
+    index: int
+    term: int
+    stamp: int
+    payload: bytes
+    result: Applied
+    machine: Machine
+
+
 class Observer:
     """Base class that ignores every event."""
 
@@ -64,18 +85,8 @@ class Observer:
         """Called when a snapshot replaces the log up to `index`. If `kept`, later entries
         remain."""
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        """Called when a member applies an entry. `stamp` is its cluster time in ms."""
+    def applied(self, entry: AppliedEntry) -> None:
+        """Called when a member applies an entry."""
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         """Called when a member restores a snapshot, at startup or from the leader."""
@@ -177,19 +188,9 @@ class TraceHash(Observer):
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
         self._add(b"%b%b" % (_moment(time), f"{member} {operation} {path} {size}".encode()))
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        numbers = _numbers(time, index, term, stamp, machine.digest())
-        self._add(b"%b%b" % (member.encode(), numbers))
+    def applied(self, entry: AppliedEntry) -> None:
+        numbers = _numbers(entry.time, entry.index, entry.term, entry.stamp, entry.machine.digest())
+        self._add(b"%b%b" % (entry.member.encode(), numbers))
 
     def invoked(self, time: float, line: Invoke) -> None:
         self._add(_encode(line))

@@ -12,12 +12,12 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
-from chaos.simulation.observer import Observer, World
+from chaos.simulation.observer import AppliedEntry, Observer, World
 from raftcoord.machine.locks.locks import holder_of
 
 if TYPE_CHECKING:
     from chaos.history import Result
-    from raftcoord.machine.machine import Applied, Machine
+    from raftcoord.machine.machine import Machine
 
 STALL = 1.0
 """Seconds between an entry's append and its commit from which the cluster has stalled."""
@@ -111,30 +111,21 @@ class Situations(Observer):
     def reset(self, time: float, member: str, index: int, term: int, kept: bool) -> None:
         self._note(Situation.SNAPSHOT_KEEPS_ENTRIES, kept)
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
+    def applied(self, entry: AppliedEntry) -> None:
+        index = entry.index
         if index <= self._applied:
             return
         self._note(Situation.RESTORED, not self._applied and index > 1)
         self._applied = index
-        if applied.envelope is not None and applied.envelope.seq:
-            self._note(Situation.DUPLICATE, payload in self._payloads)
-            self._payloads.add(payload)
+        if entry.result.envelope is not None and entry.result.envelope.seq:
+            self._note(Situation.DUPLICATE, entry.payload in self._payloads)
+            self._payloads.add(entry.payload)
         expired = set()
-        for event in applied.events:
+        for event in entry.result.events:
             if event.kind == "lock.released" and event.data.reason == "expired":
                 expired.add(event.key)
             elif event.kind == "lock.granted":
-                waited = time - self._appended_at.get((index, term), time)
+                waited = entry.time - self._appended_at.get((index, entry.term), entry.time)
                 self._note(Situation.GRANT_DURING_STALL, waited >= STALL)
                 self._note(Situation.GRANT_AFTER_EXPIRY, event.key in expired)
 

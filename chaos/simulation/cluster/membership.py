@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import AppliedEntry, Observer
 from raftcoord.consensus.raft.core import CONFIGURATION, HEADER
 from raftcoord.consensus.rules.membership import Configuration, decode_configuration
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
-    from raftcoord.machine.machine import Applied, Machine
 
 INITIAL_INDEX = 1
 """Log index of a new cluster's initial configuration, which counts as committed."""
@@ -55,26 +54,17 @@ class MembershipTracker(Observer):
         if self._ends.get(member, (0,))[0] >= index:
             del self._ends[member]
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
+    def applied(self, entry: AppliedEntry) -> None:
+        index = entry.index
         self._applied = max(self._applied, index)
-        node = self._hosts[member].node
-        if payload or index <= self._index or node is None:
+        node = self._hosts[entry.member].node
+        if entry.payload or index <= self._index or node is None:
             return
         if self._newest is None:  # a restored cluster's first configuration is in its snapshot
             self._index, self._newest = index - 1, node.core.history.at(index - 1)
-        entry = node.core.entry_at(index)
-        if entry is not None and entry[0][:1] == CONFIGURATION:
-            self._index, self._newest = index, decode_configuration(entry[0][HEADER:])
+        stored = node.core.entry_at(index)
+        if stored is not None and stored[0][:1] == CONFIGURATION:
+            self._index, self._newest = index, decode_configuration(stored[0][HEADER:])
 
     def committed(self) -> Configuration | None:
         """Return the committed configuration, or None while a newer one may still commit."""

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
+from chaos.simulation.observer import AppliedEntry, Observer
 from raftcoord.consensus.raft.pending import Done, Outcome
 from raftcoord.consensus.raft.reads import ReadDone
 
 if TYPE_CHECKING:
-    from chaos.simulation.observer import Observer
     from chaos.simulation.runtime.loop import VirtualLoop
     from raftcoord.machine.machine import Applied, Machine
     from raftcoord.server.process import Process
@@ -79,7 +79,7 @@ class Probe:
         ) -> Applied | None:
             applied = apply(index, term, stamp, payload, lambda: next(pauses))
             if applied is not None:
-                report(time(), member, index, term, stamp, payload, applied, machine)
+                report(AppliedEntry(time(), member, index, term, stamp, payload, applied, machine))
             return applied
 
         def probed_become(prepared: Machine) -> Iterator[None]:

@@ -5,9 +5,8 @@ The state does not show them all: a renewal moves no deadline while cluster time
 
 from __future__ import annotations
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import AppliedEntry, Observer
 from raftcoord.commands import KeepAlive
-from raftcoord.machine.machine import Applied, Machine
 
 
 class Renewals(Observer):
@@ -20,18 +19,8 @@ class Renewals(Observer):
     def __init__(self) -> None:
         self.last_index: dict[tuple[str, int | str], int] = {}
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        for single in applied.each() if b"keepalive" in payload else ():
+    def applied(self, entry: AppliedEntry) -> None:
+        for single in entry.result.each() if b"keepalive" in entry.payload else ():
             if single.envelope is not None and isinstance(single.envelope.command, KeepAlive):
                 for session in single.envelope.command.ids:
-                    self.last_index[member, session] = index
+                    self.last_index[entry.member, session] = entry.index

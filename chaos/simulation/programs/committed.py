@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import AppliedEntry, Observer
 from raftcoord.commands.locks import ELECTION_PREFIX
 
 if TYPE_CHECKING:
     from raftcoord.machine.locks.grants import Grant
     from raftcoord.machine.locks.queue import Waiter
-    from raftcoord.machine.machine import Applied, Machine
+    from raftcoord.machine.machine import Machine
 
 
 class Committed(Observer):
@@ -42,21 +42,12 @@ class Committed(Observer):
         self.listeners: list[Callable[[], None]] = []
         self._index = 0
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        if index <= self._index:
+    def applied(self, entry: AppliedEntry) -> None:
+        if entry.index <= self._index:
             return
-        self._index = index
-        for kind, name, data in applied.events:
+        self._index = entry.index
+        time, machine = entry.time, entry.machine
+        for kind, name, data in entry.result.events:
             if kind == "lock.granted" and not name.startswith(ELECTION_PREFIX):
                 self.lock_tokens.append((time, data.reply.token))
             elif kind == "lock.released" and data.reason == "forced":

@@ -15,7 +15,7 @@ from chaos.simulation.judges.safety.durability import Durability
 from chaos.simulation.judges.safety.leaders import Leaders
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.judges.safety.reads import Reads
-from chaos.simulation.observer import Observers
+from chaos.simulation.observer import AppliedEntry, Observers
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.commands import OpenSession
 from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP, REGULAR
@@ -36,11 +36,11 @@ def machine_after(*payloads: bytes) -> Machine:
     return machine
 
 
-def applied(index: int, term: int, payload: bytes) -> tuple[Any, ...]:
+def applied(index: int, term: int, payload: bytes) -> AppliedEntry:
     """Return the event of n1 applying an entry, after `REQUEST` if it is the second."""
     machine = machine_after(*[REQUEST][: index - 1])
     result = machine.apply(index, term, 0, payload)
-    return "applied", "n1", index, term, 0, payload, result, machine
+    return AppliedEntry(0.0, "n1", index, term, 0, payload, result, machine)
 
 
 def configures(index: int, incarnation: int) -> tuple[Any, ...]:
@@ -118,6 +118,13 @@ EVENTS = {
 }
 
 
+def report(judges: Observers, event: AppliedEntry | tuple[Any, ...]) -> None:
+    if isinstance(event, AppliedEntry):
+        judges.applied(event)
+    else:
+        getattr(judges, event[0])(0.0, *event[1:])
+
+
 @cases(EVENTS)
 def test_last_event_is_a_violation(case: Any) -> None:
     (*before, last), judge, words = case
@@ -125,10 +132,10 @@ def test_last_event_is_a_violation(case: Any) -> None:
     logs, node = Logs(applied_log), SimpleNamespace(core=SimpleNamespace(commit=9))
     judges = Observers((Leaders(), logs, Configurations(logs), applied_log, Reads()))
     judges.began(SimpleNamespace(hosts={"n1": SimpleNamespace(node=node)}))
-    for name, *arguments in (*START, *before):
-        getattr(judges, name)(0.0, *arguments)
+    for event in (*START, *before):
+        report(judges, event)
     with expect_violation(judge, words):
-        getattr(judges, last[0])(0.0, *last[1:])
+        report(judges, last)
 
 
 def test_pause_that_counts_as_cluster_time_is_a_violation() -> None:

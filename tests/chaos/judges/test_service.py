@@ -24,6 +24,7 @@ from chaos.simulation.judges.service.full_disks import FullDisks
 from chaos.simulation.judges.service.levels import TOO_OLD, FeatureLevels
 from chaos.simulation.judges.service.liveness import SETTLED, Liveness
 from chaos.simulation.judges.service.sagas import SagaRequests
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.workloads.sagas import SERVICE_URL
@@ -197,7 +198,7 @@ def test_grant_after_a_known_disconnect_is_a_violation(
     judge.invoked(1.0, REQUEST)
     judge.completed(1.1, Result(1, "c-1", "unknown", why="no answer within 0.1 s"))
     entry = (1, 1, 0, Step(AcquireLock("x", "a", ttl=9_000)).payload(1))
-    judge.applied(4.0, "n1", *entry, machine.apply(*entry), machine)
+    judge.applied(AppliedEntry(4.0, "n1", *entry, machine.apply(*entry), machine))
     with expect_violation("answers", "a holds x"):
         judge.tick(4.0, world)
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from chaos.simulation.judges.service.bounds import Bounds
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import AppliedEntry, Observer
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
@@ -25,8 +25,8 @@ class Batches(Observer):
     def __init__(self) -> None:
         self.seen = Counter[str]()
 
-    def applied(self, time: float, member: str, index: int, *rest: Any) -> None:
-        envelope = rest[3].envelope
+    def applied(self, entry: AppliedEntry) -> None:
+        envelope = entry.result.envelope
         if envelope and isinstance(envelope.command, Batch) and len(envelope.command.parts) > 1:
             parts = envelope.command.parts
             self.seen[envelope.gateway.partition("#")[0]] += 1

@@ -95,7 +95,7 @@ class Models:
     ) -> None:
         """Check the result of the log's next entry, which `machine` has just applied.
 
-        The arguments are those of `Observer.applied`. Raises Violation.
+        The arguments are as in `AppliedEntry`, whose `result` is `applied`. Raises Violation.
         """
         try:
             now, due = max(self.deadlines.clock, stamp), machine.next_deadline()

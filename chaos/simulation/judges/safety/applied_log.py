@@ -12,8 +12,9 @@ from zlib import crc32
 
 from chaos.simulation.judges.base import ANSWERS, DURABILITY, ONCE, SAFETY, Judge
 from chaos.simulation.judges.models.log import Models
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
-from raftcoord.machine.machine import Applied, Machine
+from raftcoord.machine.machine import Machine
 
 
 class _Fingerprint(NamedTuple):
@@ -65,17 +66,9 @@ class AppliedLog(Judge):
         self._at.pop(member, None)
         self._lives.pop(member, None)
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
+    def applied(self, entry: AppliedEntry) -> None:
+        member, index, term, machine = entry.member, entry.index, entry.term, entry.machine
+        stamp, payload = entry.stamp, entry.payload
         # This check and that of `restored` also rule out a gap in `_seen`.
         if index != (before := self._at.get(member, 0)) + 1:
             raise Violation(SAFETY, f"{member} applies entry {index} after entry {before}")
@@ -90,14 +83,14 @@ class AppliedLog(Judge):
             raise Violation(SAFETY, f"entry {index} has term {term}, after {self.terms[-1]}")
         self._seen[index] = seen
         self.terms.append(term)
-        envelope = applied.envelope
+        envelope = entry.result.envelope
         if envelope is not None and envelope.seq:
             proposal = self._proposals[payload]
             proposal.copies += 1
             if proposal.copies > proposal.unknown + 1:  # a refused attempt never commits
                 text = f"entry {index} is copy {proposal.copies} of a request of {envelope.gateway}"
                 raise Violation(ONCE, f"{text}, after {proposal.unknown} unknown outcomes")
-        self._models.check(index, term, stamp, payload, applied, machine, time, member)
+        self._models.check(index, term, stamp, payload, entry.result, machine, entry.time, member)
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         index = machine.applied

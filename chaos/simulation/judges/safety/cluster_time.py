@@ -18,11 +18,11 @@ from typing import Any
 from msgspec import msgpack
 
 from chaos.simulation.judges.base import LEASES, Judge
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 from raftcoord.commands import FoundCluster
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 from raftcoord.consensus.rules.clock import MAX_STEP
-from raftcoord.machine.machine import Applied, Machine
 
 RATE_ERROR = 0.01
 SLACK = 15.0
@@ -132,17 +132,8 @@ class ClusterTime(Judge):
         if leadership is not None and leads and term == self._term and _FOUNDING not in command:
             self._check_pace(time, stamp, member, leadership)
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
+    def applied(self, entry: AppliedEntry) -> None:
+        time, index = entry.time, entry.index
         if index <= self._applied:
             return
         if self._stall is not None and time - self._stall[0] > STALL:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from chaos.history import Result
 from chaos.simulation.judges.base import ANSWERS, LEASES, Judge
 from chaos.simulation.judges.models.model import Entry
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 
 
@@ -19,9 +20,8 @@ class Order(Judge):
         self._index = self._stamp = 0
         self._granted_at: dict[int, int] = {}  # token → revision
 
-    def applied(
-        self, time: float, member: str, index: int, term: int, stamp: int, *_: object
-    ) -> None:
+    def applied(self, entry: AppliedEntry) -> None:
+        index, stamp = entry.index, entry.stamp
         if index <= self._index or not stamp:  # only entries with a command have a timestamp
             return
         if stamp < self._stamp:

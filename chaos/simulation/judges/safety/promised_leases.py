@@ -15,9 +15,9 @@ from chaos.checkers.common.clocks import clocks_of
 from chaos.checkers.common.responses import is_stale
 from chaos.history import SECOND, Invoke, Result
 from chaos.simulation.judges.base import LEASES, Judge
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Granted, Refreshed
-from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.gateway.remaining import TOLERANCE
 
 RECENT = 0.5
@@ -81,29 +81,19 @@ class PromisedLeases(Judge):
         since = self._sent_at(request) - RECENT
         return max((delay for at, delay in self._delays[request.node] if at > since), default=0.0)
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        if index <= self._index:
+    def applied(self, entry: AppliedEntry) -> None:
+        if entry.index <= self._index:
             return
-        self._index = index
-        for single in applied.each():
+        self._index = entry.index
+        for single in entry.result.each():
             if isinstance(single.reply, Granted | Refreshed):
                 self._changed["grant", single.reply.token] = single.revision
-        for kind, key, data in applied.events:
+        for kind, key, data in entry.result.events:
             if kind == "lock.released":
                 has_expired = data.reason == "expired" or ("session", data.session) in self._expired
-                self._ended(("grant", data.token), time, has_expired)
+                self._ended(("grant", data.token), entry.time, has_expired)
             elif kind == "session.ended":
-                self._ended(("session", int(key)), time, data.reason == "expired")
+                self._ended(("session", int(key)), entry.time, data.reason == "expired")
 
     def _ended(self, lease: Lease, time: float, has_expired: bool) -> None:
         if has_expired:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from chaos.simulation.judges.base import READS, Judge
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 
 
@@ -22,8 +23,8 @@ class Reads(Judge):
     def started(self, time: float, member: str, life: int) -> None:
         self._at[member] = 0
 
-    def applied(self, time: float, member: str, index: int, *_: object) -> None:
-        self._at[member] = index
+    def applied(self, entry: AppliedEntry) -> None:
+        self._at[entry.member] = entry.index
 
     def restored(self, time: float, member: str, machine: object) -> None:
         self._at[member] = getattr(machine, "applied", 0)

@@ -13,6 +13,7 @@ from collections import Counter
 from typing import Any
 
 from chaos.simulation.judges.base import BOUNDS, Judge
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.profiles import Profile
 from chaos.simulation.violation import Violation
 
@@ -59,15 +60,18 @@ class Bounds(Judge):
                 self._check(name, what, size, round(LIMITS[what] * _scale(world.profile)))
             self._check_queues(name)
 
-    def applied(self, time: float, member: str, *_: object) -> None:
-        if self.world.sizes.crowded:
-            self._check_queues(member)
+    def applied(self, entry: AppliedEntry) -> None:
+        self._check_if_crowded(entry.member)
 
     def resolved(self, time: float, member: str, *_: object) -> None:
-        self.applied(time, member)
+        self._check_if_crowded(member)
 
     def barrier(self, time: float, member: str, *_: object) -> None:
-        self.applied(time, member)
+        self._check_if_crowded(member)
+
+    def _check_if_crowded(self, name: str) -> None:
+        if self.world.sizes.crowded:
+            self._check_queues(name)
 
     def _check_queues(self, name: str) -> None:
         member, sizes = self.world.hosts[name], self.world.sizes

@@ -14,11 +14,11 @@ from typing import Any
 from chaos.history import Invoke, Result
 from chaos.simulation.judges.base import ANSWERS, Judge
 from chaos.simulation.judges.service.health import is_reachable
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.locks.queue import Holder
-from raftcoord.machine.machine import Applied, Machine
 
 NOTICE_DELAY = 2.0
 """Virtual seconds within which a reachable node notices a closed connection."""
@@ -74,20 +74,10 @@ class Disconnects(Judge):
             if member := self.world.hosts.get(asked.node):
                 self._abandoned.append(_Abandoned(since, time, asked, member.life))
 
-    def applied(
-        self,
-        time: float,
-        member: str,
-        index: int,
-        term: int,
-        stamp: int,
-        payload: bytes,
-        applied: Applied,
-        machine: Machine,
-    ) -> None:
-        for event in applied.events:
+    def applied(self, entry: AppliedEntry) -> None:
+        for event in entry.result.events:
             if event.kind == "lock.granted":
-                self._granted.setdefault((event.key, event.data.reply.owner), time)
+                self._granted.setdefault((event.key, event.data.reply.owner), entry.time)
 
     def tick(self, time: float, world: Any) -> None:
         for name, member in world.members.items():

@@ -9,7 +9,7 @@ from chaos.simulation.judges.safety.applied_log import AppliedLog
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.judges.service.callbacks import Callbacks
 from chaos.simulation.judges.service.sagas import SagaRequests
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import AppliedEntry, Observer
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.schedule import Nemesis, draw
@@ -34,8 +34,8 @@ class AppliedEntries(Observer):
     def __init__(self) -> None:
         self._entries: set[tuple[int, int]] = set()
 
-    def applied(self, time: float, member: str, index: int, term: int, *_: object) -> None:
-        self._entries.add((index, term))
+    def applied(self, entry: AppliedEntry) -> None:
+        self._entries.add((entry.index, entry.term))
 
     def contains(self, index: int, term: int) -> bool:
         return (index, term) in self._entries
