@@ -64,19 +64,9 @@ def _gaps(history: History) -> Iterator[Violation]:
             for number in value.values() if isinstance(value, dict) else (value,):
                 if item.ok and isinstance(number, int):
                     created.setdefault(number, item)
-            if not item.ok and (may_have_held(item) or _is_excess_waiter(item)):
+            if not item.ok and may_have_held(item):
                 unacked += [item] * len(item.arguments.get("names", "1"))
         yield from _missing(counter, created, _once_per_key(created, unacked))
-
-
-def _is_excess_waiter(item: Operation) -> bool:
-    """Return whether a node has rejected an acquire at its limit on waiters.
-
-    If the lock looked free, the node has sent the acquire, and cancelled it once it was queued. A
-    grant that came before the cancel has used a token.
-    """
-    is_at_limit = str(item.answer.get("detail")).startswith("too many requests are waiting")
-    return item.slug == "overloaded" and is_at_limit and bool(item.arguments.get("wait"))
 
 
 def _once_per_key(created: dict[int, Operation], unacked: list[Operation]) -> list[Operation]:

@@ -59,7 +59,17 @@ def may_have_held(operation: Operation) -> bool:
     """
     has_waited = bool(operation.arguments.get("wait"))
     taken_back = operation.slug in ("not-ready", "forbidden", "unauthenticated", "session-gone")
-    return operation.may_have_run or (has_waited and taken_back)
+    return operation.may_have_run or (has_waited and (taken_back or _is_excess_waiter(operation)))
+
+
+def _is_excess_waiter(operation: Operation) -> bool:
+    """Return whether a node has rejected a request at its limit on waiters.
+
+    If the lock looked free, the node has sent the acquire, and cancelled it once it was queued. The
+    grant may have come before the cancel. No other rejection for overload follows a grant.
+    """
+    detail = str(operation.answer.get("detail"))
+    return operation.slug == "overloaded" and detail.startswith("too many requests are waiting")
 
 
 NATIVE = "native/"

@@ -10,8 +10,14 @@ from typing import Any
 from chaos import checkers
 from chaos.checkers import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation, Outcome
+from raftcoord.server.gateway.outcomes import too_many, too_many_waiters
 
 NODES = ("n1", "n2", "n3")
+_OVERLOADED: dict[str, Any] = {"slug": "overloaded", "status": 503}
+TOO_MANY_WAITERS = {**_OVERLOADED, "answer": {"detail": too_many_waiters().detail}}
+"""Arguments of `op` for a rejection at a node's limit on waiters."""
+TOO_MANY_PENDING = {**_OVERLOADED, "answer": {"detail": too_many().detail}}
+"""Arguments of `op` for a rejection of a request that a busy node has not sent."""
 _numbers = count(1)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Operation
-from tests.chaos.checkers.histories import acquire, holder, op
+from tests.chaos.checkers.histories import TOO_MANY_WAITERS, acquire, holder, op
 
 
 def election(begin: float, end: float | None, verb: str, **more: Any) -> Operation:
@@ -36,6 +36,12 @@ VALID = {
     "a campaign that a stopping node rejected may have set its value": [
         ELECTED,
         campaign(1, 4, owner="b", wait=5, value="v", slug="not-ready", status=503),
+        election(1.5, 2, "resign", token=1),
+        shown(5, "v", 2, vacant=True),
+    ],
+    "a campaign beyond the limit on waiters may have set its value": [
+        ELECTED,
+        election(1, 4, "campaign", owner="b", ttl=10.0, wait=5, value="v", **TOO_MANY_WAITERS),
         election(1.5, 2, "resign", token=1),
         shown(5, "v", 2, vacant=True),
     ],

@@ -6,6 +6,8 @@ from typing import Any
 
 from chaos.history import Operation
 from tests.chaos.checkers.histories import (
+    TOO_MANY_PENDING,
+    TOO_MANY_WAITERS,
     acquire,
     check,
     closed,
@@ -102,6 +104,11 @@ VALID = {
         refused(0.5, 0.9, "c", holder("a")),
         acquire(2, 3, "b", 2),
     ],
+    "a wait beyond the limit on waiters may have been granted": [
+        acquire(0, 1, "a", wait=5, **TOO_MANY_WAITERS),
+        read(0.5, 0.9, holder("a", 1)),
+        acquire(2, 3, "b", 2),
+    ],
     "a refresh with an unknown outcome shortens the lease": [
         HELD,
         refresh(1, None, "a", 1, ttl=1),
@@ -155,6 +162,14 @@ VALID = {
 
 INVALID = {
     "not linearizable": {
+        "a wait that a busy node has not sent holds the lock": [
+            acquire(0, 1, "a", wait=5, **TOO_MANY_PENDING),
+            read(0.5, 0.9, holder("a", 1)),
+        ],
+        "a rejected acquire without a wait holds the lock": [
+            acquire(0, 1, "a", **TOO_MANY_WAITERS),
+            read(0.5, 0.9, holder("a", 1)),
+        ],
         "a grant is repeated after any of its responses": [
             acquire(0, 1, "a", 1),
             acquire(0.5, 10, "a", 1),

@@ -5,8 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Operation
-from raftcoord.server.gateway.outcomes import too_many, too_many_waiters
-from tests.chaos.checkers.histories import acquire, fault, history, holder, op, opened, read
+from tests.chaos.checkers.histories import (
+    TOO_MANY_PENDING,
+    TOO_MANY_WAITERS,
+    acquire,
+    fault,
+    history,
+    holder,
+    op,
+    opened,
+    read,
+)
 
 
 def final(node: str, revision: int, **more: Any) -> Operation:
@@ -74,17 +83,7 @@ VALID = {
         begun(0, None), begun(1, 2, 1), begun(3, 4, 3), fresh=True
     ),
     "a wait beyond the limit on waiters takes a token": history(
-        acquire(
-            0,
-            1,
-            "b",
-            slug="overloaded",
-            status=503,
-            wait=5,
-            answer={"detail": too_many_waiters().detail},
-        ),
-        acquire(2, 3, "a", 2),
-        fresh=True,
+        acquire(0, 1, "b", wait=5, **TOO_MANY_WAITERS), acquire(2, 3, "a", 2), fresh=True
     ),
     "a wait that a stopping node rejected takes a token": history(
         acquire(0, 1, "b", slug="not-ready", status=503, wait=5), acquire(2, 3, "a", 2), fresh=True
@@ -117,17 +116,7 @@ INVALID = {
     "transaction ids decrease": {"a lower id": [begun(0, 1, 5), begun(2, 3, 4)]},
     "executed twice": {
         "a wait that a busy node has not sent": history(
-            acquire(
-                0,
-                1,
-                "b",
-                slug="overloaded",
-                status=503,
-                wait=5,
-                answer={"detail": too_many().detail},
-            ),
-            acquire(2, 3, "a", 2),
-            fresh=True,
+            acquire(0, 1, "b", wait=5, **TOO_MANY_PENDING), acquire(2, 3, "a", 2), fresh=True
         ),
         "a skipped token": history(acquire(0, 1, "a", 2), fresh=True),
         "an acquire without a wait finds its session gone": history(
