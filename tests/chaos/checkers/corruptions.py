@@ -44,7 +44,7 @@ def _one(random: Random, found: Iterator[Operation]) -> Operation | None:
 
 
 def _stale(kind: str, field: str, *named: str) -> Corruption:
-    """Make a read return a much older response for the same object."""
+    """Make a read return an older response for the same object."""
 
     def corrupt(history: History, random: Random) -> History | None:
         pairs: list[tuple[Operation, Operation]] = []
@@ -52,7 +52,7 @@ def _stale(kind: str, field: str, *named: str) -> Corruption:
         for item in history.of(kind):
             if item.ok:
                 before = last.setdefault(tuple(item.arguments[name] for name in named), [])
-                old = [other for other in before[-9:-1] if other.end < item.begin]
+                old = [other for other in before[-9:] if other.end < item.begin]
                 differ = [other for other in old if _what(other, field) != _what(item, field)]
                 pairs += [(item, other) for other in differ[:1]]
                 before.append(item)
