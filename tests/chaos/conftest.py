@@ -1,4 +1,4 @@
-"""Fixtures shared by the chaos tests."""
+"""The fixture `closed_port`, for tests that need an unreachable node."""
 
 import socket
 from collections.abc import Iterator
