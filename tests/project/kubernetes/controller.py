@@ -1,7 +1,7 @@
 """The decisions of the StatefulSet controller for `podManagementPolicy: Parallel`.
 
 Source: `updateStatefulSet` in pkg/controller/statefulset/stateful_set_control.go, with the default
-update strategy and feature gates. `test_controller` compares this model with the real program.
+update strategy and feature gates.
 """
 
 from collections.abc import Mapping
