@@ -14,8 +14,7 @@ from chaos.checkers import Checker, Verdict
 from chaos.history import History, Invoke, Operation, Result, Unreadable
 from chaos.inputs import reading
 from chaos.report import report
-from cluster.environment import Environment, SetupError
-from cluster.installation import install
+from cluster.environment import SetupError, install, is_in_venv
 
 MALFORMED = (
     LookupError,
@@ -59,10 +58,9 @@ def exit_code(result: Verdict, *, interrupted: bool = False) -> int:
 
 def write_report(file: Path, found: History, result: Verdict, run: Mapping[str, Any]) -> None:
     """Write the HTML report, or print why not: the verdict does not depend on Plotly."""
-    environment = Environment.of_project()
     try:
-        if environment.is_running() and environment.locate("report") == "missing":
-            install(environment, "report")
+        if is_in_venv():
+            install("report")
         from chaos.report import page
 
         page.write(file, found, result, dict(run))  # imports Plotly

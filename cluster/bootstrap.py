@@ -29,20 +29,15 @@ def enter(group: str) -> None:
     prepare()
     if importlib.util.find_spec("fcntl") is None:
         sys.exit("raftcoord: this command needs Linux or macOS; on Windows, run it in WSL")
-    from cluster.environment import Environment, SetupError
+    from cluster import environment
 
+    files = environment.GROUPS[group]
     try:
-        environment = Environment.of_project()
-        location = environment.locate(group)
-        if location == "missing":
-            from cluster.installation import install
-
-            install(environment, group)
-        if location != "here" or environment.is_running():
+        if environment.is_in_venv() or not environment.has_pins(sys.path, *files):
+            environment.install(group)
             environment.register_project()
-        if location != "here":
             environment.reexec()
-    except SetupError as error:
+    except environment.SetupError as error:
         sys.exit(f"raftcoord: {error}")
     except KeyboardInterrupt:
         sys.stderr.write("\nraftcoord: interrupted; the next start completes the installation\n")

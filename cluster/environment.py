@@ -1,25 +1,26 @@
-"""The pinned packages, and whether this interpreter or `.venv` has them.
+"""The project's `.venv`, which pip fills from the requirement files in `cluster/pins`.
 
-This module runs at every start, so it only reads small files and lists each folder of `sys.path`
-once. `cluster.installation` creates and repairs environments.
+An installation is safe to kill and to run concurrently. A file lock lets one process install while
+the others wait. pip writes a package's `INSTALLER` file after its code, so a package without that
+file was interrupted, and is installed again.
 
-An installation writes a stamp file last, with the hash of the group's pins. A missing or different
-hash reveals an interrupted installation or changed pins.
+Every start imports this module, so the modules that only an installation needs are imported late.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
+import importlib.util
 import os
 import shlex
+import shutil
 import sys
-from collections.abc import Container, Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Literal
 
 ROOT = Path(__file__).resolve().parent.parent
+VENV = ROOT / ".venv"
+PINS = ROOT / "cluster" / "pins"
 GROUPS = {
     "runtime": ("runtime",),
     "certs": ("runtime", "certs"),
@@ -27,196 +28,240 @@ GROUPS = {
     "bench": ("runtime", "certs", "grpc"),
     "tests": ("runtime", "grpc", "report", "tests"),
 }
-"""Sections of pins.txt that each group requires."""
-OPTIONAL = {
-    "runtime": ("optional",),
-    "certs": ("optional",),
-    "report": ("optional",),
-    "bench": ("optional",),
-    "tests": ("optional", "certs"),
-}
-"""Sections that each group also installs if the platform has wheels for them."""
+"""Requirement files that each group needs."""
+OPTIONAL = dict.fromkeys(GROUPS, ("optional",)) | {"tests": ("optional", "certs")}
+"""Requirement files that each group also installs if the platform has wheels for them."""
+LOCK = "raftcoord-lock"
+PARTIAL = "raftcoord-partial"
+"""File that contains "new" until the environment has its interpreter and pip."""
 COMMAND = """#!/bin/sh
 case " $* " in *" --help "*) ;; *" certs init "* | *" local "*" --secure "*)
     {python} -P -c 'from cluster import bootstrap; bootstrap.enter("certs")' || exit
 esac
 exec {python} -P -m raftcoord "$@"
 """
-Location = Literal["here", "there", "missing"]
 
 
 class SetupError(Exception):
     """Failure to set up the environment. The message is one sentence for the user."""
 
 
-@dataclass(frozen=True)
-class Pin:
-    """A package with its exact version."""
-
-    name: str
-    version: str
-
-    @property
-    def marker(self) -> str:
-        """Return the normalized name of the package's metadata folder."""
-        return f"{canonical(self.name)}-{self.version}".lower()
-
-    def __str__(self) -> str:
-        return f"{self.name}=={self.version}"
+def read_pins(*files: str) -> dict[str, str]:
+    """Return the version of each package in the requirement files, which are named without .txt."""
+    lines = [line for file in files for line in (PINS / f"{file}.txt").read_text().splitlines()]
+    return dict(line.split("==") for line in lines if line and not line.startswith("#"))
 
 
 def canonical(name: str) -> str:
+    """Return the spelling in which package names are compared."""
     return name.lower().replace("-", "_").replace(".", "_")
 
 
-def marker_of(metadata: str) -> str:
-    """Return a package's marker, given the name of its `.dist-info` folder."""
-    name, _, version = metadata.removesuffix(".dist-info").partition("-")
-    return Pin(name, version).marker
+def sites(venv: Path = VENV) -> list[Path]:
+    """Return the folders that hold an environment's packages."""
+    return list(venv.glob("lib/python*/site-packages"))
 
 
-def read_pins(file: Path) -> dict[str, list[Pin]]:
-    """Return the pins of pins.txt by section."""
-    sections: dict[str, list[Pin]] = {}
-    section: list[Pin] = []
-    for raw in file.read_text(encoding="utf-8").splitlines():
-        line = raw.strip()
-        if not line or line.startswith("#"):
-            continue
-        if line.startswith("["):
-            section = sections.setdefault(line.strip("[]"), [])
-            continue
-        name, _, version = line.partition("==")
-        section.append(Pin(name, version))
-    return sections
+def has_pins(folders: Iterable[Path | str], *files: str) -> bool:
+    """Return whether the folders hold all packages of the requirement files, fully installed."""
+    return all(found and (found / "INSTALLER").exists() for found in _metadata(folders, *files))
 
 
-def installed(path: Iterable[str], only: Container[str] | None = None) -> dict[str, bool]:
-    """Map the marker (`name-version`) of each package on `path` to whether its code exists.
-
-    A package's code may have been deleted while its metadata remains.
-
-    Args:
-        only: the markers to look for; None for all.
-    """
-    found: dict[str, bool] = {}
-    for folder in path:
-        try:
-            names = os.listdir(folder or ".")
-        except OSError:
-            continue
-        for name in names:
-            if not name.endswith(".dist-info"):
-                continue
-            marker = marker_of(name)
-            if only is None or marker in only:
-                found[marker] = found.get(marker, False) or _is_whole(Path(folder or "."), name)
-    return found
+def _metadata(folders: Iterable[Path | str], *files: str) -> list[Path | None]:
+    """Return the `.dist-info` folder of each pin, or None if that version is absent."""
+    found = {canonical(info.stem): info for at in folders for info in Path(at).glob("*.dist-info")}
+    return [found.get(canonical("-".join(pin))) for pin in read_pins(*files).items()]
 
 
-def _is_whole(folder: Path, metadata: str) -> bool:
-    """Return whether the package's recorded modules exist. Checks only the top two levels."""
+def is_in_venv() -> bool:
+    """Return whether this interpreter is the one in `.venv`."""
+    return VENV.exists() and VENV.samefile(sys.prefix)
+
+
+def reexec() -> None:
+    """Re-execute the current command inside `.venv`, unless it already runs there."""
+    if not is_in_venv():
+        python = str(VENV / "bin/python")
+        os.execv(python, [python, *sys.orig_argv[1:]])
+
+
+def register_project() -> None:
+    """Make the project importable in `.venv`, and install the `raftcoord` command there."""
+    script = VENV / "bin/raftcoord"
+    with contextlib.suppress(OSError):  # a read-only `.venv` is still usable
+        for site in sites():
+            _write(site / "raftcoord-project.pth", f"{ROOT}\n")
+        # Keep a script that the user installed with pip.
+        if not script.exists() or script.read_bytes().endswith(b' -m raftcoord "$@"\n'):
+            _write(script, COMMAND.format(python=shlex.quote(f"{VENV}/bin/python")))
+            script.chmod(0o755)
+
+
+def install(group: str, venv: Path = VENV) -> None:
+    """Create the environment and install the group's packages, as needed. Raises SetupError."""
     try:
-        record = (folder / metadata / "RECORD").read_text(encoding="utf-8")
-    except (OSError, ValueError):
-        # System packages have no RECORD file.
-        return True
-    files = (line.partition(",")[0] for line in record.splitlines())
-    modules = (file for file in files if file.endswith(".py") and file.count("/") < 2)
-    return all(os.path.exists(folder / module) for module in modules)
+        if _is_created(venv) and not _missing(group, venv):
+            return
+        with _locked(venv):
+            if not _is_created(venv):
+                _create(venv)
+            if files := _missing(group, venv):
+                _add_packages(group, venv, files)
+    except OSError as error:
+        raise SetupError(f"cannot write {venv}: {error.strerror or error}") from error
+    importlib.invalidate_caches()
 
 
-@dataclass(frozen=True)
-class Environment:
-    """The project's `.venv` and the pins it must hold."""
-
-    folder: Path
-    pins: dict[str, list[Pin]]
-
-    @classmethod
-    def of_project(cls) -> Environment:
-        return cls(ROOT / ".venv", read_pins(Path(__file__).with_name("pins.txt")))
-
-    @property
-    def python(self) -> Path:
-        return self.folder / "bin" / "python"
-
-    @property
-    def stamp(self) -> Path:
-        return self.folder / "raftcoord-stamp.json"
-
-    @property
-    def sites(self) -> list[Path]:
-        return list(self.folder.glob("lib/python*/site-packages"))
-
-    def needed(self, group: str) -> list[Pin]:
-        return [pin for section in GROUPS[group] for pin in self.pins.get(section, [])]
-
-    def optional(self, group: str) -> list[list[Pin]]:
-        return [self.pins.get(section, []) for section in OPTIONAL[group]]
-
-    def wanted(self, group: str) -> set[Pin]:
-        return set(self.needed(group)).union(*self.optional(group))
-
-    def hash_of(self, group: str) -> str:
-        import hashlib
-
-        pins = self.wanted(group)
-        return hashlib.sha256("\n".join(sorted(map(str, pins))).encode()).hexdigest()
-
-    def stamps(self) -> dict[str, str]:
-        try:
-            stamps = json.loads(self.stamp.read_text(encoding="utf-8"))
-        except (OSError, ValueError):
-            return {}
-        return stamps if isinstance(stamps, dict) else {}
-
-    def complete(self, group: str) -> bool:
-        return self.stamps().get(group) == self.hash_of(group) and os.access(self.python, os.X_OK)
-
-    def is_running(self) -> bool:
-        """Return whether this interpreter is the one in `.venv`."""
-        try:
-            return os.path.samefile(sys.prefix, self.folder)
-        except OSError:
-            return False
-
-    def locate(self, group: str) -> Location:
-        """Locate the group's packages: "here" (this interpreter), "there" (`.venv`) or
-        "missing"."""
-        inside = self.is_running()
-        needed = {pin.marker for pin in self.needed(group)}
-        present = installed(sys.path, only=needed)
-        has_all = all(present.get(marker) for marker in needed)
-        if has_all and (not inside or self.complete(group)):
-            return "here"
-        return "there" if not inside and self.complete(group) else "missing"
-
-    def register_project(self) -> None:
-        """Make the project importable in `.venv`, and install the `raftcoord` command there."""
-        root = f"{self.folder.parent}\n"
-        command = COMMAND.format(python=shlex.quote(str(self.python)))
-        script = self.folder / "bin" / "raftcoord"
-        # A read-only `.venv` is still usable.
-        with contextlib.suppress(OSError):
-            for site in self.sites:
-                write_if_changed(site / "raftcoord-project.pth", root)
-            # Keep a script that the user installed with pip.
-            if not script.exists() or script.read_bytes().endswith(b' -m raftcoord "$@"\n'):
-                write_if_changed(script, command)
-                script.chmod(0o755)
-
-    def reexec(self) -> None:
-        """Re-execute the current command inside `.venv`, unless it already runs there."""
-        if not self.is_running():
-            # exec keeps the process id, the terminal and the parent.
-            os.execv(self.python, [str(self.python), *sys.orig_argv[1:]])
+def _is_created(venv: Path) -> bool:
+    return os.access(venv / "bin/python", os.X_OK) and _read(venv / PARTIAL) != "new"
 
 
-def write_if_changed(file: Path, text: str) -> None:
-    """Replace the file atomically if its content differs from `text`."""
-    if file.exists() and file.read_text(encoding="utf-8") == text:
+def _missing(group: str, venv: Path) -> list[str]:
+    """Return the files to install. An optional one that failed is retried once it has changed."""
+    optional = (
+        file
+        for file in OPTIONAL[group]
+        if _read(venv / f"skipped-{file}.txt") != _read(PINS / f"{file}.txt")
+    )
+    return [file for file in (*GROUPS[group], *optional) if not has_pins(sites(venv), file)]
+
+
+def _add_packages(group: str, venv: Path, files: list[str]) -> None:
+    import subprocess
+
+    _say(f"installing from cluster/pins: {', '.join(files)}")
+    python = venv / "bin/python"
+    for found in _metadata(sites(venv), *files):
+        if found and not (found / "INSTALLER").exists():
+            shutil.rmtree(found)  # pip would consider the package installed
+    if not any((site / "pip").exists() for site in sites(venv)):  # as after `uv sync`
+        _run(python, "ensurepip", "--default-pip")
+
+    def pip(names: list[str], *options: str) -> bool:
+        return _run(
+            *(python, "pip", "install", "--quiet", "--no-deps", "--no-input", "--no-user"),
+            *("--retries=2", "--disable-pip-version-check", *options),
+            # The tests import a small part of their packages, and always cache its bytecode.
+            "--no-compile" if group == "tests" else "--compile",
+            *(f"--requirement=./{os.path.relpath(PINS / name)}.txt" for name in names),
+        )
+
+    # Under PYTHONDONTWRITEBYTECODE, every start of a node would compile the project again.
+    with subprocess.Popen(
+        [python, "-m", "compileall", "-qq", "raftcoord", "cluster"],
+        cwd=ROOT,
+        stderr=subprocess.DEVNULL,
+    ):
+        required = [file for file in files if file in GROUPS[group]]
+        if required and not pip(required):
+            raise SetupError(
+                "pip could not install the packages (see above); check the network, or the index"
+                " or wheels that pip is configured for, and start the same command again"
+            )
+        for file in files:
+            if file not in required and not pip([file], "--only-binary=:all:"):
+                _say(f"continuing without {', '.join(read_pins(file))} (optional)")
+                shutil.copyfile(PINS / f"{file}.txt", venv / f"skipped-{file}.txt")
+
+
+def _create(venv: Path) -> None:
+    _require_ensurepip()
+    _say(f"making {venv} with Python {sys.version.split()[0]}")
+    _write(venv / PARTIAL, "new")
+    for entry in venv.iterdir():  # `venv --clear` would also remove the lock
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        elif entry.name not in (LOCK, PARTIAL):
+            entry.unlink()
+    base_python = getattr(sys, "_base_executable", None) or sys.executable
+    if not _run(base_python, "venv", "--without-pip", str(venv)):
+        raise SetupError(f"python -m venv failed (see above); remove {venv} and start again")
+    _unpack_pip(venv)
+    (venv / PARTIAL).unlink()
+
+
+def _unpack_pip(venv: Path) -> None:
+    """Unpack the pip wheel that comes with Python, if there is exactly one.
+
+    ensurepip takes seconds, because it adds setuptools and byte-compiles all of both packages.
+    """
+    import sysconfig
+
+    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
+    wheels = list(Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled).glob("pip-*.whl"))
+    if len(wheels) != 1:
         return
-    aside = file.with_name(f"{file.name}.{os.getpid()}.new")
-    aside.write_text(text, encoding="utf-8")
-    os.replace(aside, file)
+    shutil.unpack_archive(wheels[0], sites(venv)[0], "zip")
+    python = shlex.quote(f"{venv}/bin/python")
+    for name in ("pip", "pip3", f"pip3.{sys.version_info.minor}"):
+        _write(venv / "bin" / name, f'#!/bin/sh\nexec {python} -P -m pip "$@"\n')
+        (venv / "bin" / name).chmod(0o755)
+
+
+def _require_ensurepip() -> None:
+    """Raise SetupError if this Python lacks ensurepip. As root, try Debian's package first."""
+    import subprocess
+
+    if importlib.util.find_spec("ensurepip"):
+        return
+    package = f"python3.{sys.version_info.minor}-venv"
+    is_system_python = os.path.realpath(sys.executable).startswith("/usr/bin/")
+    if is_system_python and os.geteuid() == 0 and shutil.which("apt-get"):
+        _say(f"this Python has no ensurepip; installing the package {package}")
+        apt = f"DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends {package}"
+        script = f"{apt} || (apt-get update; {apt})"
+        if subprocess.run(script, shell=True, capture_output=True, check=False).returncode == 0:
+            return
+    raise SetupError(
+        "this Python lacks ensurepip; install the system package that has it"
+        f" (on Debian and Ubuntu, `apt install {package}`)"
+    )
+
+
+def _run(python: Path | str, module: str, *arguments: str) -> bool:
+    """Run a module, and return whether it succeeded. Print its output only if it failed."""
+    import subprocess
+
+    # PySyncObj has no wheel. Compile only the modules of setuptools that its build imports.
+    variables = os.environ | {"PIP_COMPILE": "0", "PYTHONDONTWRITEBYTECODE": ""}
+    command = [python, "-I", "-m", module, *arguments]
+    done = subprocess.run(command, env=variables, capture_output=True, close_fds=False, check=False)
+    if done.returncode != 0:
+        _say((done.stdout + done.stderr).decode(errors="replace").rstrip())
+    return done.returncode == 0
+
+
+@contextlib.contextmanager
+def _locked(venv: Path) -> Iterator[None]:
+    import fcntl
+
+    venv.mkdir(parents=True, exist_ok=True)
+    with (venv / LOCK).open("a") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            _say("another process installs the packages; waiting for it")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        # If this process is killed, its children hold the lock until they stop writing.
+        os.set_inheritable(lock.fileno(), True)
+        yield
+
+
+def _read(file: Path) -> str | None:
+    try:
+        return file.read_text(encoding="utf-8")
+    except FileNotFoundError:
+        return None
+
+
+def _write(file: Path, text: str) -> None:
+    """Replace the file atomically if its content differs from `text`."""
+    if _read(file) != text:
+        aside = file.with_name(f"{file.name}.{os.getpid()}.new")
+        aside.write_text(text, encoding="utf-8")
+        aside.replace(file)
+
+
+def _say(line: str) -> None:
+    """Print progress to stderr, because stdout belongs to the command that follows."""
+    print(line, file=sys.stderr, flush=True)

@@ -64,7 +64,7 @@ jobs:
           python-version: "3.11"
       # `python3 -m tests` needs POSIX, and so do the tests that fork or start nodes.
       - run: |
-          grep == cluster/pins.txt > "$RUNNER_TEMP/pins.txt"
+          cat cluster/pins/*.txt > "$RUNNER_TEMP/pins.txt"
           python -m pip install --constraint "$RUNNER_TEMP/pins.txt" . hypothesis pytest pytest-timeout
       - run: >-
           python -m pytest -m "not slow" tests/platforms/test_windows.py tests/simple tests/testing

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from cluster.environment import ROOT, Environment
+from cluster.environment import ROOT, has_pins, sites
 from cluster.harness.waiting import PATIENCE, wait_for
 from cluster.main import main
 from raftcoord.local.commands.up import PROGRAM
@@ -131,7 +131,7 @@ class LocalCluster:
 
     def start_command(self, *arguments: str) -> Screen:
         # `cluster` would replace the packages that `uv sync` has installed by the pinned ones.
-        is_pinned = Environment.of_project().locate("runtime") != "missing"
+        is_pinned = has_pins(sys.path, "runtime") or has_pins(sites(), "runtime")
         module = ("cluster",) if is_pinned else ("raftcoord", "local")
         words = (*module, *arguments, "--data", str(self.folder))
         self.screens.append(Screen(*words, environment=self.environment))

@@ -6,6 +6,7 @@ import ast
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import bootstrap, environment, installation
+from cluster import bootstrap, environment
 from cluster.main import package_group
 
 PYTHON = getattr(sys, "_base_executable", None) or sys.executable
@@ -55,9 +56,11 @@ class Project:
             "PIP_FIND_LINKS": str(wheels),
         }
 
-    def pin(self, *pins: str) -> None:
-        text = "\n".join(["[runtime]", *pins, "[tests]", ""])
-        (self.folder / "cluster" / "pins.txt").write_text(text)
+    def pin(self, *runtime: str, **others: str) -> None:
+        """Replace all requirement files. A keyword names a file other than runtime.txt."""
+        texts = {"runtime": "\n".join(runtime), **others}
+        for file in self.folder.glob("cluster/pins/*.txt"):
+            file.write_text(texts.get(file.stem, ""))
 
     def start(self, *arguments: str, **changed: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
@@ -116,7 +119,7 @@ def wait_for(condition: Callable[[], bool], seconds: float = 60) -> None:
 def test_concurrent_starts_recover_from_an_interrupted_one(tmp_path: Path) -> None:
     project = Project(tmp_path / "project")
     killed = project.start()
-    wait_for((project.venv / installation.PARTIAL).exists)
+    wait_for((project.venv / environment.PARTIAL).exists)
     wait_for((project.venv / "pyvenv.cfg").exists)
     os.killpg(killed.pid, signal.SIGKILL)
     killed.communicate()
@@ -130,9 +133,9 @@ def test_concurrent_starts_recover_from_an_interrupted_one(tmp_path: Path) -> No
     assert ends[0][0].split() == ["1.0", str(project.venv), "first"]
     assert ends[1][0].split() == ["1.0", str(project.venv), "second"]
     assert not left_over.exists(), "a partial installation was reused"
-    assert not (project.venv / installation.PARTIAL).exists()
+    assert not (project.venv / environment.PARTIAL).exists()
     said = ends[0][1] + ends[1][1]
-    assert said.count("installing 1 package") == 1, "installed once"
+    assert said.count("installing from") == 1, "installed once"
     assert said.count("waiting for it") == 1
 
 
@@ -173,16 +176,10 @@ def test_the_environment_has_bytecode_and_pip(project: Project) -> None:
 
 def test_packages_of_the_tests_are_not_compiled(project: Project) -> None:
     make_wheel(project.folder / "wheels", "1.0", "checker")
-    project.pin("tinypin==2.0", "[tests]", "checker==1.0")
+    project.pin("tinypin==2.0", tests="checker==1.0")
     command = [PYTHON, "-c", "from cluster import bootstrap; bootstrap.enter('tests')"]
     subprocess.run(command, cwd=project.folder, env=project.environment, check=True)
     assert [file.name for file in project.venv.rglob("checker.*")] == ["checker.py"]
-
-
-def test_a_start_checks_only_the_packages_that_it_needs(tmp_path: Path) -> None:
-    for name in ("needed", "other"):
-        (tmp_path / f"{name}-1.0.dist-info").mkdir()
-    assert environment.installed([str(tmp_path)], only={"needed-1.0"}) == {"needed-1.0": True}
 
 
 def test_only_a_secure_cluster_needs_the_certificate_packages() -> None:
@@ -194,11 +191,12 @@ def test_only_a_secure_cluster_needs_the_certificate_packages() -> None:
 def test_certificate_packages_are_installed_on_demand(tmp_path: Path) -> None:
     project = Project(tmp_path)
     make_wheel(tmp_path / "wheels", "3.0", "signer")
-    project.pin("tinypin==1.0", "[optional]", "nowheel==1.0", "[certs]", "signer==3.0")
+    project.pin("tinypin==1.0", optional="nowheel==1.0", certs="signer==3.0")
     (tmp_path / "raftcoord.py").write_text("import signer; print(signer.VERSION)")
     code, _, err = project.run()
     assert code == 0
-    assert "continuing without nowheel==1.0" in err
+    assert "continuing without nowheel" in err
+    assert project.run()[2] == "", "a missing wheel is looked for once"
     assert not list(project.venv.rglob("signer.py"))
     command = [project.venv / "bin/raftcoord", "certs", "init", "tls"]
     assert subprocess.check_output(command, cwd="/", env=project.environment) == b"3.0\n"
@@ -210,20 +208,23 @@ def test_later_starts_are_silent_and_load_no_installer(project: Project) -> None
     _, _, imports = project.run(PYTHONPROFILEIMPORTTIME="1")
     loaded = {line.rpartition("|")[2].strip() for line in imports.splitlines()}
     assert "cluster.environment" in loaded
-    assert loaded.isdisjoint({"cluster.installation", "importlib.metadata", "pip", "subprocess"})
+    assert loaded.isdisjoint({"importlib.metadata", "pip", "subprocess"})
 
 
 def test_changed_pins_are_installed_and_an_interrupted_change_is_repaired(project: Project) -> None:
     project.pin("tinypin==1.0")
     assert project.run()[1].split()[0] == "1.0"
     project.pin("tinypin==2.0")
-    killed = project.start()
-    wait_for((project.venv / installation.PARTIAL).exists)
-    os.killpg(killed.pid, signal.SIGKILL)
-    killed.communicate()
-    # Leave the files of a pip that is killed while it unpacks the new version.
-    site = next(project.venv.glob("lib/python*/site-packages"))
-    (site / "tinypin-1.0.dist-info").rename(site / "tinypin-2.0.dist-info")
+    (site,) = environment.sites(project.venv)
+    # Kill the start when pip has unpacked the new version, and begins to compile it.
+    hook = site / "kill.pth"
+    hook.write_text(
+        "import compileall, os; compileall.compile_file = lambda *_, **__: os.kill(0, 9)"
+    )
+    status, _, _ = project.run()
+    hook.unlink()
+    assert status == -signal.SIGKILL
+    assert (site / "tinypin-2.0.dist-info/METADATA").exists()
     (site / "tinypin.py").write_text("half of a fi")
     (project.venv / "of-the-user").touch()
 
@@ -259,27 +260,27 @@ def test_the_raftcoord_command_works_from_any_folder(project: Project) -> None:
 def test_a_package_that_was_removed_is_installed_again(project: Project) -> None:
     site = next(project.venv.glob("lib/python*/site-packages"))
     (site / "tinypin.py").unlink()
+    shutil.rmtree(site / "tinypin-2.0.dist-info")
     code, out, err = project.run("again")
     assert code == 0, err
     assert out.split() == ["2.0", str(project.venv), "again"]
     assert project.run()[2] == "", "and only once"
 
-    (site / "tinypin.py").unlink()
-    shutil.rmtree(site / "tinypin-2.0.dist-info")
-    code, out, err = project.run()
-    assert (code, out.split()[0]) == (0, "2.0"), err
-
 
 def test_a_failed_download_names_its_cause(project: Project) -> None:
     project.pin("tinypin==2.0", "elsewhere==1.0")
-    code, out, err = project.run(PIP_NO_INDEX="0", PIP_INDEX_URL="http://127.0.0.1:1/simple")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        index = f"http://127.0.0.1:{closed.getsockname()[1]}/simple"
+        code, out, err = project.run(PIP_NO_INDEX="0", PIP_INDEX_URL=index)
     assert (code, out) == (1, "")
-    assert "the package index cannot be reached" in err.splitlines()[-1]
+    assert "connection" in err.lower()
+    assert "check the network" in err.splitlines()[-1]
     assert "Traceback" not in err
 
     code, _, err = project.run()
     assert code == 1
-    assert "elsewhere==1.0" in err.splitlines()[-1], "a missing package is named"
+    assert "elsewhere==1.0" in err, "a missing package is named"
     project.pin("tinypin==2.0")
     code, _, err = project.run(PIP_FIND_LINKS="")
     assert (code, err) == (0, ""), "a failed download keeps the installed packages"
@@ -291,8 +292,8 @@ def test_a_package_installed_by_hand_after_a_failed_download_is_kept(
     project.pin("tinypin==2.0", "byhand==1.0")
     assert project.run()[0] == 1
     make_wheel(tmp_path, "1.0", "byhand")
-    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
-        wheel.extractall(next(project.venv.glob("lib/*/site-packages")))
+    command = [project.venv / "bin/pip", "install", "./byhand-1.0-py3-none-any.whl"]
+    subprocess.run(command, cwd=tmp_path, env=project.environment, check=True)
     code, _, err = project.run()
     assert (code, err) == (0, "")
 
@@ -328,4 +329,4 @@ def test_a_missing_venv_package_is_named(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(shutil, "which", lambda name: f"/usr/bin/{name}")
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     with pytest.raises(environment.SetupError, match=rf"apt install python{version}-venv"):
-        installation.install(environment.Environment(tmp_path, {}), "runtime")
+        environment.install("runtime", tmp_path)

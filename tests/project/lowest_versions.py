@@ -16,10 +16,9 @@ import tempfile
 import tomllib
 from collections.abc import Sequence
 from importlib.util import find_spec
-from itertools import starmap
 from pathlib import Path
 
-from cluster.environment import ROOT, Environment, Pin
+from cluster.environment import ROOT, read_pins, reexec
 from tests.contrib.environment import uv
 from tests.project.constraints import write_constraints
 
@@ -126,23 +125,22 @@ def stated_versions() -> dict[str, str]:
 def main(arguments: list[str]) -> int:
     versions = stated_versions() | lowest_versions()
     versions |= {f"{name}-binary": versions[name] for name in ("psycopg", "psycopg2")}
-    pins = Environment.of_project().pins
-    tools = [str(pin) for pin in pins["tests"] if pin.name in TEST_TOOLS]
-    print(*starmap(Pin, versions.items()), flush=True)
+    tools = [f"{name}=={read_pins('tests')[name]}" for name in TEST_TOOLS]
+    print(*map("==".join, versions.items()), flush=True)
     interpreter = os.environ.get("PYTHON", sys.executable)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         python = folder / "bin" / "python"
-        external = {pin.name.lower(): pin.version for pin in pins["external"]}
+        external = {name.lower(): version for name, version in read_pins("external").items()}
         own = external | versions
         del own["pytest"]  # this project's tests need the pinned version
-        os.environ["PIP_CONSTRAINT"] = write_constraints(folder, starmap(Pin, own.items()))
+        os.environ["PIP_CONSTRAINT"] = write_constraints(folder, own)
         variables = {**os.environ, "PYTHONPATH": str(ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         uv("venv", "--no-project", "--allow-existing", "--python", interpreter, folder)
         uv("pip", "install", "--python", python, *lowest_versions(), *DATABASE_LIBRARIES, *tools)
         # Tests that build their own environments inherit the constraints.
-        write_constraints(folder, starmap(Pin, (external | versions | COMPANIONS).items()))
+        write_constraints(folder, external | versions | COMPANIONS)
 
         def test(run: Sequence[str]) -> int:
             return subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
@@ -151,7 +149,7 @@ def main(arguments: list[str]) -> int:
             return test(arguments)
         statuses = [test(run) for run in RUNS]
         server = lowest_versions("server")
-        write_constraints(folder, starmap(Pin, (own | server).items()))
+        write_constraints(folder, own | server)
         uv("pip", "install", "--python", python, *server)
         statuses.append(test((*QUICK, *SERVER_EXTRA_TESTS)))
         return int(any(statuses))
@@ -159,5 +157,5 @@ def main(arguments: list[str]) -> int:
 
 if __name__ == "__main__":
     if find_spec("uv") is None:
-        Environment.of_project().reexec()
+        reexec()
     sys.exit(main(sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""Check that cluster/pins.txt pins exactly the packages that the project needs."""
+"""Check that cluster/pins lists exactly the packages that the project needs."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ import re
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
 from cluster import environment
-from cluster.environment import Pin, canonical, read_pins
+from cluster.environment import canonical, read_pins
 from raftcoord.server.connections.binding import TESTED
 from tests.project.constraints import all_pins
 from tests.project.lowest_versions import RUNS, SERVER_EXTRA_TESTS, lowest_versions, stated_versions
 from tests.project.runner import FAILED_CHECKS, ROOT
 
-PINS = read_pins(Path(environment.__file__).with_name("pins.txt"))
+FILES = list(environment.PINS.glob("*.txt"))
+PINS = {file.stem: read_pins(file.stem) for file in FILES}
 TOOLS = {
     "pytest",
     "pytest-timeout",
@@ -82,13 +82,13 @@ def closure(names: set[str]) -> set[str]:
     return known
 
 
-def names(pins: list[Pin]) -> set[str]:
-    return {canonical(pin.name) for pin in pins}
+def names(pins: dict[str, str]) -> set[str]:
+    return set(map(canonical, pins))
 
 
 def test_pins_satisfy_the_declared_ranges() -> None:
     for section, requirements in project().items():
-        versions = {canonical(pin.name): pin.version for pin in PINS[section]}
+        versions = {canonical(name): version for name, version in PINS[section].items()}
         for requirement in requirements:
             assert requirement.specifier.contains(versions[canonical(requirement.name)])
 
@@ -98,7 +98,7 @@ def test_only_the_extra_server_limits_aiohttp_to_the_tested_minor_version() -> N
     (declared,) = map(Requirement, table["optional-dependencies"]["server"])
     assert declared == Requirement("aiohttp>={},<{}".format(*TESTED))
     assert lowest_versions()["aiohttp"] == "3.11"
-    (pinned,) = (Version(pin.version) for pin in PINS["runtime"] if pin.name == "aiohttp")
+    pinned = Version(PINS["runtime"]["aiohttp"])
     assert declared.specifier.contains(pinned)
     assert not declared.specifier.contains(f"{pinned.major}.{pinned.minor + 1}")
 
@@ -140,7 +140,7 @@ def test_the_dev_group_has_all_direct_dependencies() -> None:
 
 
 def test_each_package_has_one_pin() -> None:
-    assert len(names(all_pins())) == len(all_pins())
+    assert len(names(all_pins())) == sum(file.read_text().count("==") for file in FILES)
 
 
 @pytest.mark.slow
@@ -176,5 +176,5 @@ def test_the_used_parts_of_rich_work_without_its_dependencies() -> None:
 
 @needs_pins
 def test_installed_versions_match_the_pins() -> None:
-    for pin in [*PINS["runtime"], *PINS["report"], *PINS["tests"]]:
-        assert importlib.metadata.version(pin.name) == pin.version
+    for name, version in read_pins("runtime", "report", "tests").items():
+        assert importlib.metadata.version(name) == version
