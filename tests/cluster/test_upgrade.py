@@ -28,7 +28,7 @@ from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.helpers import BUILD, backup
 from tests.cluster.load import IDLE_PAUSE, answered
 from tests.cluster.teams import Team
-from tests.released import Release, each_release, released_build
+from tests.released import FIRST, LATEST, RELEASES, Release, each_release, released_build
 
 NUMBERS = (1, 2, 3)
 NEWEST = LEVELS.highest
@@ -38,6 +38,16 @@ NEED_KEYS = {
     "/v1/keys/a": {"value": 1},
     "/v1/roles/a": {"rules": [{"verb": "read", "kind": "keys"}]},
 }
+each_live_upgrade = pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(
+            release, marks=() if release in (FIRST, LATEST) else pytest.mark.before_release
+        )
+        for release in RELEASES
+    ],
+    ids=lambda release: release.commit,
+)
 
 
 @pytest.fixture
@@ -192,7 +202,7 @@ def is_kept(old: Any, new: Any) -> bool:
     return isinstance(old, float) or old == new
 
 
-@each_release
+@each_live_upgrade
 def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release: Release) -> None:
     """The new build rewords all error sentences, which must not cause a digest mismatch."""
     cluster.up()
@@ -247,7 +257,7 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     assert tokens == sorted(set(tokens))
 
 
-@each_release
+@each_live_upgrade
 def test_a_cluster_with_teams_is_upgraded_under_load(
     cluster: LocalCluster, release: Release
 ) -> None:
@@ -295,6 +305,18 @@ def test_a_cluster_with_teams_is_upgraded_under_load(
     for number in NUMBERS:  # a node whose digest differs exits
         wait_for(partial(has_reached, cluster, number, reached), "each node to catch up")
     assert stopped(cluster) == []
+
+
+@each_release
+def test_a_released_data_folder_opens(cluster: LocalCluster, release: Release) -> None:
+    cluster.up("--nodes", "1")
+    wait_for(lambda: levels(cluster, 1) == (release.level, release.level), "the release's level")
+    stored = store_resources(cluster, release)
+    exchange(cluster, 1, new=True)
+    wait_for(lambda: levels(cluster, 1) == (NEWEST, NEWEST), "the newest level")
+    for path, before in stored.items():
+        after = ask(cluster, 1, "GET", path).body
+        assert is_kept(before, after), (before, after)
 
 
 @each_release
