@@ -89,7 +89,7 @@ class World(ExitStack):
         self._core, self._connections = ref(core), [core.connection]
         if self.is_async:
             self._connections.append(self.client._binding.connection)
-        self.cluster._clients.add(core)
+        self.cluster._clients.add(self.client)
 
     async def disconnect(self) -> None:
         """Close the client, or what is left of it."""
@@ -157,7 +157,7 @@ class World(ExitStack):
         lost = self.cluster
         self._stop_listening(lost, self._listener)
         self._found_cluster(2_000_000, lost.do(backup_of) if from_backup else None)
-        self.cluster._clients.add(self._core())
+        self.cluster._clients.add(self.client)
         lost.stop_leading()
         lost.hang_up()
         self.let_renewal_come()
