@@ -99,3 +99,27 @@ class Call(NamedTuple):
             yield f"raises {error}, which is not documented"
         if error == "LockTimeout" and seconds < self.wait * (1 - CLOCK_ERROR) - 0.001:
             yield f"raises LockTimeout after {seconds:.3f} s of its wait of {self.wait:g} s"
+
+
+class FailureStreaks:
+    """Since when each kind of a program's calls has been failing.
+
+    A success of another kind alone ends no streak: watches may be stuck while reads work. But if a
+    further node fails after such a success, the next failed call begins a new streak.
+    """
+
+    def __init__(self) -> None:
+        self._since: dict[str, float] = {}
+        self._other_served_at: dict[str, float] = {}  # the first time after the kind's last failure
+
+    def served(self, kind: str, time: float) -> None:
+        """Record a call that the cluster has served."""
+        self._since.pop(kind, None)
+        for failing in self._since:
+            self._other_served_at.setdefault(failing, time)
+
+    def failed(self, kind: str, began: float, last_fault: float) -> float:
+        """Record a call that has raised one of `OUTAGE`, and return when its streak began."""
+        if self._other_served_at.pop(kind, inf) < last_fault:
+            self._since[kind] = began
+        return self._since.setdefault(kind, began)

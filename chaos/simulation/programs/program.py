@@ -9,7 +9,7 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, ClassVar
 
-from chaos.checkers.client_calls import OUTAGE, Call
+from chaos.checkers.client_calls import OUTAGE, Call, FailureStreaks
 from chaos.simulation.judges.base import CLIENT_CALLS, CLIENT_LEASES
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.rules.liveness import smallest_ttl
@@ -45,7 +45,7 @@ class Program:
         self.ttl = self.rng.choice(TTLS)
         self._call: Call | None = None
         self._began = self._paused_before = 0.0
-        self._failing_since: dict[str, float] = {}  # by kind of call
+        self._streaks = FailureStreaks()
 
     @property
     def now(self) -> float:
@@ -146,11 +146,12 @@ class Program:
         for text in call.broken_promises(name, self.now - self._began):
             self.fail(CLIENT_CALLS, f"calls {call.kind}, which {text}: {error}")
         if name not in OUTAGE:
-            self._failing_since.pop(call.kind, None)
+            self._streaks.served(call.kind, self.now)
             return
         # A short `request_timeout` may end calls while the client is finding a working node.
         # The client need not leave a node that responds, however slowly.
-        first = self._failing_since.setdefault(call.kind, self._began)
+        narrowed_at = self.scene.reach.narrowed_at(self.user.name)
+        first = self._streaks.failed(call.kind, self._began, narrowed_at)
         first = max(first, self.scene.reach.slow_until(self.user.name))
         since = self.scene.reach.since(self.user.name)
         if self._began > (max(first, since) + self.user.prompt if call.has_deadline else since):

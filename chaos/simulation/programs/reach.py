@@ -23,6 +23,7 @@ class Reach(Observer):
         self._world: World = None
         self._since: dict[tuple[str, tuple[str, ...]], float] = {}  # by client and majority
         self._slow_until: dict[str, float] = {}  # by client
+        self._narrowed_at: dict[str, float] = {}  # by client
         self._leader: str | None = None
         self._leader_since = inf
 
@@ -46,20 +47,26 @@ class Reach(Observer):
         """Return the last time at which a member responded to the client over a slow link."""
         return self._slow_until.get(client, 0.0)
 
+    def narrowed_at(self, client: str) -> float:
+        """Return the last time at which one of the client's majorities stopped working."""
+        return self._narrowed_at.get(client, 0.0)
+
     def tick(self, time: float, world: World) -> None:
         delay = world.loop.net.delay
         for client, member in product(self._clients, world.members):
             if 0 < delay(client, member) + delay(member, client) < inf:
                 self._slow_until[client] = time
         working = [name for name in world.members if self._works(name) and not world.loop.net.loss]
+        before = self._since
         self._since = {
-            (client, majority): self._since.get((client, majority), time)
+            (client, majority): before.get((client, majority), time)
             for majority in combinations(working, len(world.members) // 2 + 1)
             if all(self._carries(*way) for way in permutations(majority, 2))
             for client in self._clients
             if not world.loop.is_paused(client)
             and all(self._carries(client, it) and self._carries(it, client) for it in majority)
         }
+        self._narrowed_at |= {key[0]: time for key in before if key not in self._since}
 
     def fault(self, time: float, name: str, detail: str) -> None:
         if name == "storm":  # its resets can follow each other faster than a handshake
