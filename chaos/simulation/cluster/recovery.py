@@ -65,7 +65,8 @@ def settle(world: World) -> None:
     if any(m.gateway.reads.awaits_revision() for m in _running(world) if m.gateway):
         world.run(LEVEL_WAIT)  # an abandoned request waits for a feature level
     # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
-    world.until(lambda: _agree(world), RECOVERY, "all members hold the same state in the end")
+    what = "all members hold the same state in the end"
+    world.until(lambda: _agree(world) and not _reconfigures(world), RECOVERY, what)
     world.observers.ended(world.loop.time(), world)
     world.raise_violation()
 
@@ -157,6 +158,12 @@ def _agree(world: World) -> bool:
     members = _running(world)
     seen = {(m.node.applied, m.machine.digest()) for m in members if m.node and m.machine}
     return len(members) == len(world.members) and len(seen) == 1
+
+
+def _reconfigures(world: World) -> bool:
+    """Return whether a leader waits for a change of the members, such as a new address."""
+    nodes = filter(None, (member.node for member in world.members.values()))
+    return any(it.raft.proposals.waiting and it.core.history.index > it.core.commit for it in nodes)
 
 
 def _retries_too_new(world: World) -> bool:
