@@ -185,10 +185,13 @@ class IdleHolder:
 
     async def _connect(self, address: str) -> _Stream:
         host, _, port = address.rpartition(":")
+        loop, stream = asyncio.get_running_loop(), _Stream(address, self._sent)
         async with asyncio.timeout(CONNECT_TIMEOUT):
-            transport, stream = await asyncio.get_running_loop().create_connection(
-                lambda: _Stream(address, self._sent), host, int(port)
-            )
+            try:
+                transport, _ = await loop.create_connection(lambda: stream, host, int(port))
+            except BaseException:
+                stream.connection_lost(None)  # uvloop omits it after a cancellation
+                raise
             try:
                 await stream.response
                 stream.status = await stream.request("GET", STATUS)
