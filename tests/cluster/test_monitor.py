@@ -1,16 +1,15 @@
-"""What the local cluster's supervisor asks its nodes, and what it learns about the leader."""
+"""The local supervisor's polls of the leader."""
 
 import re
-from urllib.request import urlopen
 
 from tests.cluster import load
 from tests.cluster.harness import LocalCluster, wait_for
+from tests.cluster.own_nodes import download
 
 
 def requests_to(port: int, route: str) -> float:
-    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=20) as response:
-        pattern = rf'raftcoord_request_seconds_count\{{.*route="{route}".*\}} (\S+)'
-        return sum(map(float, re.findall(pattern, response.read().decode())))
+    pattern = rf'raftcoord_request_seconds_count\{{.*route="{route}".*\}} (\S+)'
+    return sum(map(float, re.findall(pattern, download(port, "/metrics").decode())))
 
 
 def test_supervisor_only_probes_the_leader_and_still_reports_a_transfer(tmp_path) -> None:
