@@ -241,8 +241,10 @@ class Raft:
             _log.warning("%s: followers lack disk space for its entries, stepping down", core.me)
             self.elections.follow(core.term, None)
             core.deadline = now + STUCK_BACKOFF * core.settings.election_max
-        elif self._transfer is None and (core.disk_hangs or self._waits_for_file(now)):
-            self._transfer_for_working_disk()
+        elif self._transfer is None and self._waits_for_file(now):
+            self._transfer_for_working_disk(is_blocked=True)
+        elif self._transfer is None and core.disk_hangs:
+            self._transfer_for_working_disk(is_blocked=False)
         elif self._transfer is None and core.log.full:
             self._transfer_for_space()
         else:
@@ -497,8 +499,13 @@ class Raft:
                 self.transfer(node.id, lambda _: None)
                 return
 
-    def _transfer_for_working_disk(self) -> None:
-        """Hand over to a faster node if it can be elected. A hanging disk cannot store a vote."""
+    def _transfer_for_working_disk(self, *, is_blocked: bool) -> None:
+        """Hand over to a faster node if it can be elected. A hanging disk cannot store a vote.
+
+        Args:
+            is_blocked: this leader cannot append. It then hands over in any case, because the
+                successor may reach a voter that it does not.
+        """
         core = self.core
         working = [
             name
@@ -507,7 +514,7 @@ class Raft:
             if (core.followers[name].sync_seconds or 0.0) * FASTER < core.sync_seconds
         ]
         caught_up = [name for name in working if core.followers[name].match_index >= core.commit]
-        voting = working if core.disk_hangs else [core.me, *working]
+        voting = [core.me, *working] if is_blocked else working
         if caught_up and is_quorum(voting, core.voters):
             cause = "the disk hangs" if core.disk_hangs else "writes wait for a new journal file"
             _log.warning("%s: %s, handing over to %s", core.me, cause, caught_up[0])
