@@ -191,6 +191,21 @@ def test_slow_leader_hands_over_while_it_waits_for_a_journal_file(reaches_both, 
     assert f"{leader}: writes wait for a new journal file, handing over" in caplog.text
 
 
+def test_hanging_leader_without_a_journal_file_hands_over_to_the_only_follower_it_reaches():
+    with leader_without_next_file([0.05, 0.001, 0.001]) as (world, (leader, near, far), _):
+        node = world.members[leader].node
+        with patch.object(node.raft, "_transfer_for_working_disk"):  # until the disk hangs
+            world.run(0.5)
+            world.loop.net.cut(leader, far)
+            slow_disks(world, [leader], HANG_SECONDS)
+            world.until(lambda: node.core.disk_hangs, 20, "the leader's disk hangs")
+        assert world.leader() == leader
+        world.until(lambda: world.leader() == near, 3, "the follower takes over")
+        acquire = ask(world, far, "lock.acquire", name="job", owner="me", ttl=10)
+        world.until(acquire.done, 1, "a write commits")
+        assert acquire.result().answer["token"] > 0
+
+
 def test_leader_waits_for_a_journal_file_if_no_disk_is_faster():
     with leader_without_next_file([0.05] * 3) as (world, (leader, *_), _):
         world.run(4)
