@@ -57,7 +57,14 @@ class VoteRequest(Message, frozen=True, tag="vote-request"):
 
 
 class Vote(Message, frozen=True, tag="vote"):
-    """Durable vote for the receiver in `term`."""
+    """Durable vote for the receiver in `term`.
+
+    Attributes:
+        last_term, last_index: repeat those of the request. Builds before 0.5.0 omit them.
+    """
+
+    last_term: Number = 0
+    last_index: Number = 0
 
 
 class Append(Message, frozen=True, tag="append", omit_defaults=True):

@@ -12,8 +12,8 @@ would first have to fail several elections, and would slow down fast disks too.
 
 A candidate asks for votes while its own is being synced. Otherwise the others would not know of it
 for two syncs, and any campaign in that time would split the vote. If it crashes before the sync, it
-has counted no vote, and may campaign in the same term again. A vote for its first request is then
-still valid: the log in that request was durable, so it has kept every committed entry of it.
+has counted no vote, and may campaign in the same term again. A vote for its first request may
+arrive then, and is valid unless damage has shortened the log. So each vote repeats the log's end.
 
 A vote takes two syncs, so that damage to it cannot pass for an incomplete write. Of two nodes that
 ask for pre-votes at once, the higher id yields. A late pre-vote does not count.
@@ -332,11 +332,14 @@ class Elections:
         if core.voted_for is None:
             self._vote(m.term, node.id)
         core.reset_election_timer()
-        core.send_durable(node, msg.Vote(term=core.term))
+        vote = msg.Vote(term=core.term, last_term=m.last_term, last_index=m.last_index)
+        core.send_durable(node, vote)
 
     def on_vote(self, node: PeerNode, m: msg.Vote) -> None:
-        """Count a vote. A duplicate counts once."""
+        """Count a vote, unless it was for a longer log (§5.4.1). A duplicate counts once."""
         core = self._core
+        if LogEnd(m.last_term, m.last_index) > core.last():
+            return
         if m.term == core.term and core.role == CANDIDATE and core.vote_counts(node):
             self._votes |= {node.id}
             self.count_votes()
