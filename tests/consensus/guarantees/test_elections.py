@@ -80,6 +80,52 @@ def test_vote_request_describes_only_a_durable_log() -> None:
     assert world.leaders == "B"
 
 
+def test_late_vote_does_not_elect_a_candidate_whose_log_was_damaged_meanwhile() -> None:
+    world = World("ABCDE")
+    world.elect("A")
+    world.pump(rounds=2)
+    world.tick("A", dt=world.settings.heartbeat + 0.01)
+    [heartbeat] = world.in_flight("A", "B")
+    results = world.propose("A", "precious")
+    world.deliver("A", "B")
+    world.deliver("A", "C")
+    world.deliver("C", "A")
+
+    # C votes for B, which has the entry. Both votes wait for their disks.
+    for name in "BC":
+        world.members[name].environment.hold()
+    stand(world, "B", "CE")
+    world.deliver("B", "C")
+    assert world["C"].core.voted_for == "B"
+
+    # B loses its vote and the entry. It then reaches A's commit index, so it may campaign again.
+    world.kill("B", power=True)
+    world.damage("B", "precious")
+    world.start("B")
+    world.inject("A", "B", heartbeat)
+    stand(world, "B", "DE")
+    assert not world.holds("B", "precious")
+
+    world.deliver("A", "D")
+    world.deliver("D", "A")
+    world.tick("A")
+    assert acknowledged(results) == ["precious"]
+
+    world.deliver("B", "E")
+    world.members["C"].environment.release()
+    for name in "CE":
+        assert isinstance(world.in_flight(name, "B")[-1], msg.Vote)
+        world.deliver(name, "B")
+    assert world["B"].core.role == CANDIDATE
+
+
+def test_vote_of_an_older_build_counts() -> None:
+    world = World()
+    stand(world, "A", "B")
+    world.inject("B", "A", msg.Vote(term=1))
+    assert world.leaders == "A"
+
+
 def test_a_candidates_own_vote_counts_when_it_is_durable() -> None:
     world = World("A")
     world.members["A"].environment.hold()
