@@ -31,6 +31,7 @@ FIRST_VERSIONS: Final = range(1 << 24, 1 << 30)
 """Versions at which the keys may start. They are above those of most stores that started at 1, and
 leave a billion changes for a signed 32-bit column."""
 
+_TOKEN_COUNTERS: Final = ("token", "ring")
 _FIRST_REVISION: Final = "first-revision"
 _SKIPPED_AFTER: Final = "skipped-after:"
 """Prefix of counters that hold the length of a range of transaction ids, one per founding."""
@@ -82,6 +83,17 @@ class Founding(Resource):
             if name.startswith(_SKIPPED_AFTER)
         )
 
+    @property
+    def last_token(self) -> int:
+        """Highest fencing token or ring version that the cluster has issued or skipped."""
+        return max(self._store.counters.get(name, 0) for name in _TOKEN_COUNTERS)
+
+    def skip_tokens(self, first_token: int) -> None:
+        """Skip the fencing tokens and ring versions below `first_token`."""
+        counters = self._store.counters
+        for name in _TOKEN_COUNTERS:
+            self._store.set(counters, name, max(counters.get(name, 0), first_token - 1))
+
     @handles(FoundCluster)
     def found(self, command: FoundCluster, envelope: Envelope) -> Incremental[ClusterFounded]:
         """Skip a random range of ids and revisions, and the tokens below the first one."""
@@ -93,8 +105,7 @@ class Founding(Resource):
             store.set(counters, name, counters.get(name, 0) + base)
         self._feed.forgotten += base
         store.set(counters, _FIRST_REVISION, self._feed.forgotten)
-        for name in ("token", "ring"):
-            store.set(counters, name, max(counters.get(name, 0), command.first_token - 1))
+        self.skip_tokens(command.first_token)
         if not last_transaction:
             set_default_budget(store)
         elif store.level >= RAISED_VERSIONS:

@@ -4,7 +4,8 @@ The real state machine and HTTP server run in the test process, without disks, p
 clock. For pytest, use the fixtures `raftcoord_cluster` and `raftcoord_client`.
 
 - `cluster`: `MemoryCluster`.
-- `plugin`: the pytest fixtures.
+- `plugin`: the pytest fixtures and settings.
+- `rising_tokens`: clusters whose tokens exceed those of earlier tests.
 - `server`, `node`: the in-memory server and its stand-in for Raft.
 - `waits`: the end of waits for locks in real time.
 """

@@ -16,7 +16,9 @@ from raftcoord.client.extensions import ClientSet
 from raftcoord.client.sagas.messages import signing_keys
 from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
+from raftcoord.errors import Malformed
 from raftcoord.machine.levels import raise_level
+from raftcoord.server.config.sections import KEYS
 from raftcoord.server.connections.binding import require_usable
 from raftcoord.testing.server import InMemoryServer
 from raftcoord.testing.waits import RealTimeGateway
@@ -38,18 +40,24 @@ class MemoryCluster:
             cluster.advance(11)
             assert grant.lost.is_set()
 
+    Args:
+        first_token: lowest fencing token and ring version, from 1 to 2^52, like a node's
+            `cluster.first_token`. Raise it if your storage remembers an earlier cluster's tokens.
+
     Attributes:
         address: `host:port` of the HTTP server.
     """
 
     _level = LEVELS.highest
 
-    def __init__(self) -> None:
+    def __init__(self, *, first_token: int = 1) -> None:
         require_usable()
+        _check_first_token(first_token)
         self._server = InMemoryServer(RealTimeGateway)
         # Without a log entry, so that revisions and tokens count only the test's own requests.
         store = self._server.machine._store
         raise_level(store, self._level)
+        self._server.machine.founding.skip_tokens(first_token)
         store.commit()
         self._clients = ClientSet()
         self._ready, self._closed = threading.Event(), threading.Event()
@@ -208,3 +216,14 @@ class MemoryCluster:
 
     def __exit__(self, *error: object) -> None:
         self.close()
+
+
+def _check_first_token(value: object) -> None:
+    """Raise Malformed unless a node would accept the value as `cluster.first_token`."""
+    key = KEYS["cluster.first_token"]
+    allowed = f"an int from {key.low} to {key.high}"
+    text = f"first_token is {arguments.shown(value)}; allowed: {allowed}"
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise arguments.WrongType(text, field="first_token", allowed=allowed)
+    if not key.low <= value <= key.high:
+        raise Malformed(text, field="first_token", allowed=allowed)
