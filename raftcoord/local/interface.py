@@ -19,6 +19,8 @@ from raftcoord.local.errors import ClusterError
 
 LEADER = "leader"
 MOST_COPIES = 100
+MAX_FIRST_TOKEN = 1 << 52
+"""The highest `cluster.first_token` that a node accepts."""
 
 
 @dataclass(frozen=True)
@@ -124,6 +126,12 @@ def _integer(text: str) -> int:
 def _copies(text: str) -> int:
     if not 1 <= _integer(text) <= MOST_COPIES:
         raise ValueError(f"{text!r} is not a number of copies from 1 to {MOST_COPIES}")
+    return int(text)
+
+
+def _first_token(text: str) -> int:
+    if not 1 <= _integer(text) <= MAX_FIRST_TOKEN:
+        raise ValueError(f"{text!r} is not a token from 1 to {MAX_FIRST_TOKEN}")
     return int(text)
 
 
@@ -304,6 +312,13 @@ COMMANDS = {
                 "--faults", f"some of {', '.join(KINDS)} (default: all)", _faults, "KIND,..."
             ),
             Parameter("--port", "the first node's port (default: a free one)", _port, "PORT"),
+            Parameter(
+                "--first-token",
+                "the lowest fencing token and ring version (default: the clock in microseconds,"
+                " which exceeds those of earlier runs and needs a 64-bit column)",
+                _first_token,
+                "NUMBER",
+            ),
             CALLBACKS,
             Parameter(
                 "program",

@@ -8,6 +8,7 @@ import re
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import islice
@@ -25,6 +26,7 @@ from raftcoord.local.chaos.process_tree import ProcessTree
 from raftcoord.local.chaos.schedule import KINDS, schedule
 from raftcoord.local.data.layout import free_port
 from raftcoord.local.processes import descendants
+from raftcoord.server.config.sections import KEYS
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import Screen
 from tests.cluster.helpers import is_frozen
@@ -101,7 +103,16 @@ def test_schedule_begins_with_every_kind_and_depends_on_the_seed() -> None:
         assert {kind for kind, _ in islice(schedule([only], 1), 3)} == {only}
 
 
-@pytest.mark.parametrize("option", ["--faults=fire", "--seconds=nan", "--copies=0"])
+@pytest.mark.parametrize(
+    "option",
+    [
+        "--faults=fire",
+        "--seconds=nan",
+        "--copies=0",
+        "--first-token=0",
+        f"--first-token={KEYS['cluster.first_token'].high + 1}",
+    ],
+)
 def test_invalid_option_is_a_usage_error(option: str) -> None:
     done = CliRunner().invoke(main, ["local", "chaos", option, "--", "true"])
     assert done.exit_code == 64
@@ -139,7 +150,7 @@ def test_a_released_lock_counts_as_taken() -> None:
             for _ in range(locks):
                 client.lock("job").acquire().release()
             port = int(cluster.address.rpartition(":")[2])
-            assert asyncio.run(has_issued_tokens(port)) == bool(locks)
+            assert asyncio.run(has_issued_tokens(port, first_token=1)) == bool(locks)
             assert asyncio.run(read_leases(port)) == []
 
 
@@ -192,6 +203,19 @@ def test_pass_without_a_running_successor_is_exit_2_if_locks_were_taken(start: S
     without_locks = start(*options, "--check=true", "--seconds=1", "--", "sleep", "100")
     assert [screen.end(90) for screen in (passed, failed, without_locks)] == [2, 1, 0], passed.text
     assert "nothing was tested: the program took locks, but no holder was ever" in passed.text
+
+
+def test_tokens_start_from_the_clock_unless_the_first_is_given(start: Start) -> None:
+    def first_token(*options: str) -> int:
+        check = f"--check={sys.executable} -m raftcoord lock run job -- printenv RAFTCOORD_TOKEN"
+        quiet = ["--faults=freeze-holder", "--seconds=1", "--copies=1"]
+        screen = start(check, *quiet, *options, "--", "sleep", "100")
+        assert screen.end() == 0, screen.text
+        # The run itself has taken one token, to learn whether the program took any.
+        return int(re.findall(r"^\d+$", screen.text, re.M)[0]) - 1
+
+    assert time.time() * 1e6 < first_token() < time.time() * 1e6
+    assert first_token("--first-token=1") == 1
 
 
 def test_worker_is_overtaken_by_another_of_its_copy(start: Start) -> None:
@@ -260,7 +284,7 @@ def test_session_that_names_no_descendant_gets_a_random_copy(start: Start) -> No
 def test_signals_leave_no_frozen_child_behind(start: Start, tmp_path: Path, names: str) -> None:
     program = ["sh", "-c", 'setsid "$@"; :', "sh", sys.executable, "-c", HTTP_WORKER, "0"]
     screen = start("--faults=freeze-holder", "--copies=1", "--", *program)
-    screen.shows("froze copy 1, which holds job with token 1")
+    screen.shows("froze copy 1, which holds job with token")
     processes = descendants(screen.process.pid)
     assert sum(is_frozen(process.pid) for process in processes) == 1
     for name in names.split():

@@ -65,16 +65,17 @@ async def _call(port: int, method: str, path: str, body: Any = None) -> Any:
     return reply.body
 
 
-async def has_issued_tokens(port: int) -> bool:
+async def has_issued_tokens(port: int, *, first_token: int) -> bool:
     """Return whether a new cluster has granted a lock or elected a leader. Raises NoResponse.
 
-    Polling can miss every short hold. But all tokens come from one counter, which begins at 1.
+    Polling can miss every short hold. But all tokens come from one counter, which begins at
+    `first_token`.
     """
     lock, holder = "locks/raftcoord-chaos", {"owner": "raftcoord-chaos"}
     grant = await _call(port, "POST", f"{lock}/acquire", holder | {"ttl": 10, "reentrant": True})
     with contextlib.suppress(NoResponse):  # a retry would take a second token
         await _call(port, "POST", f"{lock}/release", holder | {"token": grant["token"]})
-    return bool(grant["token"] > 1)
+    return bool(grant["token"] > first_token)
 
 
 async def read_sessions(port: int) -> dict[int, Session]:

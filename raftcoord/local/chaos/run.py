@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import math
 import os
 import random
@@ -57,10 +58,14 @@ class ChaosOptions:
     faults: Sequence[str] | None
     port: int | None
     callbacks: bool
+    first_token: int | None
 
 
 def chaos(options: ChaosOptions) -> int:
     """Test a program on a temporary cluster, and return the exit status."""
+    # The program's storage remembers the tokens of earlier runs. No cluster issues a token per
+    # microsecond, so the clock is ahead of them.
+    first_token = options.first_token or time.time_ns() // 1000
     try:
         with (
             tempfile.TemporaryDirectory(prefix="raftcoord-chaos-") as name,
@@ -68,8 +73,9 @@ def chaos(options: ChaosOptions) -> int:
         ):
             port = options.port or free_port(3)
             check_ports(folder.places.nodes(3, port), "choose others with --port, or omit it")
+            folder.places.settings.write_text(f"cluster.first_token = {first_token}\n")
             folder.prepare(State.fresh(3, port), callbacks=options.callbacks)
-            return asyncio.run(ChaosRun(folder, options).run())
+            return asyncio.run(ChaosRun(folder, options, first_token).run())
     except (ClusterError, OSError) as error:
         with contextlib.suppress(OSError):
             print(f"raftcoord: nothing was tested: {error}", file=sys.stderr)
@@ -79,8 +85,9 @@ def chaos(options: ChaosOptions) -> int:
 class ChaosRun:
     """One run. Its steps raise ClusterError if there can be no verdict."""
 
-    def __init__(self, folder: DataFolder, options: ChaosOptions) -> None:
+    def __init__(self, folder: DataFolder, options: ChaosOptions, first_token: int) -> None:
         self._options = options
+        self._first_token = first_token
         self._seed = random.randrange(1_000_000) if options.seed is None else options.seed
         self._kinds = options.faults or KINDS
         self._node_events: list[str] = []
@@ -136,9 +143,8 @@ class ChaosRun:
         if gap:
             self._say(gap)
         # Ask before the check, which may take locks too.
-        is_void = (
-            gap and FREEZE_HOLDER in self._kinds and await nemesis.observer.ask(has_issued_tokens)
-        )
+        took_locks = functools.partial(has_issued_tokens, first_token=self._first_token)
+        is_void = gap and FREEZE_HOLDER in self._kinds and await nemesis.observer.ask(took_locks)
         status = await self._check()
         if status == PASSED and is_void:
             raise ClusterError(f"the program took locks, but {gap}")
