@@ -51,9 +51,10 @@ class _Fence(NamedTuple):
         """Return the error for a database that has seen a higher token."""
         text = (
             f"token {self.token} of {self.name} is stale: the database has seen token {highest}."
-            " Acquire it again, and repeat the work from its first read. A newly founded cluster"
-            " starts at token 1: if yours replaced another, see cluster.first_token in the"
-            " runbook 'Start again after losing all data'"
+            " If this holder was overtaken, acquire again, and repeat the work from its first"
+            " read. If a new cluster began below the stored tokens, see cluster.first_token in the"
+            " runbook 'Start again after losing all data'. In tests, each cluster is new: put"
+            " `raftcoord_rising_tokens = true` in your pytest configuration"
         )
         return GuardFailed(text, guard=self._asdict(), present={"token": highest})
 
