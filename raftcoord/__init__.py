@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from raftcoord.errors import ERRORS, OutcomeUnknown, RaftcoordError
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 # Without the clients, so that `import *` needs only the standard library.
 __all__ = ["ERRORS", "OutcomeUnknown", "RaftcoordError", "__version__"]

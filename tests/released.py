@@ -29,8 +29,9 @@ RELEASES = (
     Release("8c0635a", 4),
     Release("70c1061", 5),
     Release("ed51046b", 5),
+    Release("b7cc966e", 6),
 )
-FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0 = RELEASES
+FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0 = RELEASES
 LATEST = RELEASES[-1]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
-from tests.released import FIRST, ROOT, V0_4_0, released_build
+from tests.released import FIRST, ROOT, V0_4_0, V0_5_0, released_build
 
 REFUSAL = "different clusters of the same name"
 
@@ -47,10 +47,16 @@ def wait_for_level(nodes, level):
         (None, None),
         *(
             pytest.param(*builds, marks=pytest.mark.slow)
-            for builds in [(V0_4_0, None), (V0_4_0, V0_4_0), (FIRST, None)]
+            for builds in [(V0_5_0, V0_5_0), (V0_4_0, None), (V0_4_0, V0_4_0), (FIRST, None)]
         ),
     ],
-    ids=["current", "data-of-0.4.0", "data-and-build-of-0.4.0", "data-without-first-command"],
+    ids=[
+        "current",
+        "data-and-build-of-0.5.0",
+        "data-of-0.4.0",
+        "data-and-build-of-0.4.0",
+        "data-without-first-command",
+    ],
 )
 def test_host_of_the_former_cluster_is_refused(nodes, wrote, runs):
     nodes.start(*NAMES, flags=("--init",), build=build_of(wrote))
@@ -81,7 +87,7 @@ def test_host_of_the_former_cluster_is_refused(nodes, wrote, runs):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("runs", [None, V0_4_0], ids=["current", "0.4.0"])
+@pytest.mark.parametrize("runs", [None, V0_5_0, V0_4_0], ids=["current", "0.5.0", "0.4.0"])
 def test_late_third_node_is_accepted_and_stays_a_member(nodes, runs):
     nodes.start("n1", "n2", flags=("--init",))
     nodes.ready("n1", "n2")

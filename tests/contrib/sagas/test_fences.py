@@ -16,11 +16,14 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from raftcoord.client import Client, GuardFailed, Misused
 from raftcoord.contrib import postgres
 from raftcoord.errors import Malformed
+from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.contrib.helpers import run_released
 from tests.contrib.sagas.helpers import DO, STOCK, url
 from tests.contrib.sagas.participants import effects
 from tests.contrib.sagas.services import DRIVERS, service
 from tests.contrib.servers import USER, Bouncer, Server
+from tests.released import V0_5_0
 
 
 @pytest.fixture
@@ -127,6 +130,20 @@ def test_each_kind_and_name_has_a_row(
     present(db, name="a", token=grant.token + 1, kind="lock")
     with pytest.raises(GuardFailed):
         present(db, grant)
+
+
+def test_the_released_build_shares_the_rows(
+    server: Server, db: Connection, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+) -> None:
+    with raftcoord_client.lock("ä") as grant, raftcoord_client.election("a").lead() as term:
+        pass
+    code = """with client.lock("ä") as grant: postgres.fence(db, grant)
+    with client.election("a").lead() as term: postgres.fence(db, term)
+    postgres.fence(db, name="a", token=2)"""
+    run_released(V0_5_0, code, server.dsn, raftcoord_cluster)
+    for former in ({"grant": grant}, {"grant": term}, {"name": "a", "token": 1}):
+        with pytest.raises(GuardFailed):
+            present(db, **former)
 
 
 def test_rows_are_locked_in_sorted_order(
