@@ -12,6 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, TypedDict
 import msgspec
 
 from raftcoord import arguments
+from raftcoord.client.json_values import warn_of_conversions
 from raftcoord.errors import Malformed
 
 TTL: Final = 15.0
@@ -159,7 +160,7 @@ class TransactionFields(DeliveryOptions, total=False):
             one hour.
         callbacks: URL by participant, to which the leader sends the decision.
         meta: JSON object of at most 64 KiB, which reads and callbacks contain.
-        key: your name for the transaction, unique among the stored ones.
+        key: your name for the transaction, unique until its `retention` ends.
     """
 
     decide: Literal["on_request", "auto"]
@@ -175,8 +176,9 @@ class TrackedOptions(StepOptions, total=False):
 
     Attributes:
         meta: JSON object of at most 64 KiB that every participant receives.
-        key: your name for the transaction. While it is stored, a call with the same key,
-            participants and `meta` returns it, and any other call raises TransactionExists.
+        key: your name for the transaction. Until its `retention` ends, a call with the same key,
+            participants and `meta` returns it, and any other call raises TransactionExists. After
+            that, the key begins a new transaction.
         retention: seconds for which a finished transaction is stored. Defaults to one hour.
     """
 
@@ -328,6 +330,8 @@ def _parse(
     with suppress(TypeError):
         cached = _parse_fields_cached(known, wait, **hashable)
     ttl, seconds, fields, reentrant, waits = cached or _parse_fields(known, wait, **hashable)
+    if fields:
+        warn_of_values(fields)
     return AcquireOptions(LockSpec(names, ttl, kind, fields, reentrant, waits), seconds, on_lost)
 
 
@@ -377,6 +381,7 @@ def parse_member_options(
     hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost")}
     ttl = parse_ttl(fields.pop("ttl", TTL))
     check_fields(fields)
+    warn_of_values(fields)
     return ttl, fields, hooks
 
 
@@ -430,13 +435,20 @@ def parse_ttl(value: Duration) -> float:
 
 
 def check_fields(fields: Mapping[str, Any]) -> None:
-    """Raise WrongType for a field with a value that JSON cannot hold."""
+    """Raise WrongType for a field with a value that cannot be encoded."""
     for field, value in fields.items():
         try:
             _encode(value)
         except (TypeError, OverflowError, UnicodeEncodeError, RecursionError) as error:
             text = f"{field} cannot be sent as JSON: {error}"
             raise arguments.WrongType(text, field=field, allowed="a JSON value") from error
+
+
+def warn_of_values(options: Mapping[str, Any]) -> None:
+    """Warn if the program's own data in these options arrives with other types."""
+    for field in ("meta", "value"):
+        if field in options:
+            warn_of_conversions(field, options[field])
 
 
 def check_options(options: Mapping[str, Any], known: type) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, Literal
 
@@ -13,6 +13,7 @@ import msgspec
 
 from raftcoord import arguments
 from raftcoord.client.guards import Guard, parse_guards
+from raftcoord.client.json_values import through_json
 from raftcoord.client.leases import Lease, ignore_loss
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import (
@@ -22,6 +23,7 @@ from raftcoord.client.options import (
     check_known,
     parse_transaction_options,
     parse_ttl,
+    warn_of_values,
 )
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
@@ -275,7 +277,7 @@ def result_fields(result: Any) -> dict[str, Any]:
     return {"result_dropped": True}
 
 
-async def begin_tracked(
+def begin_tracked(
     connection: ClusterConnection,
     urls: Mapping[str, str | None],
     options: TrackedOptions,
@@ -283,8 +285,10 @@ async def begin_tracked(
     timeout: Duration = SAGA_TIMEOUT,
     *,
     any_participants: bool = False,
-) -> dict[str, Any]:
-    """Begin a transaction without a session, or find the same request by its key.
+) -> Coroutine[Any, Any, dict[str, Any]]:
+    """Return a coroutine that begins a transaction without a session, or finds it by its key.
+
+    The arguments are checked at once, so that a warning can name the program's line.
 
     Args:
         ask: None for a message, which commits at once.
@@ -296,6 +300,13 @@ async def begin_tracked(
     body = parse_transaction_options(options)
     body |= _participants(urls) | {"timeout": arguments.seconds("timeout", timeout)}
     body |= {"ask": ask} if ask else {"decide": "auto", "votes": dict.fromkeys(urls, "commit")}
+    warn_of_values(body)
+    return _begin_or_find(connection, body, any_participants)
+
+
+async def _begin_or_find(
+    connection: ClusterConnection, body: dict[str, Any], any_participants: bool
+) -> dict[str, Any]:
     while True:
         try:
             response = await connection.request("POST", "/v1/transactions", body, key=True)
@@ -346,8 +357,7 @@ def _difference(
     arrange = list if body.get("ask") == "in_order" else set
     if not any_participants and arrange(view["participants"]) != arrange(body["participants"]):
         return f"the participants {', '.join(view['participants'])}"
-    meta = msgspec.json.decode(msgspec.json.encode(body.get("meta", {})))
-    return None if view.get("meta", {}) == meta else "different meta"
+    return None if view.get("meta", {}) == through_json(body.get("meta", {})) else "different meta"
 
 
 def has_reached(view: Mapping[str, Any], until: Until) -> bool:

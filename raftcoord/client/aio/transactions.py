@@ -7,6 +7,7 @@ from typing import Any, Self
 
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
+from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.background import shielded
@@ -135,6 +136,7 @@ class AsyncTrackedTransaction(BaseTracked):
             TransactionDecided: the vote is too late. After an abort, undo the work.
             VoteConflict: the participant has already voted differently.
         """
+        warn_of_result(participant, result)
         await self._vote(participant, vote, result)
 
     async def acknowledge(self, participant: str) -> None:
@@ -146,5 +148,5 @@ class AsyncTrackedTransaction(BaseTracked):
         await self._change("rollback")
 
     async def retry(self) -> None:
-        """Make the leader repeat its failed requests now."""
+        """Skip the backoff of the failed requests, or of the failed functions of a `Saga`."""
         await self._change("retry")

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import math
 import re
 import warnings
 from base64 import b64decode
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from operator import index
 from typing import Any, Final, NamedTuple
@@ -14,17 +13,15 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftcoord import arguments
+from raftcoord.client.json_values import BINARY, MAX_DEPTH, Mismatch, TooDeep, copy_json
 from raftcoord.client.options import Duration
 from raftcoord.errors import Malformed, NotFound, UpgradeUnfinished
 
-KEY_BYTES, VALUE_BYTES, MAX_DEPTH = 1_024, 256 << 10, 16
+KEY_BYTES, VALUE_BYTES = 1_024, 256 << 10
 MIN_TTL, MAX_TTL = 0.001, 2_592_000.0
 MAX_NUMBER: Final = (1 << 63) - 1
 """Highest version, and highest amount of an addition."""
-_INTEGERS: Final = range(-(1 << 63), 1 << 64)
-"""The integers that MessagePack can encode."""
 _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f]")
-_BINARY: Final = (bytes, bytearray, memoryview)
 _KEY_ALLOWED: Final = f"1-{KEY_BYTES} bytes of UTF-8 without control characters, not . or .."
 _VALUE_ALLOWED: Final = f"a JSON value or bytes, of at most {VALUE_BYTES} bytes"
 
@@ -147,11 +144,11 @@ def value_field(value: object) -> dict[str, Any]:
     Raises:
         Malformed: the value is too large, or JSON cannot hold it.
     """
-    if isinstance(value, _BINARY):
+    if isinstance(value, BINARY):
         field, copy = "data", bytes(value)
         size = len(copy)
     else:
-        field, copy = "value", _as_json(value, ())
+        field, copy = "value", _as_json(value)
         size = len(msgspec.json.encode(copy))
     if size > VALUE_BYTES:
         text = f"value has {size} bytes, at most {VALUE_BYTES} are allowed"
@@ -159,49 +156,18 @@ def value_field(value: object) -> dict[str, Any]:
     return {field: copy}
 
 
-def _as_json(value: object, path: tuple[str | int, ...]) -> Any:
-    """Return a copy that has only JSON's own types.
+def _as_json(value: object) -> Any:
+    """Return a copy that has only JSON's own types. Raises Malformed."""
 
-    MessagePack would accept more, but a set or a datetime would come back as a list or a string.
+    def reject(mismatch: Mismatch) -> None:
+        raise _not_json(f"{mismatch.describe('value')}: {mismatch.advice}")
 
-    Args:
-        path: keys and indexes that lead to this part of the whole value.
-    """
-    if value is None or isinstance(value, bool):
-        return value
-    if isinstance(value, str):
-        return arguments.name("value", value)
-    if isinstance(value, int):
-        if int(value) not in _INTEGERS:
-            raise _not_json(path, "is an integer of more than 64 bits: store it as a str")
-        return int(value)
-    if isinstance(value, float):
-        if not math.isfinite(value):
-            raise _not_json(path, f"is {value}, which JSON cannot hold: use None or a str")
-        return float(value)
-    if not isinstance(value, Mapping | list | tuple):
-        problem = f"has the type {type(value).__name__}, which JSON cannot hold"
-        raise _not_json(path, f"{problem}: {_advice(value)}")
-    if len(path) >= MAX_DEPTH:
-        raise _not_json((), f"is nested deeper than {MAX_DEPTH} levels, or contains itself")
-    if not isinstance(value, Mapping):
-        return [_as_json(item, (*path, at)) for at, item in enumerate(value)]
-    for name in value:
-        if not isinstance(name, str):
-            raise _not_json(path, f"has the key {arguments.shown(name)}; JSON's keys are str")
-    return {_as_json(name, path): _as_json(item, (*path, name)) for name, item in value.items()}
+    try:
+        return copy_json(value, reject)
+    except TooDeep:
+        text = f"value is nested deeper than {MAX_DEPTH} levels, or contains itself"
+        raise _not_json(text) from None
 
 
-def _advice(value: object) -> str:
-    if isinstance(value, _BINARY):
-        return "encode it as a str, or store it as a key of its own"
-    if isinstance(value, Set):
-        return "convert it with sorted()"
-    if hasattr(value, "isoformat"):
-        return "convert it with isoformat()"
-    return "convert it to a dict, list, str or number"
-
-
-def _not_json(path: tuple[str | int, ...], problem: str) -> arguments.WrongType:
-    place = "".join(f"[{arguments.shown(step)}]" for step in path)
-    return arguments.WrongType(f"value{place} {problem}", field="value", allowed=_VALUE_ALLOWED)
+def _not_json(text: str) -> arguments.WrongType:
+    return arguments.WrongType(text, field="value", allowed=_VALUE_ALLOWED)

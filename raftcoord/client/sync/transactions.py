@@ -7,6 +7,7 @@ from typing import Any, Self
 
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
+from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transactions import BaseTracked, TransactionHandle, Until, Vote
@@ -131,6 +132,7 @@ class TrackedTransaction(BaseTracked):
             TransactionDecided: the vote is too late. After an abort, undo the work.
             VoteConflict: the participant has already voted differently.
         """
+        warn_of_result(participant, result)
         self._core.background.run(self._vote(participant, vote, result))
 
     def acknowledge(self, participant: str) -> None:
@@ -142,5 +144,5 @@ class TrackedTransaction(BaseTracked):
         self._core.background.run(self._change("rollback"))
 
     def retry(self) -> None:
-        """Make the leader repeat its failed requests now."""
+        """Skip the backoff of the failed requests, or of the failed functions of a `Saga`."""
         self._core.background.run(self._change("retry"))

@@ -15,6 +15,7 @@ import msgspec
 
 from raftcoord import arguments
 from raftcoord.client import Misused
+from raftcoord.client.json_values import warn_of_conversions
 from raftcoord.client.options import (
     DeliveryOptions,
     Duration,
@@ -264,8 +265,9 @@ def _validate(urls: Any, meta: Any, *, needs_urls: bool) -> dict[str, Any]:
         except InvalidUrl as error:
             text = f"the URL of {name} {error}"
             raise Malformed(text, field="urls", allowed="http and https URLs") from None
-    meta = to_json_value("meta", dict(meta), TransactionBounds.TRANSACTION_META_BYTES)
-    return {"urls": dict(urls), "meta": meta}
+    stored = to_json_value("meta", dict(meta), TransactionBounds.TRANSACTION_META_BYTES)
+    warn_of_conversions("meta", dict(meta), as_stored)
+    return {"urls": dict(urls), "meta": stored}
 
 
 def _validate_options(
@@ -285,7 +287,12 @@ def to_json_value(field: str, value: Any, limit: int = sys.maxsize) -> Any:
         Malformed: it is not JSON, nested too deep, or has more than `limit` bytes as MessagePack.
     """
     try:
-        text = json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False)
+        stored = as_stored(value)
     except (TypeError, ValueError, RecursionError) as error:
         raise Malformed(f"{field} is not JSON: {error}", field=field, allowed="JSON") from None
-    return fields.any_value(field, json.loads(text), limit)
+    return fields.any_value(field, stored, limit)
+
+
+def as_stored(value: Any) -> Any:
+    """Return a value as it is read back from a row."""
+    return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False))

@@ -14,11 +14,12 @@ from typing import Any, Final, LiteralString, NoReturn
 
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
+from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
 from raftcoord.contrib.postgres import begin_hooks, drivers, schema, timeouts
 from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
-from raftcoord.contrib.postgres.outbox import KEY_MARK, to_json_value
+from raftcoord.contrib.postgres.outbox import KEY_MARK, as_stored, to_json_value
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.wrappers import is_django
 
@@ -142,7 +143,9 @@ class Step:
     def _record(self) -> tuple[object, ...]:
         """Return the values for `_RECORD`. Raises Malformed if the result is invalid."""
         if self.do:
-            result = to_json_value("result", self._refusal if self._is_refused else self.result)
+            given = self._refusal if self._is_refused else self.result
+            result = to_json_value("result", given)
+            warn_of_result(self.message.participant, given, as_stored)
             self._stored = json.dumps(result, separators=(",", ":"))  # ASCII fits every encoding
         return *_identify(self.message), self._state, self._stored
 
@@ -178,6 +181,9 @@ def _suppress_serialization_failure() -> Iterator[None]:
 @contextmanager
 def step(connection: Any, message: Message) -> Iterator[Step]:
     """Run the block in a database transaction that applies the request exactly once.
+
+    That holds for one transaction. A saga's `key` that is repeated after the `retention` begins a
+    new transaction, whose steps do their work again.
 
     If the block raises, nothing is recorded, and a retry runs it again. If the request needs no
     work, all flags are false, and any changes of the block are rolled back. Every isolation level

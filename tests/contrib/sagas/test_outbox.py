@@ -1,7 +1,9 @@
 """The outbox, in a real database."""
 
 import json
+import warnings
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -140,3 +142,17 @@ def test_invalid_messages_are_rejected_at_once(db: Connection, urls: Urls) -> No
     db.autocommit = True
     with pytest.raises(Misused, match="inside a transaction"):
         postgres.send(db, urls)
+
+
+@pytest.mark.parametrize("add", [postgres.send, postgres.saga])
+def test_converted_meta_is_stored_with_a_warning(
+    db: Connection, raftcoord_client: Client, urls: Urls, add: Any
+) -> None:
+    meta = {"number": 1, "price": Decimal("10")}
+    with warnings.catch_warnings(action="error"), pytest.raises(UserWarning), db.transaction():
+        add(db, urls, meta=meta)
+    with pytest.warns(match=r"meta\['price'\].*Decimal.*arrives as str") as seen, db.transaction():
+        add(db, urls, meta=meta)
+    assert [one.filename for one in seen] == [__file__]
+    state = raftcoord_client.transaction_state(delivered(raftcoord_client, db).transaction)
+    assert state["meta"] == {"number": 1, "price": "10"}

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any
 
 import psycopg
@@ -153,3 +154,19 @@ def test_an_endpoint_checks_its_arguments_at_once(server: Server, db: Connection
         postgres.participant(db, secret=SECRET)
     with pytest.raises(Malformed, match="secret must be"):
         postgres.participant(server.connect, secret="")
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_converted_result_commits_although_warnings_are_errors(
+    db: Connection, raftcoord_client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    def pay(message: Message) -> postgres.StepResponse:
+        with postgres.step(db, message) as step:
+            step.result = {"total": Decimal("20")}
+        return step.response
+
+    order = Saga("order")
+    order.step(pay)
+    run = order.run(raftcoord_client, wait=0)
+    assert (run.decision, run.results) == ("commit", {"pay": {"total": "20"}})
+    assert "result['total'] has the type Decimal" in caplog.text

@@ -1,0 +1,189 @@
+"""The one rule for a program's values: they consist of JSON's own types.
+
+The encoders accept more, but a `Decimal` or a UUID comes back as a str, and a set as a list. Keys
+reject such a value. Released programs send them in `meta`, results and elections' values, so those
+are sent as the encoder converts them, with a warning.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import sys
+import warnings
+from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftcoord import arguments
+from raftcoord.errors import Malformed
+
+MAX_DEPTH: Final = 16
+BINARY: Final = (bytes, bytearray, memoryview)
+MAX_SHOWN: Final = 1_024
+"""Warnings that are remembered as shown. Their texts have a program's keys, which may be ids."""
+_INTEGERS: Final = range(-(1 << 63), 1 << 64)
+"""The integers that MessagePack can encode."""
+_NOT_ENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
+_shown: dict[Any, Any] = {}
+_log = logging.getLogger("raftcoord.sagas")
+
+Path = tuple[str | int, ...]
+"""Keys and indexes that lead to a part of a value."""
+Convert = Callable[[Any], Any]
+"""Function that returns a value as its receiver gets it."""
+
+
+class TooDeep(ValueError):
+    """A value is nested deeper than `MAX_DEPTH`, or contains itself."""
+
+
+class Mismatch(NamedTuple):
+    """A part of a value that JSON cannot hold.
+
+    Attributes:
+        problem: what is wrong, as the rest of a sentence that begins with the part's name.
+        advice: what to do.
+        is_key: `part` is a key of the dict at `path`.
+    """
+
+    path: Path
+    part: object
+    problem: str
+    advice: str
+    is_key: bool = False
+
+    def describe(self, field: str) -> str:
+        """Return a sentence such as `meta['price'] has the type Decimal, …`."""
+        place = "".join(f"[{arguments.shown(step)}]" for step in self.path)
+        return f"{field}{place} {self.problem}"
+
+
+def copy_json(value: object, report: Callable[[Mismatch], None], path: Path = ()) -> Any:
+    """Return a copy that has only JSON's own types.
+
+    Args:
+        report: called for each part that JSON cannot hold. If it returns, the copy is incomplete.
+
+    Raises:
+        TooDeep: the value has more than `MAX_DEPTH` levels.
+        Malformed: a str has a lone surrogate.
+    """
+    if value is None or isinstance(value, bool):
+        return value
+    if isinstance(value, str):
+        return arguments.name("value", value)
+    if isinstance(value, int):
+        if int(value) in _INTEGERS:
+            return int(value)
+        mismatch = Mismatch(path, value, "is an integer of more than 64 bits", "store it as a str")
+    elif isinstance(value, float):
+        if math.isfinite(value):
+            return float(value)
+        mismatch = Mismatch(path, value, f"is {value}, which JSON cannot hold", "use None or a str")
+    elif not isinstance(value, Mapping | list | tuple):
+        problem = f"has the type {type(value).__name__}, which JSON cannot hold"
+        mismatch = Mismatch(path, value, problem, _advice(value))
+    elif len(path) >= MAX_DEPTH:
+        raise TooDeep
+    elif isinstance(value, Mapping):
+        return _copy_object(value, report, path)
+    else:
+        return [copy_json(item, report, (*path, at)) for at, item in enumerate(value)]
+    report(mismatch)
+    return None
+
+
+def _copy_object(
+    value: Mapping[Any, Any], report: Callable[[Mismatch], None], path: Path
+) -> dict[str, Any]:
+    copy = {}
+    for name, item in value.items():
+        if not isinstance(name, str):
+            problem = f"has the {type(name).__name__} key {arguments.shown(name)}"
+            report(Mismatch(path, name, problem, "JSON's keys are str", is_key=True))
+        key = arguments.name("value", name) if isinstance(name, str) else arguments.shown(name)
+        copy[key] = copy_json(item, report, (*path, key))
+    return copy
+
+
+def _advice(value: object) -> str:
+    if isinstance(value, BINARY):
+        return "encode it as a str, or store it as a key of its own"
+    if isinstance(value, Set):
+        return "convert it with sorted()"
+    if hasattr(value, "isoformat"):
+        return "convert it with isoformat()"
+    if type(value).__name__ in ("Decimal", "UUID"):
+        return "convert it with str(), and back where you read it"
+    return "convert it to a dict, list, str or number"
+
+
+def through_msgpack(value: Any) -> Any:
+    """Return a field of a request as a node decodes it."""
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(value))
+
+
+def through_json(value: Any) -> Any:
+    """Return a result as later steps get it."""
+    return msgspec.json.decode(msgspec.json.encode(value))
+
+
+def warn_of_conversions(field: str, value: object, convert: Convert = through_msgpack) -> None:
+    """Warn of each type in a value that arrives as another. Call it in the program's thread."""
+    for text in _conversions(field, value, convert):
+        _warn(text)
+
+
+def warn_of_result(participant: str, result: object, convert: Convert = through_json) -> None:
+    """Warn of the conversions in a result, but never raise: the participant's work is done."""
+    for text in _conversions("result", result, convert):
+        try:
+            _warn(f"{participant}: {text}")
+        except UserWarning as error:  # the program has made warnings errors
+            _log.error("%s", str(error))
+
+
+def _conversions(field: str, value: object, convert: Convert) -> list[str]:
+    """Describe the first conversion of each type. A value that is rejected or dropped has none."""
+    first: dict[tuple[type, bool], Mismatch] = {}
+
+    def note(mismatch: Mismatch) -> None:
+        first.setdefault((type(mismatch.part), mismatch.is_key), mismatch)
+
+    with suppress(Malformed, *_NOT_ENCODABLE):
+        copy_json(value, note)
+        if first:
+            copy_json(convert(value), _reject)
+            return [_describe(field, mismatch, convert) for mismatch in first.values()]
+    return []
+
+
+def _reject(mismatch: Mismatch) -> None:
+    raise ValueError(mismatch.problem)
+
+
+def _describe(field: str, mismatch: Mismatch, convert: Convert) -> str:
+    (arrived,) = convert({mismatch.part: None} if mismatch.is_key else [mismatch.part])
+    kind = "None" if arrived is None else type(arrived).__name__
+    if isinstance(mismatch.part, BINARY):
+        kind += " in Base64"
+    return f"{mismatch.describe(field)}, and arrives as {kind}: {mismatch.advice}"
+
+
+def _warn(text: str) -> None:
+    """Warn at the program's call, which is at a different depth for each of ours."""
+    frame = sys._getframe()
+    while frame.f_back is not None and _is_ours(frame.f_globals.get("__name__")):
+        frame = frame.f_back
+    if len(_shown) > MAX_SHOWN:
+        _shown.clear()
+    module = frame.f_globals.get("__name__") or "<unknown>"
+    file = frame.f_code.co_filename
+    warnings.warn_explicit(text, UserWarning, file, frame.f_lineno, module, _shown)
+
+
+def _is_ours(module: object) -> bool:
+    return str(module).partition(".")[0] in ("raftcoord", "contextlib")

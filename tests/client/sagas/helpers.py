@@ -1,0 +1,29 @@
+"""A saga with scripted steps."""
+
+from typing import Any
+
+from raftcoord.client import Message, Saga
+
+
+class Order(Saga):
+    """Saga that records its calls: `x` for step x, and `X` for its undo.
+
+    Args:
+        script: by call, the values, exceptions or functions for its first attempts.
+    """
+
+    def __init__(
+        self, steps: str = "xbc", name: str = "an ä+order", options: Any = (), **script: list[Any]
+    ) -> None:
+        super().__init__(name, timeout=10, **dict(options))
+        self.calls, self.script = "", script
+        for one in steps:
+            self.step(self.call, name=one).undo(self.call)
+
+    def call(self, message: Message) -> Any:
+        name = message.participant.upper() if message.decision else message.participant
+        self.calls += name
+        action = (self.script.get(name) or [None]).pop(0)
+        if isinstance(action, BaseException):
+            raise action
+        return action(message) if callable(action) else action

@@ -1,0 +1,128 @@
+"""A value that arrives with another type is rejected by keys, and sent with a warning elsewhere."""
+
+import warnings
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from enum import Enum, IntEnum
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from raftcoord.client import Client, Malformed, StepRefused, json_values
+from tests.client import harness
+from tests.client.harness import Driver, listed_transactions
+from tests.client.sagas.helpers import Order
+
+PRICE = {"price": Decimal("10")}
+Size = Enum("Size", {"LARGE": 3})
+
+
+@dataclass
+class Line:
+    pieces: int
+
+
+CONVERTED = [
+    (Decimal("10"), "10"),
+    (UUID(int=1), "00000000-0000-0000-0000-000000000001"),
+    (date(2026, 11, 24), "2026-11-24"),
+    ({7}, [7]),
+    (Size.LARGE, 3),
+    (Line(2), {"pieces": 2}),
+]
+ONLY_IN_RESULTS = [
+    (b"bolt", "Ym9sdA=="),
+    (datetime(2026, 11, 24, tzinfo=UTC), "2026-11-24T00:00:00Z"),
+    (float("nan"), None),
+    ({7: 1}, {"7": 1}),
+]
+
+
+@pytest.mark.parametrize(("value", "arrived"), CONVERTED)
+def test_meta_is_sent_with_a_warning(raftcoord_client: Client, value: Any, arrived: Any) -> None:
+    with pytest.warns(UserWarning, match="meta") as seen:
+        run = Order("x", x=[lambda message: message.meta]).run(raftcoord_client, {"a": [value]})
+    assert run.results == {"x": {"a": [arrived]}}
+    (warning,) = seen
+    assert f"meta['a'][0] has the type {type(value).__name__}," in str(warning.message)
+    assert f"arrives as {type(arrived).__name__}:" in str(warning.message)
+    assert warning.filename == __file__
+    with pytest.raises(Malformed, match=type(value).__name__):
+        raftcoord_client.keys.put("a", [value])
+
+
+@pytest.mark.parametrize(("value", "arrived"), [*CONVERTED, *ONLY_IN_RESULTS])
+def test_result_is_sent_with_a_warning(raftcoord_client: Client, value: Any, arrived: Any) -> None:
+    with pytest.warns(UserWarning, match=r"x: result\['a'\] .* arrives as") as seen:
+        run = Order("x", x=[{"a": value}]).run(raftcoord_client)
+    assert (run.results, len(seen)) == ({"x": {"a": arrived}}, 1)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("value", [*[value for value, _ in ONLY_IN_RESULTS], object(), 1 << 70])
+def test_rejected_meta_gets_no_warning(raftcoord_client: Client, value: Any) -> None:
+    with pytest.raises(Malformed, match="meta"):
+        Order().run(raftcoord_client, {"a": value, **PRICE})
+
+
+@pytest.mark.filterwarnings("error")
+def test_values_that_keys_accept_get_no_warning(raftcoord_client: Client) -> None:
+    value = {"a": (1, 2.5, None, True, IntEnum("Rank", "FIRST").FIRST), "b": {"ä": []}}
+    raftcoord_client.keys.put("a", value)
+    run = Order("x", x=[value]).run(raftcoord_client, value)
+    assert run.results["x"] == raftcoord_client.keys.get("a")
+
+
+def test_each_call_with_a_value_warns_at_its_line(driver: Driver) -> None:
+    async def scenario(d: Driver) -> None:
+        client = d.client
+        with warnings.catch_warnings(record=True, action="always") as seen:
+            for begin in (client.saga, client.tcc, client.send):
+                run = await d.call(begin({"a": None}, meta=PRICE))
+            run = await d.call(client.saga({"a": None}))
+            await d.call(run.vote("a", result=PRICE))
+            await d.call(client.once("report", slot="today", meta=PRICE))
+            client.transaction(["a"], meta=PRICE)
+            client.lock("a", meta=PRICE)
+            for _ in range(2):  # the second finds its options in a cache
+                async with d.inside(client.election("a").lead(value=Decimal(1))) as term:
+                    await d.call(term.proclaim(PRICE))
+            async with d.inside(client.ring("a").join("a", meta=PRICE)) as member:
+                await d.call(member.update(meta=PRICE))
+        files = [one.filename for one in seen if "Decimal" in str(one.message)]
+        assert len(files) == 13
+        assert set(files) <= {__file__, harness.__file__}  # the driver awaits the coroutines
+
+    driver.run(scenario)
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_warning_that_is_an_error_prevents_the_begin(raftcoord_client: Client) -> None:
+    with pytest.raises(UserWarning, match="Decimal"):
+        Order().run(raftcoord_client, PRICE)
+    assert listed_transactions(raftcoord_client) == []
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_vote_counts_although_warnings_are_errors(
+    driver: Driver, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(d: Driver) -> None:
+        order = Order("xb", x=[PRICE], b=[StepRefused(PRICE)])
+        run = await d.call(order.run(d.client))
+        assert (order.calls, run.results) == ("xbBX", {name: {"price": "10"} for name in "xb"})
+        assert caplog.text.count("result['price'] has the type Decimal") == 2
+
+    driver.run(scenario)
+
+
+def test_a_warning_is_shown_once_and_remembered_within_a_bound(
+    raftcoord_client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(json_values, "MAX_SHOWN", 5)
+    with warnings.catch_warnings(record=True, action="default") as seen:
+        for name in "aaabcdefa":
+            raftcoord_client.lock("a", meta={name: Decimal(1), "other": Decimal(2)})
+    assert "".join(str(one.message)[len("meta['")] for one in seen) == "abcdefa"
