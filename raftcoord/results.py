@@ -174,6 +174,20 @@ class CallbackState(TypedDict):
     active: bool
 
 
+class FailureState(TypedDict):
+    """The failures that a participant without a URL has reported, such as a step of a `Saga`.
+
+    Attributes:
+        attempts: the number of failed attempts of its current step, undo or confirmation.
+        next_in: most seconds until the next attempt is due; 0 if one may be in progress.
+        error: the error of the last attempt.
+    """
+
+    attempts: int
+    next_in: float
+    error: str
+
+
 class ParticipantState(TypedDict):
     """A participant's vote and acknowledgement.
 
@@ -184,6 +198,7 @@ class ParticipantState(TypedDict):
         result: the result that came with its vote.
         result_dropped: it had a result, which could not be stored.
         attempts: its latest 8 attempts, oldest first.
+        failure: its reported failures in a saga or TCC transaction, until it succeeds.
     """
 
     vote: Literal["commit", "abort"] | None
@@ -192,6 +207,7 @@ class ParticipantState(TypedDict):
     result: NotRequired[Any]
     result_dropped: NotRequired[bool]
     attempts: NotRequired[list[Attempt]]
+    failure: NotRequired[FailureState]
 
 
 class TransactionFields(TypedDict):

@@ -13,7 +13,7 @@ The implementation, from top to bottom:
 - `extensions`: what `cli`, `contrib` and `testing` need beyond the public classes.
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
-- `options`: option types and their validation.
+- `options`, `json_values`: option types, and the validation of options and values.
 - `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
 - `guards`: the conditions that keys and transactions share.
 - `leases`, `session_ttls`: sessions, their TTLs and their renewal.
@@ -103,6 +103,7 @@ from raftcoord.results import (
     Attempt,
     CallbackState,
     ElectionState,
+    FailureState,
     Holder,
     LockState,
     MemberState,
@@ -140,6 +141,7 @@ __all__ = [
     "Duration",
     "Election",
     "ElectionState",
+    "FailureState",
     "Forbidden",
     "Forgotten",
     "Grant",

@@ -332,7 +332,7 @@ class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
 
 
 class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
-    """Command to retry pending callbacks now, skipping their backoff.
+    """Command to make pending callbacks and reported failures due now, skipping their backoff.
 
     Errors: unknown-transaction, forgotten, transaction-open.
     """

@@ -132,6 +132,8 @@ CREDENTIAL_LIFETIMES: Final = 5
 RAISED_VERSIONS: Final = 6
 """From this level on, the first token of a restored cluster is also the lowest version of the rings
 and of the store of keys that it inherits."""
+COUNTED_FAILURES: Final = 7
+"""From this level on, the failures that participants report are counted, and can be retried."""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404
@@ -174,5 +176,6 @@ LEVELS: Final = Levels(
         "budget.set": Change(2, (), lambda command: "history" in command.limits),
     },
     {},  # level 6: every cluster has an origin; see `consensus.rules.identity`
+    {},  # level 7: see `COUNTED_FAILURES`
 )
 """The feature levels that this build knows. One with a commit is released, and never changes."""

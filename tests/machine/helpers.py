@@ -95,6 +95,11 @@ def check_indexes(machine: Machine) -> None:
     for number, name in machine.transactions.callbacks.table.rows:
         participants = machine.transactions.table.rows[number].participants
         assert [item.acked for item in participants if item.name == name] == [False]
+    for (number, name), failure in machine.transactions.callbacks.failures.table.rows.items():
+        record = machine.transactions.table.rows[number]
+        (participant,) = [item for item in record.participants if item.name == name]
+        assert not participant.acked
+        assert failure.decision is not None or (record.decision, participant.vote) == (None, None)
     locks, grants = machine.locks, machine.locks.grants
     assert copy.locks.grants._several == grants._several
     assert copy.locks.grants._tokens == grants._tokens

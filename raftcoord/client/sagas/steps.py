@@ -3,6 +3,7 @@
 import functools
 import inspect
 import math
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Literal, overload
@@ -14,6 +15,7 @@ from raftcoord.client.options import TTL, Duration, TrackedOptions, parse_ttl
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction
+from raftcoord.client.sagas.backoff import Backoff
 from raftcoord.client.sagas.worker import SagaStep, SagaWorker
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.transactions import TrackedTransaction
@@ -42,8 +44,10 @@ class Saga:
         name: name under which workers find the unfinished runs; without "/".
         timeout: seconds after which an undecided run is aborted and undone.
         ttl: seconds after which a worker can continue the run of a dead process.
-        retention: seconds for which a finished run and its key are stored. Defaults to one hour.
-        retry_interval: seconds before the first retry of a function; later intervals double.
+        retention: seconds for which a finished run is stored, so that its key begins no second one.
+            Defaults to one hour; at most 30 days.
+        retry_interval: seconds before the first retry of a function, by any process; later
+            intervals double.
         max_retry_interval: seconds at which the interval stops growing.
         vote_attempts: failures of one step, in all workers, after which the run is aborted.
         undo: with `"in_order"`, a step is undone only after all later ones are undone.
@@ -81,6 +85,7 @@ class Saga:
             undo=undo,
         )
         self._steps: dict[str, SagaStep] = {}
+        self._left: OrderedDict[str, Backoff] = OrderedDict()
 
     @overload
     def step(
@@ -149,7 +154,8 @@ class Saga:
         Args:
             client: with an `AsyncClient`, await the call.
             data: JSON object of at most 64 KiB, which the steps get as `message.meta`.
-            key: your name for this run. Repeating the call resumes or returns the same run.
+            key: your name for this run. Repeating the call resumes or returns the same run, until
+                the `retention` after its end has passed. After that, the call begins a new run.
             wait: seconds after which further retries are left to `work`. With None, the call
                 returns only when all steps are done or undone.
 
@@ -179,7 +185,7 @@ class Saga:
         Args:
             client: with an `AsyncClient`, await the call.
             concurrency: runs to continue at the same time, each in its own thread or task.
-            once: attempt each unfinished run once, and return.
+            once: attempt each unfinished run once, even if its retry is not due, and return.
         """
         if type(concurrency) is not int or concurrency < 1:
             text = f"concurrency is {concurrency!r}; allowed: 1 or more"
@@ -199,7 +205,7 @@ class Saga:
                 check_callback(option, function, awaited=isinstance(client, AsyncClient))
                 _check_signature(option, function)
         adapter = BlockingAdapter(client) if isinstance(client, Client) else AsyncAdapter(client)
-        return SagaWorker(adapter, self._prefix, self._steps, self._ttl)
+        return SagaWorker(adapter, self._prefix, self._steps, self._ttl, self._left)
 
 
 def _check_signature(option: str, function: StepFunction) -> None:

@@ -12,6 +12,7 @@ memory, and passes it to the step's undo.
 import json
 import logging
 import traceback
+from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
@@ -22,10 +23,10 @@ from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import TrackedOptions
-from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas import refusals
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction, resolve
+from raftcoord.client.sagas.backoff import Backoff, NoBackoff, next_steps, undoes_in_order
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.transactions import TrackedTransaction
 from raftcoord.client.transactions import (
@@ -47,8 +48,12 @@ from raftcoord.errors import (
 
 POLL: Final = 1.0
 """Seconds between searches for unfinished sagas, and between attempts to lock one."""
-MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
-"""Default bounds of the delay after a failed step in seconds, as for the leader's requests."""
+RETRY_POLL: Final = 5.0
+"""Seconds between the reads with which a waiting `run` notices `raftcoord tx retry`. Longer than
+`POLL`, because an outage of a step's service makes all runs wait at once."""
+MAX_LEFT: Final = 1_024
+"""Runs whose backoff a `Saga` keeps after `run` has returned. For older ones, a repeated call knows
+only the recorded attempts."""
 MAX_ERROR: Final = 200
 """Characters of an exception that the cluster keeps."""
 Tracked = TrackedTransaction | AsyncTrackedTransaction
@@ -85,32 +90,12 @@ class SagaStep:
         return function
 
 
-class _Retry:
-    """Backoff of one saga in this process. It restarts when the saga makes progress."""
-
-    def __init__(self) -> None:
-        self._position: object = None
-        self._delay = self._due = 0.0
-
-    def failed(self, view: Mapping[str, Any]) -> None:
-        position = (view["decision"], view.get("step"))
-        again, self._position = position == self._position, position
-        options = view.get("options", {})
-        first = options.get("retry_interval", MIN_BACKOFF)
-        longest = options.get("max_retry_interval", max(first, MAX_BACKOFF))
-        self._delay = min(self._delay * 2 if again else first, longest)
-        self._due = now() + self._delay * jitter.uniform(0.75, 1.0)
-
-    def remaining(self, view: Mapping[str, Any]) -> float:
-        moved = (view["decision"], view.get("step")) != self._position
-        return 0.0 if moved else max(self._due - now(), 0.0)
-
-
 class SagaWorker:
     """State of one call of `Saga.run` or `Saga.work`.
 
     Args:
         prefix: start of the keys of the saga's runs, and of the names of their locks.
+        left: by `uid`, the backoff of the runs that earlier calls of `run` have left unfinished.
     """
 
     def __init__(
@@ -119,34 +104,45 @@ class SagaWorker:
         prefix: str,
         steps: Mapping[str, SagaStep],
         ttl: float,
+        left: OrderedDict[str, Backoff],
     ) -> None:
         self.adapter = adapter
         self._prefix = prefix
         self._steps = steps
         self._ttl = ttl
         self._jobs: dict[int, Any] = {}
-        self._retries: dict[int, _Retry] = {}
+        self._left = left
+        self._backoffs: dict[int, Backoff] = {}
         self._late_results: dict[tuple[int, str], Any] = {}
 
     async def run(self, key: str, options: TrackedOptions, timeout: float, wait: float) -> Tracked:
         """Begin or resume one saga; see `Saga.run`."""
-        adapter, deadline, retry = self.adapter, now() + wait, _Retry()
+        adapter, deadline = self.adapter, now() + wait
         urls = {name: None for name, step in self._steps.items() if not step._retired}
         options = {**options, "key": self._prefix + key}
         begin = begin_tracked(
             adapter.connection, urls, options, "in_order", timeout, any_participants=True
         )
         saga = self._attach(await adapter.request(begin))
+        backoff = self._left.pop(saga._view.get("uid", ""), None) or Backoff()
         while not has_reached(saga._view, "finished"):
-            locked = await self._attempt(saga)
-            if has_reached(saga._view, "finished") or now() >= deadline:
+            is_busy = not backoff.remaining(saga._view) and not await self._attempt(saga, backoff)
+            if has_reached(saga._view, "finished"):
                 break
-            if locked:
-                retry.failed(saga._view)
-            pause = min(retry.remaining(saga._view) if locked else POLL, max(deadline - now(), 0))
+            pause = POLL if is_busy else min(backoff.remaining(saga._view), RETRY_POLL)
+            if (left := deadline - now()) <= 0:
+                self._leave(saga, backoff)
+                break
             until: Until = "finished" if saga.decision else "decided"
-            await resolve(saga.wait(pause, until=until))
+            await resolve(saga.wait(min(pause, left), until=until))
         return saga
+
+    def _leave(self, saga: Tracked, backoff: Backoff) -> None:
+        """Let the next call with the same key continue a delay on this process's clock."""
+        if "uid" in saga._view:  # the response to a begin has none, and nothing has failed yet
+            self._left[saga._view["uid"]] = backoff
+        if len(self._left) > MAX_LEFT:
+            self._left.popitem(last=False)
 
     def _attach(self, view: dict[str, Any]) -> Tracked:
         saga = self.adapter.client.attach(view["id"])
@@ -160,7 +156,7 @@ class SagaWorker:
         try:
             while True:
                 try:
-                    await self._start_due(concurrency)
+                    await self._start_due(concurrency, once=once)
                 except RaftcoordError as error:
                     if (
                         not once
@@ -181,17 +177,18 @@ class SagaWorker:
                 job.cancel()
             await self._join(keep=0)
 
-    async def _start_due(self, concurrency: int) -> None:
+    async def _start_due(self, concurrency: int, *, once: bool) -> None:
         views = await self.adapter.request(self._list_unfinished())
-        self._retries = {number: self._retries.get(number) or _Retry() for number in views}
+        create = NoBackoff if once else Backoff
+        self._backoffs = {number: self._backoffs.get(number) or create() for number in views}
         await self._join(keep=concurrency)
         for number, name in self._late_results.copy():  # the jobs' threads change the original
             if number not in views and number not in self._jobs:
                 del self._late_results[number, name]
-        for number, retry in self._retries.items():
-            if number not in self._jobs and not retry.remaining(views[number]):
+        for number, backoff in self._backoffs.items():
+            if number not in self._jobs and not backoff.remaining(views[number]):
                 await self._join(keep=concurrency - 1)
-                job = self._recover(self._attach(views[number]), retry)
+                job = self._recover(self._attach(views[number]), backoff)
                 self._jobs[number] = self.adapter.spawn(job)
 
     async def _list_unfinished(self) -> dict[int, dict[str, Any]]:
@@ -215,34 +212,37 @@ class SagaWorker:
                 return
             await self.adapter.wait_for_any(self._jobs.values())
 
-    async def _recover(self, saga: Tracked, retry: _Retry) -> None:
+    async def _recover(self, saga: Tracked, backoff: Backoff) -> None:
         try:
-            if not await self._attempt(saga):
-                return
+            await self._attempt(saga, backoff)
         except RaftcoordError as error:
             _log.warning("cannot continue %s; retrying: %s", saga._view.get("key"), error)
-        retry.failed(saga._view)
+            for name in next_steps(saga._view):
+                if not backoff.remaining_for(saga._view, name):
+                    backoff.failed(saga._view, name)
 
     # One attempt.
 
-    async def _attempt(self, saga: Tracked) -> bool:
-        """Continue a saga until it is finished or fails. Return False if its lock is held."""
+    async def _attempt(self, saga: Tracked, backoff: Backoff) -> bool:
+        """Continue a saga until it is finished or must wait. Return False if its lock is held."""
         lock = self.adapter.client.lock(f"{self._prefix}{saga.id}", ttl=self._ttl)
         grant = await resolve(lock.try_lock())
         if grant is None:
             return False
         try:
-            await resolve(saga.wait(0))  # the previous holder may have made progress
-            while saga.decision is None and grant.remaining() and await self._do(saga, grant):
-                pass
+            await resolve(saga.wait(0))  # the previous holder may have made progress, or failed
+            while saga.decision is None and grant.remaining() and not backoff.remaining(saga._view):
+                if not await self._do(saga, grant, backoff):
+                    break
             if saga.decision is not None and not has_reached(saga._view, "finished"):
-                await self._finish(saga, grant)
+                await self._finish(saga, grant, backoff)
+            backoff.update(saga._view)
         finally:
             with suppress(RaftcoordError):  # the client repeats the release in the background
                 await resolve(grant.release())
         return True
 
-    async def _do(self, saga: Tracked, grant: BaseGrant) -> bool:
+    async def _do(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> bool:
         """Run the current step and vote. Return False if it must be retried."""
         name = saga._view["step"]
         message = self._message(saga, name)
@@ -257,7 +257,7 @@ class SagaWorker:
                 _log.exception("step %s of %s failed; %s", name, saga._view["key"], then)
                 vote = result = None
                 if not refused:
-                    await self._report(saga, name, error)
+                    await self._report(saga, name, error, backoff)
         if refused and vote != "abort":
             vote, result = "abort", refused[0]
         if vote == "commit" and result is not None:
@@ -270,7 +270,7 @@ class SagaWorker:
             not grant.remaining() or saga._view["participants"][name]["acked"]
         ):
             # The lock was lost, so another worker's undo may have preceded this step's effect.
-            await self._undo(saga, name)
+            await self._undo(saga, name, backoff)
         return vote is not None
 
     async def _vote(self, saga: Tracked, name: str, vote: Vote, result: Any) -> bool:
@@ -289,8 +289,9 @@ class SagaWorker:
             return await self._vote(saga, name, vote, DROPPED)
         return True
 
-    async def _report(self, saga: Tracked, name: str, error: Exception) -> None:
-        """Record a failed step or undo in the cluster, if that is possible now."""
+    async def _report(self, saga: Tracked, name: str, error: Exception, backoff: Backoff) -> None:
+        """Delay a failed step or undo, and record it in the cluster if that is possible now."""
+        backoff.failed(saga._view, name)
         text = "".join(traceback.format_exception_only(error)).strip()
         text = text[:MAX_ERROR].encode(errors="backslashreplace").decode()
         body = {"participant": name, "error": text, "decision": saga.decision}
@@ -298,24 +299,24 @@ class SagaWorker:
         with suppress(RaftcoordError):  # an older cluster lacks the route
             await self.adapter.request(self.adapter.connection.request("POST", target, body))
 
-    async def _finish(self, saga: Tracked, grant: BaseGrant) -> None:
+    async def _finish(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> None:
         """Acknowledge the decision for each step, after its undo if the saga is aborted."""
         pending = [name for name, one in saga._view["participants"].items() if not one["acked"]]
-        in_order = saga._view.get("options", {}).get("undo") == "in_order"
         for name in reversed(pending):
-            if grant.remaining() and (saga.decision == "commit" or await self._undo(saga, name)):
+            is_due = grant.remaining() and not backoff.remaining_for(saga._view, name)
+            if is_due and (saga.decision == "commit" or await self._undo(saga, name, backoff)):
                 await resolve(saga.acknowledge(name))
-            elif in_order:
+            elif undoes_in_order(saga._view):
                 break
         if not saga.finished:
             await resolve(saga.wait(0))
 
-    async def _undo(self, saga: Tracked, name: str) -> bool:
+    async def _undo(self, saga: Tracked, name: str, backoff: Backoff) -> bool:
         try:
             await self._call(saga, self._message(saga, name))
         except Exception as error:  # noqa: BLE001  # raised by user code
             _log.exception("the undo of step %s of %s failed", name, saga._view["key"])
-            await self._report(saga, name, error)
+            await self._report(saga, name, error, backoff)
             return False
         return True
 

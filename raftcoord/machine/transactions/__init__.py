@@ -4,7 +4,7 @@
 - `reports`, `attempts`: failed attempts, and the history of all.
 - `listing`, `views`: transactions as shown to callers.
 - `steps`, `options`: the order of requests to participants, and their options.
-- `callbacks`: delivery state of those requests.
+- `callbacks`, `failures`: delivery state of those requests, and of participants without a URL.
 - `records`, `table`, `progress`, `owners`: stored records and their indexes.
 - `finished`: the packed form of finished transactions, and shrinking.
 - `dtm`, `dtm_plan`: the commands and branches of dtm's clients.

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from raftcoord.commands import STEP_DETAILS, CallbackNote, TransactionBounds
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.machine.transactions.failures import Failures
 from raftcoord.machine.transactions.owners import Owners
 
 
@@ -30,7 +31,12 @@ class Callback(Record, frozen=True):
 
 
 class Callbacks:
-    """The table of callbacks that are not acknowledged."""
+    """The table of callbacks that are not acknowledged.
+
+    Attributes:
+        failures: those of the participants without a callback. `drop`, `reset` and `retry` apply to
+            both tables.
+    """
 
     def __init__(self, store: Store, owners: Owners) -> None:
         self._store = store
@@ -42,6 +48,7 @@ class Callbacks:
             survives_restore="committed",
             cost=owners.participant_cost(220),
         )
+        self.failures = Failures(store, owners)
 
     def pending(self, number: int, names: list[str]) -> dict[str, Callback]:
         """Return the callbacks of those participants that have one, in the given order."""
@@ -55,17 +62,20 @@ class Callbacks:
 
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the callbacks of these participants."""
+        self.failures.drop(number, names)
         for name in self.pending(number, names):
             self._store.delete(self.table, (number, name))
 
     def reset(self, number: int, names: list[str]) -> None:
         """Clear the failures of these participants, whose votes are no longer requested."""
+        self.failures.drop(number, names)
         for name, callback in self.pending(number, names).items():
             if callback.attempts or (callback.error and self._store.level >= STEP_DETAILS):
                 self._store.put(self.table, (number, name), Callback(callback.url))
 
     def retry(self, number: int, names: list[str]) -> None:
         """Make the pending callbacks of these participants due now."""
+        self.failures.retry(number, names)
         for name, callback in self.pending(number, names).items():
             self._store.put(self.table, (number, name), replace(callback, due=self._store.time))
             self._store.emit("transaction.retry", str(number), name)

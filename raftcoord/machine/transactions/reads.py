@@ -50,8 +50,10 @@ class TransactionReads:
             OutcomeLost: the outcome is not in the backup that this cluster was restored from.
         """
         details = self.details(number)
-        callbacks = self.callbacks.pending(number, details.record.names())
-        return view_of(number, details, callbacks, self.active(number), self._store.time)
+        names = details.record.names()
+        callbacks = self.callbacks.pending(number, names)
+        failures = self.callbacks.failures.of(number, names)
+        return view_of(number, details, callbacks, failures, self.active(number), self._store.time)
 
     def details(self, number: int) -> Details:
         """Return the details of a transaction. Raises the same errors as `get`."""

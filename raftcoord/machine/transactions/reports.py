@@ -29,7 +29,7 @@ class Reports(Resource):
 
     @handles(RetryCallbacks)
     def retry(self, command: RetryCallbacks, envelope: Envelope) -> TransactionAnswer:
-        """Retry the pending callbacks now."""
+        """Make the pending callbacks and the reported failures due now."""
         number, progress = command.id, self._transactions.progress
         record = self._transactions.require(number)
         if record.decision is None and progress.ask(number) is None:
@@ -77,6 +77,8 @@ class Reports(Resource):
         if done or decision != record.decision or self._callbacks.pending(number, [name]):
             return record.answer(number)
         history = self._add(number, name, decision, command.report)
+        if record.forget_at is None and self._transactions.progress.ask(number) is not None:
+            self._callbacks.failures.record(number, name, history)
         if decision is None:
             self._limit_attempts(number, history.failed_votes)
         return self._transactions.require(number).answer(number)

@@ -10,6 +10,7 @@ from raftcoord.commands import Ask, CallbackOptions, Decide, Guard, Meta, Transa
 from raftcoord.machine.transactions import steps
 from raftcoord.machine.transactions.attempts import Attempt
 from raftcoord.machine.transactions.callbacks import Callback
+from raftcoord.machine.transactions.failures import Failure
 from raftcoord.machine.transactions.finished import Details
 from raftcoord.machine.transactions.options import DEFAULTS, public
 from raftcoord.machine.transactions.records import NO_DEADLINE
@@ -30,6 +31,19 @@ class CallbackView(Struct, frozen=True, gc=False):
     next_in: int
     error: str | None
     active: bool
+
+
+class FailureView(Struct, frozen=True, gc=False):
+    """Current failure of a participant without a callback; see `Failure`.
+
+    Args:
+        ago: milliseconds since the last attempt.
+    """
+
+    attempts: int
+    ago: int
+    error: str
+    skips_backoff: bool
 
 
 class AttemptView(Struct, frozen=True, gc=False):
@@ -63,6 +77,7 @@ class ParticipantView(Struct, frozen=True, gc=False):
     callback: CallbackView | None = None
     result: bytes | None = None
     attempts: tuple[AttemptView, ...] = ()
+    failure: FailureView | None = None
 
 
 class TransactionView(Struct, frozen=True, gc=False):
@@ -102,7 +117,12 @@ def _attempt(attempt: Attempt, time: int) -> AttemptView:
 
 
 def view_of(
-    number: int, details: Details, callbacks: Mapping[str, Callback], active: list[str], time: int
+    number: int,
+    details: Details,
+    callbacks: Mapping[str, Callback],
+    failures: Mapping[str, Failure],
+    active: list[str],
+    time: int,
 ) -> TransactionView:
     """Return the view of a transaction at this cluster time."""
     record, progress, options = details.record, details.progress, details.options
@@ -112,6 +132,11 @@ def view_of(
     pending = {
         name: CallbackView(one.url, one.attempts, max(one.due - time, 0), one.error, name in active)
         for name, one in callbacks.items()
+    }
+    failing = {
+        name: FailureView(one.attempts, max(time - one.time, 0), one.error, one.skips_backoff)
+        for name, one in failures.items()
+        if one.decision == record.decision  # a timeout shows in the record before it is collected
     }
     attempts = {
         name: tuple(_attempt(one, time) for one in history.attempts)
@@ -130,6 +155,7 @@ def view_of(
                 pending.get(one.name),
                 results.get(one.name),
                 attempts.get(one.name, ()),
+                failing.get(one.name),
             )
             for one in record.participants
         },
@@ -158,5 +184,5 @@ def view_of(
 
 def lost_view_of(number: int, details: Details, time: int) -> TransactionView:
     """Return the view of a transaction that was open at the backup."""
-    view = view_of(number, details, {}, [], time)
+    view = view_of(number, details, {}, {}, [], time)
     return replace(view, state="lost", reason="outcome-lost", expires_in=None, session=None)

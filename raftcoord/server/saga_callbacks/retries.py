@@ -23,8 +23,12 @@ class Backoff(NamedTuple):
         longest = options.max_retry_interval / 1000 or max(first, MAX_BACKOFF)
         return cls(min(first, longest), longest)
 
+    def interval(self, failures: int) -> float:
+        """Return the interval after this many failures."""
+        return min(self.first * 2.0 ** min(failures - 1, 32), self.longest)
+
     def after(self, failures: int, jitter: float) -> float:
-        """Return the interval after this many failures. `jitter` is in [0, 1)."""
-        middle = min(self.first * 2.0 ** min(failures - 1, 32), self.longest)
+        """Return that interval, varied by up to a quarter. `jitter` is in [0, 1)."""
+        middle = self.interval(failures)
         low, high = 0.75 * middle, min(1.25 * middle, self.longest)
         return low + (high - low) * jitter

@@ -16,7 +16,7 @@ import pytest
 from raftcoord.client import AsyncClient, Client, Unavailable, leases
 from raftcoord.client.rings import membership, subscription
 from raftcoord.client.runtime import clock
-from raftcoord.client.sagas import worker
+from raftcoord.client.sagas import backoff, worker
 from raftcoord.client.transport import retries
 from raftcoord.server.gateway import keepalives, key_watches, read_batcher
 from raftcoord.server.operations.leader.duties import founding_payload
@@ -32,7 +32,7 @@ SHORT_DELAYS = (
     (subscription, "RETRY_DELAY"),
     (retries, "MAX_DELAY"),
     (worker, "POLL"),
-    (worker, "MIN_BACKOFF"),
+    (backoff, "MIN_BACKOFF"),
     (key_watches, "CONFIRM_INTERVAL"),
 )
 

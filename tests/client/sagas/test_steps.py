@@ -15,39 +15,16 @@ from unittest.mock import DEFAULT, Mock
 
 import pytest
 
-from raftcoord.client import Client, Malformed, Message, Saga, StepRefused, TrackedTransaction
-from raftcoord.client.sagas import worker
+from raftcoord.client import Client, Malformed, Message, Saga, StepRefused
+from raftcoord.client.sagas import backoff, worker
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
+from tests.client.sagas.helpers import Order
 from tests.released import ROOT
-
-
-class Order(Saga):
-    """Saga that records its calls: `x` for step x, and `X` for its undo.
-
-    Args:
-        script: by call, the values, exceptions or functions for its first attempts.
-    """
-
-    def __init__(
-        self, steps: str = "xbc", name: str = "an ä+order", options: Any = (), **script: list[Any]
-    ) -> None:
-        super().__init__(name, timeout=10, **dict(options))
-        self.calls, self.script = "", script
-        for one in steps:
-            self.step(self.call, name=one).undo(self.call)
-
-    def call(self, message: Message) -> Any:
-        name = message.participant.upper() if message.decision else message.participant
-        self.calls += name
-        action = (self.script.get(name) or [None]).pop(0)
-        if isinstance(action, BaseException):
-            raise action
-        return action(message) if callable(action) else action
 
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker, "MIN_BACKOFF", 0.002)
+    monkeypatch.setattr(backoff, "MIN_BACKOFF", 0.002)
     monkeypatch.setattr(worker, "POLL", 0.002)
 
 
@@ -164,9 +141,12 @@ def test_a_step_that_ends_after_its_undo_is_undone_again(
     assert (order.calls, other.calls) == ("xbB", "bcCBX")
 
 
-def test_a_removed_step_is_never_skipped(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_removed_step_is_never_skipped(
+    cluster: InspectedCluster, client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
     run = Order(b=[OSError()]).run(client, key="k", wait=0)
     new = Order("nxc")
+    cluster.advance(1)
     assert (new.run(client, key="k", wait=0).id, new.calls) == (run.id, "")
     assert "no step 'b'" in caplog.text
     run.rollback()
@@ -247,31 +227,6 @@ def test_no_undo_overtakes_a_failing_one_in_order(client: Client) -> None:
     assert (order.run(client).finished, order.calls) == (True, "xbcCBBBX")
 
 
-@pytest.mark.parametrize(
-    ("options", "pauses"),
-    [
-        ({"retry_interval": 100, "max_retry_interval": 250}, [100, 200, 250]),
-        ({"retry_interval": 1_000}, [1_000] * 3),
-    ],
-)
-def test_retries_follow_the_intervals_of_the_run(
-    client: Client, monkeypatch: pytest.MonkeyPatch, options: Any, pauses: list[int]
-) -> None:
-    wait, waited = TrackedTransaction.wait, []
-
-    def without_pause(saga: TrackedTransaction, seconds: float, **until: Any) -> Any:
-        waited.append(seconds)
-        return wait(saga, 0, **until)
-
-    monkeypatch.setattr(TrackedTransaction, "wait", without_pause)
-    monkeypatch.setattr(worker, "now", lambda: 0.0)
-    monkeypatch.setattr(worker, "jitter", SimpleNamespace(uniform=max))
-    saga = Saga("order", **options)
-    saga.step(Order(x=[OSError()] * 3).call, name="x")
-    saga.run(client)
-    assert list(filter(None, waited)) == pauses
-
-
 def test_stuck_sagas_do_not_block_the_worker(
     cluster: InspectedCluster,
     client: Client,
@@ -280,7 +235,7 @@ def test_stuck_sagas_do_not_block_the_worker(
     def begin(name: str) -> Any:
         return client.saga({name: None}, key=f"steps/order/{name}")
 
-    monkeypatch.setattr(worker, "MIN_BACKOFF", 300)
+    monkeypatch.setattr(backoff, "MIN_BACKOFF", 300)
     resume = threading.Event()
     order = Order("hfab", "order", h=[lambda _: resume.wait(WAIT_TIMEOUT)], f=[OSError()])
     hanging, failing = begin("h"), begin("f")

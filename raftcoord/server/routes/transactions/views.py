@@ -13,7 +13,13 @@ from raftcoord.commands import (
     transaction_need,
 )
 from raftcoord.commands.access import NOBODY, Caller
-from raftcoord.machine.transactions.views import AttemptView, ParticipantView, TransactionView
+from raftcoord.machine.transactions.options import DEFAULTS
+from raftcoord.machine.transactions.views import (
+    AttemptView,
+    FailureView,
+    ParticipantView,
+    TransactionView,
+)
 from raftcoord.server.context import (
     AppContext,
     seconds,
@@ -21,6 +27,7 @@ from raftcoord.server.context import (
     seconds_left,
 )
 from raftcoord.server.handling.request import Request
+from raftcoord.server.saga_callbacks.retries import MIN_BACKOFF, Backoff
 from raftcoord.server.schemas import transactions as schemas
 
 
@@ -58,7 +65,9 @@ def decided(reply: TransactionAnswer) -> schemas.Decided:
     return response
 
 
-def _participant(context: AppContext, participant: ParticipantView) -> results.ParticipantState:
+def _participant(
+    context: AppContext, participant: ParticipantView, options: CallbackOptions | None
+) -> results.ParticipantState:
     view: results.ParticipantState = {"vote": participant.vote, "acked": participant.acked}
     callback = participant.callback
     if callback is not None:
@@ -75,7 +84,18 @@ def _participant(context: AppContext, participant: ParticipantView) -> results.P
         view["result"] = json.decode(participant.result)
     if participant.attempts:
         view["attempts"] = [_attempt(context, attempt) for attempt in participant.attempts]
+    if participant.failure is not None:
+        view["failure"] = _failure(context, participant.failure, options or DEFAULTS)
     return view
+
+
+def _failure(
+    context: AppContext, failure: FailureView, options: CallbackOptions
+) -> results.FailureState:
+    interval = Backoff.of(options, MIN_BACKOFF).interval(failure.attempts)
+    left = 0.0 if failure.skips_backoff else interval - seconds_ago(context, failure.ago)
+    next_in = round(max(left, 0.0), 3)
+    return {"attempts": failure.attempts, "next_in": next_in, "error": failure.error}
 
 
 def _attempt(context: AppContext, attempt: AttemptView) -> results.Attempt:
@@ -114,7 +134,7 @@ def view_of(
         "decision": transaction.decision,
         "decide": transaction.decide,
         "participants": {
-            name: _participant(context, participant)
+            name: _participant(context, participant, transaction.options)
             for name, participant in transaction.participants.items()
         },
     }

@@ -157,7 +157,7 @@ def rollback(context: AppContext, request: Request, body: Fields) -> RollbackTra
 
 
 def retry(context: AppContext, request: Request, body: Fields) -> RetryCallbacks:
-    """Retry the pending callbacks of a transaction now."""
+    """Retry the pending callbacks and failed in-process steps of a transaction now."""
     return RetryCallbacks(transaction_id(request))
 
 

@@ -1,0 +1,145 @@
+"""The delay before a failed step or undo runs again.
+
+The cluster counts the attempts of all processes against `vote_attempts`, so all of them must share
+one backoff. Each derives it from the attempts that the cluster has recorded. The process counts the
+rest of a delay on its own clock, because the time of a `MemoryCluster` stands still.
+
+A failure that is not recorded, as in an outage, delays only the process that has seen it.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from raftcoord.client.runtime import jitter
+from raftcoord.client.runtime.clock import now
+
+MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
+"""Default bounds of the delay in seconds, as for the leader's requests."""
+MAX_DOUBLINGS: Final = 32
+
+View = Mapping[str, Any]
+"""A transaction as the HTTP API returns it."""
+
+
+class _Recorded(NamedTuple):
+    """The failures of one function that the cluster has recorded. Durations are in seconds.
+
+    Attributes:
+        failures: their number. Below feature level 7, it stops at the 8 attempts that are kept.
+        age: of the transaction at the last one, which tells that one from the next.
+        ago: time since the last one.
+        next_in: the cluster's bound of the delay, which a requested retry sets to 0.
+    """
+
+    failures: int
+    age: float
+    ago: float
+    next_in: float
+
+
+@dataclass(slots=True)
+class _Delay:
+    """The delay of one function.
+
+    Attributes:
+        interval: seconds from its last failure to `due`.
+        due: time of the next attempt, by `now`.
+        seen: `failures` and `age` of the last record.
+        is_recorded: that record includes the last failure, so it may shorten the delay.
+    """
+
+    failures: int = 0
+    interval: float = 0.0
+    due: float = -math.inf
+    seen: tuple[int, float] | None = None
+    is_recorded: bool = False
+
+
+class Backoff:
+    """The delays of one run's functions, as one process knows them."""
+
+    def __init__(self) -> None:
+        self._delays: dict[tuple[str | None, str], _Delay] = {}
+
+    def failed(self, view: View, name: str) -> None:
+        """Delay a step, or its undo after an abort. A record of this failure takes precedence."""
+        delay = self._delay(view, name)
+        delay.failures += 1
+        delay.interval = _interval(view, delay.failures)
+        delay.due = now() + delay.interval
+        delay.is_recorded = False
+
+    def update(self, view: View) -> None:
+        """Start to count the delays of the attempts in this view, if they are new."""
+        for name in next_steps(view):
+            self._delay(view, name)
+
+    def remaining_for(self, view: View, name: str) -> float:
+        """Return the seconds until a step, or its undo after an abort, may run."""
+        return max(self._delay(view, name).due - now(), 0.0)
+
+    def remaining(self, view: View) -> float:
+        """Return the seconds until any function of the run may run."""
+        return min((self.remaining_for(view, name) for name in next_steps(view)), default=0.0)
+
+    def _delay(self, view: View, name: str) -> _Delay:
+        """Return the delay of a function, updated from the attempts in this view."""
+        delay = self._delays.setdefault((view["decision"], name), _Delay())
+        recorded = _recorded(view, name)
+        if recorded is None:
+            return delay
+        if delay.seen != (recorded.failures, recorded.age):
+            delay.seen = recorded.failures, recorded.age
+            delay.failures = max(delay.failures, recorded.failures)
+            delay.interval = _interval(view, delay.failures)
+            delay.due = math.inf
+            delay.is_recorded = True
+        if delay.is_recorded:
+            rest = min(delay.interval - recorded.ago, recorded.next_in)
+            delay.due = min(delay.due, now() + rest)
+        return delay
+
+
+class NoBackoff(Backoff):
+    """The delays of `Saga.work(once=True)`, which attempts every run: none."""
+
+    def remaining_for(self, view: View, name: str) -> float:
+        return 0.0
+
+
+def next_steps(view: View) -> list[str]:
+    """Return the steps whose turn it is to run, or to apply the decision, in that order."""
+    if view["decision"] is None:
+        return [view["step"]] if "step" in view else []
+    pending = [name for name, one in reversed(view["participants"].items()) if not one["acked"]]
+    return pending[:1] if undoes_in_order(view) else pending
+
+
+def undoes_in_order(view: View) -> bool:
+    """Return whether a failing undo delays those of the earlier steps."""
+    return bool(view.get("options", {}).get("undo") == "in_order")
+
+
+def _recorded(view: View, name: str) -> _Recorded | None:
+    part = view["participants"][name]
+    attempts = part.get("attempts", ())
+    ages = [one["ago"] for one in attempts if one["failed"] and one["decision"] == view["decision"]]
+    if not ages:
+        return None
+    failure = part.get("failure", {})
+    return _Recorded(
+        failures=failure.get("attempts", len(ages)),
+        age=round(view["age"] - ages[-1], 3),
+        ago=ages[-1],
+        next_in=failure.get("next_in", math.inf),
+    )
+
+
+def _interval(view: View, failures: int) -> float:
+    options = view.get("options", {})
+    first = options.get("retry_interval", MIN_BACKOFF)
+    longest = options.get("max_retry_interval", max(first, MAX_BACKOFF))
+    interval: float = min(first * 2 ** min(failures - 1, MAX_DOUBLINGS), longest)
+    return interval * jitter.uniform(0.75, 1.0)
