@@ -136,7 +136,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Requests to a participant have kept failing for 5 minutes."
+          summary: "A step, an undo or a callback has kept failing for 5 minutes."
           what_to_do: "`raftcoord tx ls` shows the participant and its error. Repair it; `raftcoord tx retry` skips the backoff."
 
       - alert: RaftcoordTransactionsStuck

@@ -263,18 +263,20 @@ def getter(*fields: str) -> Callable[[Any], Any]:
 
 
 def time_of_day(age: float | None, *, full: bool = False) -> str | None:
-    """Return when an age in seconds began, by this machine's clock and time zone.
+    """Return the latest time at which an age in seconds began, by this machine's clock and zone.
+
+    Ages are in cluster time, which stops in an outage, so the true time may be much earlier.
 
     Args:
-        full: include date and zone. Otherwise: `14:05:09` for today, or else `11-24T14:05`.
+        full: include date and zone. Otherwise: `<=14:05:09` for today, or else `<=11-24T14:05`.
     """
     if age is None:
         return None
     now = datetime.now(UTC).astimezone()
     then = (now - timedelta(seconds=age)).astimezone()
     if full:
-        return then.isoformat(timespec="seconds")
-    return then.strftime("%H:%M:%S" if then.date() == now.date() else "%m-%dT%H:%M")
+        return f"{then.isoformat(timespec='seconds')} or earlier: the age omits outages"
+    return then.strftime("<=%H:%M:%S" if then.date() == now.date() else "<=%m-%dT%H:%M")
 
 
 def next_waiters(record: Any) -> list[str]:

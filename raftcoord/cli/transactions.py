@@ -58,7 +58,7 @@ _FORGETTING = {
 """Consequences of `forget`, for each state in which it gives up on participants."""
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
-    " until its retention ends, so it cannot run twice."
+    " until its retention ends; until then, it cannot run twice."
 )
 _CONCURRENT_RETRIES = 64
 _UNFINISHED = ("open", "committed", "undoing")
@@ -133,7 +133,8 @@ def list_transactions(
 
     `step` is the participant that the transaction waits for; of several, the one with the most
     failed `tries`. `next` is the time until its next attempt. `detail` is the last error, or else
-    the outcome. `began` is in local time. Empty columns are omitted.
+    the outcome. `began` is in local time, and too late by the cluster's outages since then. Empty
+    columns are omitted.
     """
     records = readable_entries(client, "transactions", prefix or "", state=state, outcome=outcome)
     records.sort(key=getter("id"))
@@ -167,7 +168,7 @@ def _print_table(rows: list[dict[str, object]]) -> None:
 def _summary(record: Record) -> dict[str, object]:
     step, *others = _awaited(record) or [""]
     part = record["participants"].get(step, {})
-    callback = part.get("callback", {})
+    retries = _retries(part)
     return {
         "id": record["id"],
         "key": record.get("key"),
@@ -175,10 +176,20 @@ def _summary(record: Record) -> dict[str, object]:
         "step": f"{step} +{len(others)}" if others else step,
         "age": _duration(record.get("age")),
         "began": time_of_day(record.get("age")),
-        "tries": callback.get("attempts"),
-        "next": _next_attempt(callback),
-        "detail": callback.get("error") or _last_failure(record, part) or _outcome(record),
+        "tries": retries.get("attempts"),
+        "next": _next_attempt(retries),
+        "detail": retries.get("error") or _last_failure(record, part) or _outcome(record),
     }
+
+
+def _retries(part: Record) -> Record:
+    """Return the state of a participant's retries, by the leader or by a `Saga`'s workers."""
+    return part.get("callback") or part.get("failure") or {}
+
+
+def _has_turn(retries: Record) -> bool:
+    """Return whether a participant's next attempt waits for nothing but its backoff."""
+    return bool(retries and retries.get("active", True))  # failures and older nodes omit `active`
 
 
 def _last_failure(record: Record, part: Record) -> str | None:
@@ -213,14 +224,14 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         acked = "acknowledged" if part["acked"] else "not acknowledged"
         done = f", {record['decision']} {acked}" if record["decision"] else ""
         click.echo(f"\n{printable(name)}: {part['vote'] or 'no'} vote{done}")
-        callback = part.get("callback", {})
+        retries = _retries(part)
         _print_fields(
             "  ",
             result="could not be stored" if part.get("result_dropped") else _json(part, "result"),
-            url=callback.get("url"),
-            failed_tries=callback.get("attempts"),
-            last_error=callback.get("error"),
-            next_try=_next_attempt(callback),
+            url=retries.get("url"),
+            failed_tries=retries.get("attempts"),
+            last_error=retries.get("error"),
+            next_try=_next_attempt(retries),
         )
         for attempt in part.get("attempts", ()):
             _print_fields("  ", attempt=_attempt(attempt))
@@ -254,7 +265,7 @@ def retry(
     as_json: bool,
     **filters: str | None,
 ) -> None:
-    """Repeat the failed requests to participants now, without waiting for the backoff.
+    """Repeat the failed requests and in-process steps now, without waiting for the backoff.
 
     Name one transaction, or select several: they must match all the filters that are given.
     """
@@ -272,11 +283,18 @@ def retry(
 
 def _retry_one(client: Client, record: Record, as_json: bool) -> None:
     parts = record["participants"].items()
-    names = ", ".join(name for name, part in parts if _next_attempt(part.get("callback", {})))
-    if not names:
+    called = ", ".join(name for name, part in parts if _has_turn(part.get("callback", {})))
+    failed = ", ".join(name for name, part in parts if "failure" in part)
+    if not called and not failed:
+        step = record["participants"].get(record.get("step"), {})
+        if record["state"] != "lost" and _last_failure(record, step):
+            raise _nothing_to_do(record, "is unchanged: retrying this step needs feature level 7")
         raise _nothing_to_do(record, "has no request to retry")
-    text = f"The leader calls {names} now."
-    _report(_post(client, record["id"], "retry"), text, as_json)
+    sentences = [
+        called and f"The leader calls {called} now.",
+        failed and f"A running worker repeats {failed} within seconds.",
+    ]
+    _report(_post(client, record["id"], "retry"), " ".join(filter(None, sentences)), as_json)
 
 
 def _retry_matching(
@@ -284,10 +302,10 @@ def _retry_matching(
 ) -> int:
     """Retry the failing transactions that match, a page at a time, and return their number."""
 
-    def matches(name: str, callback: Record) -> bool:
-        is_failing = callback.get("attempts") and callback.get("active", True)
+    def matches(name: str, retries: Record) -> bool:
+        is_failing = _has_turn(retries) and retries["attempts"] > 0
         is_named = participant in (None, name)
-        return bool(is_failing) and is_named and callback["url"].startswith(url or "")
+        return is_failing and is_named and retries.get("url", "").startswith(url or "")
 
     retried: set[int] = set()  # a retry can move a transaction to a state that is listed later
     prefixes = narrow(client, "transactions", prefix or "", "write")
@@ -298,8 +316,7 @@ def _retry_matching(
                 for record in page
                 if record["id"] not in retried
                 and any(
-                    matches(name, part.get("callback", {}))
-                    for name, part in record["participants"].items()
+                    matches(name, _retries(part)) for name, part in record["participants"].items()
                 )
             ]
             for start in range(0, len(numbers), _CONCURRENT_RETRIES):
@@ -402,17 +419,17 @@ def _awaited(record: Record) -> list[str]:
     step = record.get("step")
     failures = {}
     for name, part in record["participants"].items():
-        callback = part.get("callback", {})
+        retries = _retries(part)
         pending = not (part["acked"] if record["decision"] else part["vote"])
-        if pending and (step in (None, name) or callback.get("active")):
-            failures[name] = callback.get("attempts", 0)
+        if pending and (step in (None, name) or _has_turn(retries)):
+            failures[name] = retries.get("attempts", 0)
     return sorted(failures, key=lambda name: -failures[name])
 
 
-def _next_attempt(callback: Record) -> str | None:
-    if not callback or not callback.get("active", True):  # older nodes omit `active`
+def _next_attempt(retries: Record) -> str | None:
+    if not _has_turn(retries):
         return None
-    return _duration(callback["next_in"]) if callback["next_in"] >= 1 else "now"
+    return _duration(retries["next_in"]) if retries["next_in"] >= 1 else "now"
 
 
 def _duration(seconds: float | None) -> str | None:

@@ -63,12 +63,14 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_ls_shows_the_failing_step(cli: Cli) -> None:
     _, opened, undoing = lines(cli.run("tx", "ls"))
-    assert opened == f"{OPEN} order/open open payment 2d0h 11-22T14:05 580 4m50s {ERROR}"
-    assert undoing == f"{UNDOING} order/undo undoing payment +1 2d0h 11-22T14:05 580 4m50s {ERROR}"
+    assert opened == f"{OPEN} order/open open payment 2d0h <=11-22T14:05 580 4m50s {ERROR}"
+    assert (
+        undoing == f"{UNDOING} order/undo undoing payment +1 2d0h <=11-22T14:05 580 4m50s {ERROR}"
+    )
     assert lines(cli.run("tx", "ls", "order/o"))[1:] == [opened]
     assert lines(cli.run("tx", "ls", "--state", "undoing"))[1:] == [undoing]
     assert lines(cli.run("tx", "ls", "--state", "lost"))[1:] == [
-        "1 order/lost lost payment 2d0h 11-22T14:05"
+        "1 order/lost lost payment 2d0h <=11-22T14:05"
     ]
 
 
@@ -87,10 +89,11 @@ def test_ls_finds_an_undone_saga_by_its_outcome(cli: Cli) -> None:
     assert len(cli.json("tx", "ls", "--state", "aborted")) == 1
 
 
-def test_show_gives_the_local_time_of_an_age(cli: Cli) -> None:
-    assert "began 2026-11-22T14:05:30+08:00" in lines(cli.run("tx", "show", "order/open"))
+def test_show_gives_the_latest_local_time_of_an_age(cli: Cli) -> None:
+    began = "began 2026-11-22T14:05:30+08:00 or earlier: the age omits outages"
+    assert began in lines(cli.run("tx", "show", "order/open"))
     cli.here.do(lambda server: apply(server, AcquireLock("a", "w", ttl=60_000)))
-    assert "14:05:30" in cli.run("lock", "get", "a")
+    assert "<=14:05:30" in cli.run("lock", "get", "a")
 
 
 @pytest.mark.usefixtures("terminal")
@@ -118,7 +121,7 @@ def test_show_finds_a_saga_by_id_or_key(cli: Cli) -> None:
 
 def test_attempts_are_shown_with_and_without_a_url(cli: Cli) -> None:
     shown = lines(cli.run("tx", "show", "order/undo"))
-    assert "attempt 14:04:00, 1m30s ago: undo failed with 503: <b>closed" in shown
+    assert "attempt <=14:04:00, 1m30s ago: undo failed with 503: <b>closed" in shown
     begin = BeginTransaction(("charge",), DAY, key="steps/1", ask="in_order")
     failure = ReportFailure(UNDOING + 1, "charge", AttemptReport(text="OSError: \x1b[2J"))
     cli.here.do(lambda server: [apply(server, command) for command in (begin, failure)])

@@ -37,7 +37,7 @@ def test_a_phone_shows_failures_holders_and_local_times(
     row = page.get_by_role("row", name="order/open")
     expect(row.locator(".badge.ill")).to_have_text("open: failing")
     expect(row.get_by_text(ERROR)).to_be_in_viewport(ratio=1)
-    expect(row.locator("time")).to_have_text("Nov 22, 14:05")
+    expect(row.locator("time")).to_have_text("≤Nov 22, 14:05")
     page.get_by_role("link", name="Locks", exact=True).click()
     expect(page.get_by_title("worker-1")).to_be_in_viewport(ratio=1)
     expect(page.locator("td time")).to_contain_text("14:05:")

@@ -2,9 +2,11 @@
 
 from playwright.sync_api import Route, expect
 
+from raftcoord.client import Client
 from raftcoord.commands import AcquireLock
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
+from tests.client.sagas.helpers import Order
 from tests.console.helpers import SECTIONS, Caller, Open, sign_in, visit
 from tests.console.teams_helpers import create_team
 from tests.server.operations.stuck_sagas import ERROR, apply, stuck_sagas
@@ -20,6 +22,24 @@ def test_stuck_sagas_are_reported_in_chinese(
     expect(page.locator(".hero")).to_contain_text("还可承受 0 个投票节点故障")
     page.locator(".problems li", has_text=ERROR).get_by_role("link").click()
     expect(page.get_by_role("heading", name="order/open")).to_be_visible()
+
+
+def test_a_failing_python_step_is_reported_and_retried(
+    window: Open, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+) -> None:
+    order = Order("x", "order", {"retry_interval": 60}, x=[OSError("no database")] * 3)
+    run = order.run(raftcoord_client, key="7", wait=0)
+    for _ in range(2):
+        order.work(raftcoord_client, once=True)
+    page = visit(window(), raftcoord_cluster)
+    expect(page.locator("#health")).to_have_class("ill")
+    page.locator(".problems li", has_text="OSError: no database").get_by_role("link").click()
+    expect(page.locator(".timeline")).to_contain_text("failed 3 times: OSError: no database")
+    page.get_by_role("button", name="Retry: steps/order/7").click()
+    page.locator("dialog").get_by_role("button", name="Retry").click()
+    expect(page.locator(".timeline")).to_contain_text("the next attempt is due")
+    assert order.run(raftcoord_client, key="7", wait=0).id == run.id
+    assert order.calls == "xxxx"
 
 
 def test_a_cut_list_of_holders_is_marked(window: Open, raftcoord_cluster: MemoryCluster) -> None:

@@ -120,9 +120,9 @@ PROBLEMS: Final = {
     "more-handoffs-overdue": "further ring members with an overdue handoff: {count}",
     # Transactions.
     "callbacks-fail": (
-        "transactions whose callbacks keep failing: {count}; the oldest is {transaction}, at"
-        " participant {participant} ({error}): repair the participant; `raftcoord tx ls` shows all"
-        " errors"
+        "transactions whose steps or callbacks keep failing: {count}; the oldest is {transaction},"
+        " at participant {participant} ({error}): repair the participant; `raftcoord tx ls` shows"
+        " all errors"
     ),
     "transaction-stays-open": "transaction {transaction} has been open " + _WAITS,
     "transaction-stays-committed": (

@@ -61,7 +61,7 @@ export function lastError({ callback, attempts, acked }) {
 }
 
 function step(name, part, status, read) {
-  const { callback, attempts = [] } = part;
+  const { callback, failure, attempts = [] } = part;
   const [mark, tone] = LOOKS[status];
   return h(
     "li",
@@ -81,7 +81,8 @@ function step(name, part, status, read) {
         { class: "attempts" },
         attempts.map((one) => attempt(one, read)),
       ),
-    callback?.active && h("p", null, retries(callback, read)),
+    callback?.active && h("p", null, retries(callback, read, "calling")),
+    failure && h("p", null, retries(failure, read, "attempt-due")),
     "result" in part && h("p", null, h("small", null, t("result")), " ", json(part.result)),
     part.result_dropped && h("p", null, h("small", null, t("result-dropped"))),
   );
@@ -102,10 +103,11 @@ function attempt({ decision, ago: seconds, failed, ongoing, status, text }, read
   );
 }
 
-function retries({ attempts: n, error, next_in }, read) {
+/** Render the retries of a callback or a reported failure. `due`: the text after the backoff. */
+function retries({ attempts: n, error, next_in }, read, due) {
   const wait = left(next_in, read);
   return [
     error && n > 0 && h("span", { class: "refusal name" }, t("callback-failed", { n, error }), " "),
-    h("small", null, wait < 1 ? t("calling") : t("next-attempt", { time: duration(wait) })),
+    h("small", null, wait < 1 ? t(due) : t("next-attempt", { time: duration(wait) })),
   ];
 }

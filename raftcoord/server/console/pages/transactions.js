@@ -185,10 +185,11 @@ function guards(one) {
 }
 
 function actions(one) {
-  const called = Object.values(one.participants).some(({ callback }) => callback?.active);
+  const parts = Object.values(one.participants);
+  const canRetry = parts.some(({ callback, failure }) => callback?.active || failure);
   const consequence = `forget-text.${stateOf(one)}`;
   return [
-    called && button(one, "retry", "write"),
+    canRetry && button(one, "retry", "write"),
     one.state === "open" && button(one, "rollback", "write"),
     has(consequence) && button(one, "forget", "admin", consequence),
   ];

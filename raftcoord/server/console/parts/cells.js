@@ -71,10 +71,11 @@ export const ago = (seconds, read) => [
   timeOfDay(seconds, read),
 ];
 
-/** Render the start of an age by the browser's clock: the cluster records no time of day. */
+/** Render the latest start of an age. The cluster has no time of day, and omits its outages. */
 function timeOfDay(seconds, read) {
   const date = new Date(Date.now() - (performance.now() - read) - seconds * 1000);
-  return h("time", { datetime: date.toISOString(), title: date.toString() }, moment(date));
+  const title = t("or-earlier", { time: date.toString() });
+  return h("time", { datetime: date.toISOString(), title }, `≤${moment(date)}`);
 }
 
 /** Format a remaining time in seconds that was read at time `read`, as of now. */

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.callbacks import Callback
+from raftcoord.machine.transactions.failures import Failure
 from raftcoord.server.gateway.gateway import Gateway
 
 SCAN_BATCH: Final = 5_000
@@ -20,7 +21,7 @@ ROWS_PER_SECOND: Final = 20_000
 """A survey is reused for one second per this many rows, which take 8 to 60 ms to scan."""
 LISTED_HANDOFFS: Final = 10
 PERSISTENT: Final = 3
-"""Failed attempts from which a callback is a problem. With the backoff they take about 3 s."""
+"""Failed attempts from which a participant is a problem. With the backoff they take about 3 s."""
 STILL_WORKING: Final = frozenset(("the response status was 202", "the response was ONGOING"))
 """Recorded errors of attempts to which the participant responded that it needs more time."""
 
@@ -52,17 +53,17 @@ class Handoffs(NamedTuple):
 
 
 class Failures(NamedTuple):
-    """Callbacks that fail.
+    """Participants that fail, in their callbacks or by their own reports.
 
     Attributes:
-        callbacks: number of pending callbacks whose last attempt failed.
-        transactions: number of transactions with a callback that fails persistently.
-        first: transaction id, participant and record of the oldest such callback.
+        callbacks: number of participants whose last attempt failed.
+        transactions: number of transactions with a participant that fails persistently.
+        first: transaction id, name and record of the oldest such participant.
     """
 
     callbacks: int
     transactions: int
-    first: tuple[int, str, Callback] | None
+    first: tuple[int, str, Callback | Failure] | None
 
 
 class Backlog(NamedTuple):
@@ -88,7 +89,9 @@ class Surveyor:
                 handoffs = await _handoffs(gateway, max_handoff_age)
                 self._last = Backlog(handoffs, await _failures(machine))
                 members, callbacks = machine.rings.handoff, machine.transactions.callbacks
-                rows = len(members.incarnations) + len(callbacks.table)
+                rows = (
+                    len(members.incarnations) + len(callbacks.table) + len(callbacks.failures.table)
+                )
                 self._valid_until = now() + rows // ROWS_PER_SECOND
             return self._last
 
@@ -111,17 +114,23 @@ async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
 
 
 async def _failures(machine: Machine) -> Failures:
-    callbacks = 0
+    callbacks = machine.transactions.callbacks
+    tables: list[Mapping[tuple[int, str], Callback | Failure]] = [
+        callbacks.table.rows,
+        callbacks.failures.table.rows,
+    ]
+    failing = 0
     numbers: set[int] = set()
     first = None
-    async for rows in _slices(machine.transactions.callbacks.table.rows, "attempts"):
-        for (number, participant), callback in rows:
-            callbacks += 1
-            if callback.attempts >= PERSISTENT and callback.error not in STILL_WORKING:
-                numbers.add(number)
-                if first is None or number < first[0]:
-                    first = number, participant, callback
-    return Failures(callbacks, len(numbers), first)
+    for table in tables:
+        async for rows in _slices(table, "attempts"):
+            for (number, participant), row in rows:
+                failing += 1
+                if row.attempts >= PERSISTENT and row.error not in STILL_WORKING:
+                    numbers.add(number)
+                    if first is None or number < first[0]:
+                        first = number, participant, row
+    return Failures(failing, len(numbers), first)
 
 
 async def _slices(rows: Mapping[_K, _V], having: str) -> AsyncIterator[Iterator[tuple[_K, _V]]]:

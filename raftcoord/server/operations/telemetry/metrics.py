@@ -345,8 +345,9 @@ def _transactions(context: MetricSources) -> Iterator[Metric]:
 
 def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
     callbacks, transactions, _ = failures
-    yield _gauge("callbacks_failing", "Pending callbacks whose last attempt failed", callbacks)
-    yield _gauge("transactions_failing", "Transactions whose callbacks keep failing", transactions)
+    subject = "callbacks or in-process steps"
+    yield _gauge("callbacks_failing", f"Pending {subject} whose last attempt failed", callbacks)
+    yield _gauge("transactions_failing", f"Transactions whose {subject} keep failing", transactions)
     attempts = CounterMetricFamily(
         "raftcoord_callback_attempts",
         "Requests that this node sent to participants. The outcomes `refused` (a vote to abort)"
