@@ -9,6 +9,14 @@ two checks, because neither is enough:
 
 A client that has reached its cluster may follow one that was restored from it. A new client may
 not: it cannot tell a replacement from a copy for tests, next to which the original still runs.
+
+An application's tests need two exceptions:
+
+- A developer's shell exports `VARIABLE`, which is not meant for a `MemoryCluster`. Such a cluster
+  reports the exported name as `stands_in_for`. Unsetting the variable instead would stop the check
+  of real clusters.
+- `TEST_RUN` overrides every name, so that an address in the application's code or settings cannot
+  lead its tests to a real cluster. It is read for each check, since a client may be older.
 """
 
 import os
@@ -21,6 +29,8 @@ from raftcoord.errors import Malformed
 from raftcoord.inputs import NAME, unquoted
 
 VARIABLE: Final = "RAFTCOORD_CLUSTER_NAME"
+TEST_RUN: Final = "RAFTCOORD_TEST_RUN"
+"""Variable in which the pytest setting `raftcoord_one_cluster` names the only allowed cluster."""
 HEADER: Final = "Raftcoord-Cluster"
 OTHER_CLUSTER: Final = "other-cluster"
 """The `reason` of the `Forbidden` with which a node rejects another name in `HEADER`."""
@@ -33,10 +43,12 @@ class ClusterName:
     Attributes:
         name: None accepts any cluster.
         was_reached: whether a node of that cluster has responded.
+        is_exported: whether the name came from `VARIABLE`.
     """
 
     name: str | None = None
     was_reached: bool = False
+    is_exported: bool = False
 
     @classmethod
     def of(cls, cluster: str | None) -> Self:
@@ -52,11 +64,16 @@ class ClusterName:
             allowed = "the nodes' cluster.name, of up to 64 letters, digits and _.-"
             text = f"{source} is {arguments.shown(given)}; allowed: {allowed}"
             raise Malformed(text, field="cluster", allowed=allowed)
-        return cls(name or None)
+        return cls(name or None, is_exported=cluster is None)
+
+    @property
+    def required(self) -> str | None:
+        """The name that a node's cluster must have now; None if any is allowed."""
+        return os.environ.get(TEST_RUN) or self.name
 
     def headers(self) -> dict[str, str]:
         """Return the headers with which the nodes of other clusters reject a request."""
-        return {HEADER: self.name} if self.name else {}
+        return {HEADER: self.required} if self.required else {}
 
     def mismatch(self, url: str, status: Mapping[str, Any]) -> str | None:
         """Return why a new client must not use a node, or None if it may.
@@ -64,7 +81,15 @@ class ClusterName:
         Args:
             status: the node's /v1/status, or anything else with its `cluster`.
         """
-        if self.name in (None, status["cluster"]):
+        if self.required in (None, status["cluster"]):
+            return None
+        if os.environ.get(TEST_RUN):
+            return (
+                f"{url} belongs to cluster {status['cluster']}, but raftcoord_one_cluster allows"
+                " only the test run's cluster: take the address from RAFTCOORD_NODES, as a client"
+                " without addresses does, and do not overwrite that variable"
+            )
+        if self.is_exported and self.name == status.get("stands_in_for"):
             return None
         advice = "correct the address, or the name"
         if descends_from(status, self.name):

@@ -271,7 +271,7 @@ async def _download(
     headers = Credential.of(None).headers()
     async with aiohttp.ClientSession(timeout=timeout, headers=headers) as http:
         get = partial(http.get, ssl=tls or True)
-        if expected.name is not None:
+        if expected.required is not None:
             async with get(f"{url}/v1/status") as answer:
                 status = parse_node_response(answer.status, answer.headers, await answer.read())
             if status is not None and "cluster" in status.value:

@@ -36,6 +36,7 @@ from raftcoord.server.operations.leader.members import Members
 from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
 from raftcoord.server.operations.telemetry.traces import Traces
 from raftcoord.server.saga_callbacks.urls import AllowList
+from raftcoord.server.schemas.cluster import StandIn
 
 MAX_PAGE_SIZE = 1_000
 PAGE_BYTES = 1 << 20
@@ -74,6 +75,7 @@ class AppContext:
         capacity: estimates how long the memory budget lasts.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
         starts: decides which requests start.
+        stand_in: further fields of the status; see `raftcoord.cluster_name`.
     """
 
     gateway: Gateway
@@ -99,6 +101,7 @@ class AppContext:
     surveyor: Surveyor = field(default_factory=Surveyor)
     capacity: Capacity = field(default_factory=Capacity)
     starts: StartQueue = field(default_factory=StartQueue)
+    stand_in: StandIn = field(default_factory=StandIn)
 
     @property
     def machine(self) -> Machine:

@@ -101,7 +101,7 @@ class Server:
         connection = self._connection(self._host, self._port, timeout=self.timeout)
         try:
             self._connect(connection)
-            if self._cluster.name is not None:
+            if self._cluster.required is not None:
                 self._check_cluster(connection)
             response, data = self._exchange(connection, method, fields)
         finally:
@@ -134,6 +134,7 @@ class Server:
             self._cluster.name = status["cluster"]
         if mismatch := self._cluster.mismatch(self._url, status):
             raise NotReady(mismatch, reason=OTHER_CLUSTER)
+        self._cluster.name = status["cluster"]  # the header must name a stand-in by its own name
         self._cluster.was_reached = True
 
     def _not_from_node(self, response: http.client.HTTPResponse) -> OutcomeUnknown:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import threading
 from collections.abc import Callable
@@ -10,13 +11,14 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Self, TypeVar
 
-from raftcoord import arguments
+from raftcoord import arguments, cluster_name
 from raftcoord.client import AsyncClient, Client
 from raftcoord.client.extensions import ClientSet
 from raftcoord.client.sagas.messages import signing_keys
 from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
 from raftcoord.errors import Malformed
+from raftcoord.inputs import unquoted
 from raftcoord.machine.levels import raise_level
 from raftcoord.server.config.sections import KEYS
 from raftcoord.server.connections.binding import require_usable
@@ -33,6 +35,9 @@ class MemoryCluster:
 
     Cluster time only moves when the test calls `advance`, so leases expire deterministically.
     The `wait` of a call passes in real time, and moves no cluster time.
+
+    Clients accept it despite the RAFTCOORD_CLUSTER_NAME that is set when it starts. A name in
+    `cluster=` is checked as usual; this cluster's is `test`.
 
     Example:
         with MemoryCluster() as cluster, cluster.client() as client:
@@ -53,7 +58,10 @@ class MemoryCluster:
     def __init__(self, *, first_token: int = 1) -> None:
         require_usable()
         _check_first_token(first_token)
-        self._server = InMemoryServer(RealTimeGateway)
+        exported = unquoted(os.environ.get(cluster_name.VARIABLE, ""))
+        self._server = InMemoryServer(RealTimeGateway, stands_in_for=exported)
+        if required := os.environ.get(cluster_name.TEST_RUN):
+            self._server.node.cluster = required
         # Without a log entry, so that revisions and tokens count only the test's own requests.
         store = self._server.machine._store
         raise_level(store, self._level)
@@ -85,8 +93,7 @@ class MemoryCluster:
             await self._stopping.wait()
         finally:
             listener.close()
-            if self._server.notifier is not None:
-                await self._server.notifier.close()
+            await self._server.disable_callbacks()
             await http_server.shutdown(0.1)
             self._server.gateway.abort()
 
@@ -203,6 +210,13 @@ class MemoryCluster:
     def lead_again(self) -> None:
         """Restore the leader after `stop_leading`."""
         self.do(lambda server: server.set_leading(leads=True))
+
+    def _end_test(self) -> None:
+        """Undo a test's faults and `enable_callbacks`, for the next test of the cluster."""
+        self.do(lambda server: server.node.faults.clear())
+        self.lead_again()
+        disabling = self._server.disable_callbacks()
+        asyncio.run_coroutine_threadsafe(disabling, self._loop).result(TIMEOUT)
 
     def close(self) -> None:
         """Stop the server."""

@@ -12,34 +12,68 @@ if TYPE_CHECKING:
     from raftcoord.testing import MemoryCluster
 
 _RISING_TOKENS = "raftcoord_rising_tokens"
+_ONE_CLUSTER = "raftcoord_one_cluster"
+_SOURCE = "raftcoord-cluster-source"
+"""Name of the registered object whose `cluster` serves the fixture, if a setting is on."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Declare the settings."""
-    meaning = "start the tokens of raftcoord_cluster from the clock, above those of earlier tests"
-    parser.addini(_RISING_TOKENS, meaning, type="bool", default=False)
+    meanings = {
+        _RISING_TOKENS: "start raftcoord_cluster's tokens from the clock, above all earlier ones",
+        _ONE_CLUSTER: "use one raftcoord_cluster for the whole run, and export RAFTCOORD_NODES",
+    }
+    for name, meaning in meanings.items():
+        parser.addini(name, meaning, type="bool", default=False)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Apply the settings before pytest-django or a conftest.py imports the application."""
+    _apply_settings(early_config)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Apply the settings. Without this hook, a conftest.py can still import the fixtures."""
-    if config.getini(_RISING_TOKENS):
-        from raftcoord.testing.rising_tokens import RisingTokens
+    """Apply the settings if a conftest.py has loaded this plugin, too late for the hook above."""
+    if not config.pluginmanager.has_plugin(_SOURCE):
+        _apply_settings(config)
 
-        config.pluginmanager.register(RisingTokens(), _RISING_TOKENS)
+
+def _apply_settings(config: pytest.Config) -> None:
+    has_rising_tokens = config.getini(_RISING_TOKENS)
+    has_one_cluster = config.getini(_ONE_CLUSTER)
+    if not (has_rising_tokens or has_one_cluster):
+        return
+    from raftcoord.testing import MemoryCluster
+    from raftcoord.testing.one_cluster import OneCluster
+    from raftcoord.testing.rising_tokens import RisingTokens
+
+    source: RisingTokens | OneCluster = RisingTokens()
+    if has_one_cluster:
+        source = OneCluster(source.cluster if has_rising_tokens else MemoryCluster)
+        config.add_cleanup(source.close)
+    config.pluginmanager.register(source, _SOURCE)
 
 
 @pytest.fixture
 def raftcoord_cluster(pytestconfig: pytest.Config) -> Iterator[MemoryCluster]:
-    """Provide a new `MemoryCluster` for each test.
+    """Provide a new `MemoryCluster` for each test, unless `raftcoord_one_cluster` is set.
 
-    Its first token is 1. With the pytest setting `raftcoord_rising_tokens = true`, it is the time
-    in microseconds, and exceeds the tokens of earlier tests and runs. Such tokens need a 64-bit
-    column. Workers of pytest-xdist have separate clusters, so each needs its own database.
+    Two settings in pytest's configuration change it. Both are false by default.
+
+    - `raftcoord_rising_tokens`: the first token is the time in microseconds instead of 1, and
+      exceeds the tokens of earlier tests and runs. Such tokens need a 64-bit column.
+    - `raftcoord_one_cluster`: all tests share one cluster, which starts before the application is
+      imported. Its address replaces RAFTCOORD_NODES. The clients of the run and its subprocesses
+      reject every real cluster, whatever their `cluster=`. After each test with this fixture,
+      `stop_leading`, `lose_answers` and `enable_callbacks` are undone; all data stays.
+
+    Workers of pytest-xdist have separate clusters, so each needs its own database.
     """
     from raftcoord.testing import MemoryCluster  # only tests that use it pay for it
 
-    rising = pytestconfig.pluginmanager.get_plugin(_RISING_TOKENS)
-    with rising.cluster() if rising else MemoryCluster() as cluster:
+    source = pytestconfig.pluginmanager.get_plugin(_SOURCE)
+    with source.cluster() if source else MemoryCluster() as cluster:
         yield cluster
 
 

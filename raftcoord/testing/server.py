@@ -13,6 +13,7 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import AddressPolicy, HttpSender
 from raftcoord.server.saga_callbacks.urls import LOOPBACK_NETWORKS, LOOPBACK_URLS, AllowList
+from raftcoord.server.schemas.cluster import StandIn
 from raftcoord.testing.node import LocalNode
 
 
@@ -21,7 +22,8 @@ class InMemoryServer:
 
     Args:
         gateway_class: `Gateway` or a subclass.
-        **gateway: options for it.
+        stands_in_for: the exported cluster name despite which clients accept this cluster.
+        **gateway: options for the gateway.
 
     Attributes:
         port: listening port, set by the code that binds the socket.
@@ -29,12 +31,20 @@ class InMemoryServer:
         notifier: the sender of callbacks, after `enable_callbacks`.
     """
 
-    def __init__(self, gateway_class: type[Gateway] = Gateway, /, **gateway: Any) -> None:
+    def __init__(
+        self,
+        gateway_class: type[Gateway] = Gateway,
+        /,
+        *,
+        stands_in_for: str = "",
+        **gateway: Any,
+    ) -> None:
         self.machine = Machine()
         self.node = LocalNode(self.machine)
         self.gateway = gateway_class(self.machine, **gateway)
         self.node.on_applied = self._applied
-        self.context = AppContext(self.gateway, self.node.status, AllowList(()))
+        stand_in = StandIn(stands_in_for=stands_in_for) if stands_in_for else StandIn()
+        self.context = AppContext(self.gateway, self.node.status, AllowList(()), stand_in=stand_in)
         self.notifier: DecisionNotifier | None = None
         self.port = 0
         self.http_server: HttpServer
@@ -73,6 +83,12 @@ class InMemoryServer:
         )
         self.notifier.open()
         self.gateway.other_limits["callbacks.concurrency"] = self.notifier.places
+
+    async def disable_callbacks(self) -> None:
+        """Stop sending callbacks, until the next `enable_callbacks`."""
+        notifier, self.notifier = self.notifier, None
+        if notifier is not None:
+            await notifier.close()
 
     def set_leading(self, *, leads: bool) -> None:
         """Gain or lose leadership."""

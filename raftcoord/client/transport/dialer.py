@@ -139,7 +139,7 @@ class Dialer:
 
     async def _rule_out_other_cluster(self, plain: HttpConnection, rejection: Response) -> None:
         """Raise Misused if a new client's credential was rejected by another cluster's node."""
-        is_new = self._expected.name is not None and not self._expected.was_reached
+        is_new = self._expected.required is not None and not self._expected.was_reached
         if is_new and isinstance(error_of(rejection), Unauthenticated):
             with suppress(NoResponse):
                 status = (await plain.request("GET", STATUS)).value
@@ -158,7 +158,7 @@ class Dialer:
         """Return the status of a node. Raises as `open`."""
         try:
             response = await connection.request("GET", STATUS)
-            if response.status == TOO_MANY_REQUESTS and self._expected.name is None:
+            if response.status == TOO_MANY_REQUESTS and self._expected.required is None:
                 return _UNKNOWN  # it is a node, and there is no cluster name to compare yet
             delay = STATUS_RETRY_DELAY
             while response.status == TOO_MANY_REQUESTS:  # reconnecting would cost another request

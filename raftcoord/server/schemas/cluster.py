@@ -96,7 +96,15 @@ class Ancestor(TypedDict):
     last_transaction: int
 
 
-class Status(TypedDict):
+class StandIn(TypedDict, total=False):
+    """The part of a status that only a `MemoryCluster` has."""
+
+    stands_in_for: Annotated[
+        str, means("only from a `MemoryCluster`: the RAFTCOORD_CLUSTER_NAME of its process.")
+    ]
+
+
+class Status(StandIn):
     """The state of this node and its view of the cluster.
 
     Attributes:
@@ -181,7 +189,7 @@ class HealthReport(TypedDict):
     warning_records: Annotated[list[HealthRecord], means("`warnings` with their codes.")]
 
 
-class Cluster(HealthReport):
+class Cluster(HealthReport, StandIn):
     """The members and problems of the cluster, as `node` sees them.
 
     Attributes:
