@@ -18,6 +18,7 @@ from tests.contrib.environment import Environment
 from tests.contrib.servers import USER, Server
 from tests.project.reader import blocks, examples
 from tests.project.runner import ROOT
+from tests.testing.user_project import other_cluster
 
 pytestmark = pytest.mark.slow
 PACKAGES = (
@@ -34,19 +35,9 @@ PACKAGES = (
 )
 PAGE = "docs/guides/frameworks.md"
 
-BUSY = """
-from raftcoord.client import Client
-other = Client("localhost:8080")
-held = other.lock("orders/7").acquire()
-"""
-FASTAPI = """
-from fastapi.testclient import TestClient
-with TestClient(app) as web:
-    assert web.post("/orders/8/ship").json()["shipped"] == 8
-    assert web.post("/orders/7/ship").status_code == 409
-    held.release()
-    assert web.post("/orders/7/ship").status_code == 200
-"""
+(SQLALCHEMY, FASTAPI, FASTAPI_TEST, DJANGO, DJANGO_TEST, FLASK, RQ_JOB, TOOZ) = examples(PAGE)
+(PYTEST_INI,) = (block for block in blocks(PAGE) if block.startswith("# pytest.ini"))
+
 MODELS = """
 from django.db import models
 class Part(models.Model):
@@ -64,28 +55,24 @@ settings.configure(ROOT_URLCONF="__main__", ALLOWED_HOSTS=["*"], DATABASES={"def
     "NAME": "shop", "ATOMIC_REQUESTS": True}})
 django.setup()
 """
-DJANGO = """
-from django.db import connection
-from django.test import Client as Browser
+DJANGO_SETTINGS = """
+SECRET_KEY = "test"
+ROOT_URLCONF = "shop.urls"
+INSTALLED_APPS = ["shop"]
+DATABASES = {"default": {
+    "ENGINE": "django.db.backends.postgresql", "NAME": "shop", "ATOMIC_REQUESTS": True}}
+"""
+DJANGO_URLS = """
 from django.urls import path
+from shop.views import take
 urlpatterns = [path("take/<name>", take)]
-def request():
-    status = Browser().post("/take/bolt").status_code
-    connection.close()
-    return status
 """
-FLASK = """
-def request():
-    return app.test_client().post("/take/bolt").status_code
-"""
-TRANSACTIONS = """
-from raftcoord.client import GuardFailed
-def request():
-    try:
-        take("bolt")
-    except GuardFailed:
-        return 409
-    return 200
+DJANGO_APPS = """
+from django.apps import AppConfig
+class Shop(AppConfig):
+    name = "shop"
+    def ready(self):
+        import shop.views  # so pytest-django creates the client before any conftest.py
 """
 DJANGO_DATABASES = """
 from django.db import connections, transaction
@@ -112,17 +99,6 @@ with Client("localhost:8080") as client:
     except django.db.IntegrityError:
         print(*Part.objects.order_by("name").values_list("name", flat=True))
 """
-AT_ONCE = """
-from concurrent.futures import ThreadPoolExecutor
-with ThreadPoolExecutor(4) as threads:
-    assert set(threads.map(lambda _: request(), range(20))) == {200}
-"""
-OVERTAKEN = """
-import psycopg
-with psycopg.connect("dbname=shop") as successor:
-    postgres.fence(successor, name="parts/bolt", token=2**60, kind="lock")
-assert request() == 409
-"""
 RQ = """
 from fakeredis import FakeRedis
 from reports import report
@@ -142,27 +118,16 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     return made
 
 
-@pytest.mark.parametrize(
-    ("number", "then", "output"),
-    [
-        (1, FASTAPI, ""),
-        (6, "", "only this worker changes volume-7\n"),
-    ],
-    ids=["FastAPI", "tooz"],
-)
-def test_a_program_of_the_page(
-    environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, output: str
-) -> None:
-    address = raftcoord_cluster.address
-    code = (examples(PAGE)[number] + BUSY + then).replace("localhost:8080", address)
-    assert environment.run("-c", code, RAFTCOORD_NODES=address) == output
+def test_the_program_of_tooz(environment: Environment, raftcoord_cluster: MemoryCluster) -> None:
+    code = TOOZ.replace("localhost:8080", raftcoord_cluster.address)
+    assert environment.run("-c", code) == "only this worker changes volume-7\n"
 
 
 def test_fastapi_application_passes_its_test(environment: Environment, tmp_path: Path) -> None:
-    application, test = examples(PAGE)[1:3]
-    (tmp_path / "main.py").write_text(application)
-    (tmp_path / "test_main.py").write_text(test)
-    assert "1 passed" in environment.run("-m", "pytest", str(tmp_path))
+    (tmp_path / "main.py").write_text(FASTAPI)
+    (tmp_path / "test_main.py").write_text(FASTAPI_TEST)
+    output = environment.run("-m", "pytest", str(tmp_path), RAFTCOORD_CLUSTER_NAME="orders")
+    assert "1 passed" in output
 
 
 @pytest.fixture(scope="module")
@@ -183,27 +148,57 @@ def shop(server: Server) -> Server:
     return server
 
 
-@pytest.mark.parametrize(
-    ("number", "before", "then", "taken"),
-    [(0, "", TRANSACTIONS, 20), (3, DJANGO_SITE, DJANGO, 20), (4, "", FLASK, 20)],
-    ids=["SQLAlchemy", "Django with ATOMIC_REQUESTS", "Flask"],
-)
-def test_no_update_under_a_lock_is_lost(
-    environment: Environment,
-    raftcoord_cluster: MemoryCluster,
-    shop: Server,
-    number: int,
-    before: str,
-    then: str,
-    taken: int,
+def write_django_project(folder: Path, views: str) -> None:
+    """Write the package `shop` around the page's view."""
+    modules = {
+        "__init__": "",
+        "apps": DJANGO_APPS,
+        "models": MODELS,
+        "settings": DJANGO_SETTINGS,
+        "urls": DJANGO_URLS,
+        "views": views,
+    }
+    (folder / "shop").mkdir()
+    for name, code in modules.items():
+        (folder / "shop" / f"{name}.py").write_text(code)
+
+
+def shell(shop: Server, folder: Path) -> dict[str, str]:
+    """Return the variables with which a program finds the database and the project's modules."""
+    # Without the safe path, `python -m` would prefer the package `shop` of other tests.
+    variables = {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+    return variables | {"PGHOST": str(shop.folder), "PGUSER": USER}
+
+
+@pytest.mark.parametrize("recipe", ["sqlalchemy", "fastapi", "django", "flask"])
+def test_response_matches_the_database_after_each_fault(
+    environment: Environment, shop: Server, tmp_path: Path, recipe: str
 ) -> None:
-    (environment.folder / "shop").mkdir(exist_ok=True)
-    (environment.folder / "shop" / "models.py").write_text(MODELS)
-    code = before.replace("FOLDER", str(shop.folder)) + examples(PAGE)[number] + then + AT_ONCE
-    code = code.replace("localhost:8080", raftcoord_cluster.address) + OVERTAKEN
-    environment.run("-c", code, PGHOST=str(shop.folder), PGUSER=USER)
-    with psycopg.connect(shop.dsn, dbname="shop") as connection:
-        assert connection.execute("select pieces from parts").fetchall() == [(100 - taken,)]
+    def impatient(code: str) -> str:
+        return code.replace("Client()", "Client(retry_timeout=1)")
+
+    write_django_project(tmp_path, impatient(DJANGO))
+    for name, code in {"sqlalchemy": SQLALCHEMY, "fastapi": FASTAPI, "flask": FLASK}.items():
+        (tmp_path / f"{name}_recipe.py").write_text(impatient(code))
+    (tmp_path / "pytest.ini").write_text("[pytest]\nraftcoord_one_cluster = true")
+    (tmp_path / "test_cases.py").write_text((ROOT / "tests/contrib/recipe_cases.py").read_text())
+    options = "-q", "--timeout=120", str(tmp_path)
+    environment.run("-m", "pytest", *options, RECIPE=recipe, **shell(shop, tmp_path))
+
+
+def test_django_application_passes_its_tests_twice(shop: Server, tmp_path: Path) -> None:
+    environment = Environment(tmp_path / "venv")  # pytest-django would change the other tests
+    packages = "django", "pytest-django", "psycopg", "psycopg-binary"
+    environment.pip("install", str(environment.wheel), *packages)
+    (project := tmp_path / "project").mkdir()
+    write_django_project(project, DJANGO)
+    (project / "pytest.ini").write_text(PYTEST_INI)
+    (project / "test_views.py").write_text(DJANGO_TEST)
+    with other_cluster("orders") as real:
+        exported = {"RAFTCOORD_NODES": real.address, "RAFTCOORD_CLUSTER_NAME": "orders"}
+        for _ in range(2):
+            command = "-m", "pytest", "--reuse-db", str(project)
+            assert "2 passed" in environment.run(*command, **shell(shop, project), **exported)
 
 
 def test_django_models_take_part_in_a_transaction_across_databases(
@@ -274,7 +269,7 @@ def test_participants_and_commit_hooks_in_web_frameworks(
 
 def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCluster) -> None:
     """A worker imports the module of the job."""
-    code = examples(PAGE)[5].replace("localhost:8080", raftcoord_cluster.address)
+    code = RQ_JOB.replace("localhost:8080", raftcoord_cluster.address)
     (environment.folder / "reports.py").write_text(code)
     environment.run("-c", RQ)
 
@@ -315,8 +310,8 @@ def test_commands_of_the_schedules_page(
 
 
 def test_frameworks_page_has_no_untested_block() -> None:
-    """The tests select seven programs by position, and the line of the crontab."""
-    assert (len(examples(PAGE)), len(blocks(PAGE))) == (7, 8)
+    """The tests select the programs by position, pytest.ini, and the line of the crontab."""
+    assert (len(examples(PAGE)), len(blocks(PAGE))) == (8, 10)
 
 
 def test_schedulers_repeat_no_run_when_the_leader_is_killed(
