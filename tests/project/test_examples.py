@@ -33,8 +33,10 @@ def packages(name: str) -> list[str]:
 
 def test_page_links_every_example_and_names_its_packages() -> None:
     page = (ROOT / "docs" / "guides/examples.md").read_text()
-    assert all(f"(../examples/{path.name})" in page for path in EXAMPLES.glob("*.py"))
-    for text in (page, (EXAMPLES / SAGA).read_text()):
+    for path in EXAMPLES.rglob("*.py"):
+        assert f"(../examples/{path.relative_to(EXAMPLES).as_posix()})" in page
+    single_programs, _ = page.split("## The shop")
+    for text in (single_programs, (EXAMPLES / SAGA).read_text()):
         (line,) = re.findall(r"pip install (.*)", text)
         assert line.replace("'", "").split() == packages(SAGA)
 

@@ -30,7 +30,7 @@ from tests.project.runner import ROOT
 
 pytestmark = pytest.mark.slow
 INSTALL, UPGRADE = blocks("docs/start/install.md")
-START_AND_SCHEDULER, SAGA_LINES = blocks("docs/guides/examples.md")
+START_AND_SCHEDULER, SAGA_LINES = blocks("docs/guides/examples.md")[:2]
 *START, RUN_SCHEDULER = START_AND_SCHEDULER.splitlines()
 INSTALL_FOR_SAGA, RUN_SAGA = SAGA_LINES.splitlines()
 RUNS = sorted({RUN_SCHEDULER, *(f"python {file.name}" for file in DOCS.glob("examples/[!_]*.py"))})
