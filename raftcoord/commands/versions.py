@@ -175,7 +175,7 @@ LEVELS: Final = Levels(
         "credential.put": Change(2, ("created", "ttl")),
         "budget.set": Change(2, (), lambda command: "history" in command.limits),
     },
-    {},  # level 6: every cluster has an origin; see `consensus.rules.identity`
+    {},  # level 6: commit b7cc966e; every cluster has an origin, see `consensus.rules.identity`
     {},  # level 7: see `COUNTED_FAILURES`
 )
 """The feature levels that this build knows. One with a commit is released, and never changes."""
