@@ -167,7 +167,7 @@ def test_oldest_shrink_under_pressure_only_if_the_operator_allows_it() -> None:
 def test_page_is_bounded_in_bytes() -> None:
     driver = Fast()
     for _ in range(20):
-        run(driver, key=None, meta={"cart": "x" * 65_000})
+        run(driver, key=None, meta={"cart": "x" * 64_000})
     transactions = driver.machine.transactions
     views, cursor = listing.page(transactions)
     assert len(views) == cursor == 9
@@ -179,7 +179,7 @@ def test_full_budget_accepts_the_submit_of_a_prepared_transaction() -> None:
     driver.do(tcc)
     driver.do(c.RegisterDtmBranch("g", DTM.branches[0]))
     for _ in range(20):
-        run(driver, key=None, meta={"cart": "x" * 65_000})
+        run(driver, key=None, meta={"cart": "x" * 64_000})
     driver.do(c.SetBudget({"transactions": BudgetBounds.MEMORY_LIMIT_MIN}))
     assert isinstance(driver.do(replace(tcc, gid="other")), LimitReached)
     assert driver.do(replace(tcc, submit=True)).decision == "commit"
