@@ -24,6 +24,10 @@ class Message(msgspec.Struct, frozen=True):
     The leader or worker that received the result keeps it in memory, and adds it to `results` for
     that step's undo. If another leader or worker takes over, the undo lacks it.
 
+    Example:
+        # In a test that calls a step twice:
+        message = Message("test", 1, "reserve", uid=str(uuid4()), meta={"part": "bolt"})
+
     Attributes:
         cluster: name of the cluster that began the transaction.
         transaction: id of the transaction.
