@@ -14,6 +14,7 @@ transactions of a former lock holder.
 - `transactions`, `participants`, `steps`, `outbox`, `fences`, `recovery`: the public functions.
 - `branches`: one database's part of a transaction.
 - `timeouts`: a transaction's timeout as a limit on its statements.
+- `blockers`: the prepared part behind which a statement has timed out.
 - `relay`, `queue`: delivery of the outbox.
 - `responses`: a step's HTTP response.
 - `drivers`: psycopg, psycopg2 and asyncpg behind one interface, for steps, outbox and fences.

@@ -13,10 +13,12 @@ from typing import Final
 
 import psycopg
 from psycopg import errors, sql
+from psycopg.pq import TransactionStatus
 
 from raftcoord.client import Misused
+from raftcoord.contrib.postgres import blockers
 from raftcoord.contrib.postgres.databases import explain_stall, read_alone, read_only, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, replicated, run
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
 from raftcoord.contrib.postgres.timeouts import limit_waits
 from raftcoord.errors import Malformed, TransactionDecided
@@ -127,6 +129,18 @@ class Branch:
             "select set_config('session_authorization', %s, false), set_config('role', %s, false)",
             *(session_user, "none" if current_user == session_user else current_user),
         )
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a statement has failed, and no savepoint has been rolled back since."""
+        return self.connection.pgconn.transaction_status == TransactionStatus.INERROR
+
+    def explain(self, timeout: BaseException) -> str | None:
+        """Return the result of `blockers.search`. Afterwards, the part can only abort."""
+        if self.has_failed:
+            with suppress(psycopg.Error):
+                run(self.connection, "rollback and chain")  # keeps PgBouncer's server connection
+        return blockers.search(Psycopg(self.connection), timeout)
 
     def leave(self) -> None:
         """Make the connection usable for other work; roll back unless it is prepared."""

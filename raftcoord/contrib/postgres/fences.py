@@ -8,14 +8,15 @@ therefore either ends before its successor's first read, or finds the higher tok
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from raftcoord import arguments
 from raftcoord.client import Misused
 from raftcoord.client.locks.grants import BaseGrant
-from raftcoord.contrib.postgres import drivers, schema
-from raftcoord.contrib.postgres.drivers.base import BaseDriver
+from raftcoord.contrib.postgres import blockers, drivers, schema, timeouts
+from raftcoord.contrib.postgres.drivers.base import BaseDriver, Rows
 from raftcoord.contrib.postgres.wrappers import has_not_begun
 from raftcoord.errors import GuardFailed, Malformed
 from raftcoord.server.handling import fields
@@ -24,6 +25,10 @@ Kind = Literal["lock", "election", "other"]
 _MAX_TOKEN: Final = 2**63 - 1
 """Highest value of PostgreSQL's `bigint`."""
 
+# A timeout aborts the caller's transaction, so the locks that could explain it are read beforehand.
+_PROBE: Final = f"""
+select to_regclass(%s) is null, {timeouts.ARE_SET} and {blockers.MAY_SEARCH}
+"""
 # An unchanged token is written too. Above read committed, a successor whose snapshot predates this
 # commit then fails to serialize, instead of reading old rows. The commit must be durable: if a
 # crash lost a reader's token, the former holder could write again.
@@ -100,14 +105,18 @@ def fence(
     if has_not_begun(connection):
         connection.begin()
     with db.explain_rights("fences"):
-        db.run(schema.FENCES)
-        _require_transaction(db)
-        for each in fences:
-            highest = db.run(_STORE, *each.row())[0][0]
-            if highest > each.token:
-                with suppress(Exception):
-                    db.run(_ABORT)
-                raise each.stale(highest)
+        ((lacks_table, needs_locks),) = db.run(_PROBE, "raftcoord.fences")
+        locks = blockers.read_locks(db) if needs_locks else []
+        with _explain_timeout(locks):
+            if lacks_table:
+                db.run(schema.FENCES)
+            _require_transaction(db)
+            for each in fences:
+                highest = db.run(_STORE, *each.row())[0][0]
+                if highest > each.token:
+                    with suppress(Exception):
+                        db.run(_ABORT)
+                    raise each.stale(highest)
 
 
 async def async_fence(
@@ -130,14 +139,29 @@ async def async_fence(
     if has_not_begun(connection):
         await connection.begin()
     with db.explain_rights("fences"):
-        await db.run(schema.FENCES)
-        _require_transaction(db)
-        for each in fences:
-            highest = (await db.run(_STORE, *each.row()))[0][0]
-            if highest > each.token:
-                with suppress(Exception):
-                    await db.run(_ABORT)
-                raise each.stale(highest)
+        ((lacks_table, needs_locks),) = await db.run(_PROBE, "raftcoord.fences")
+        locks = await blockers.async_read_locks(db) if needs_locks else []
+        with _explain_timeout(locks):
+            if lacks_table:
+                await db.run(schema.FENCES)
+            _require_transaction(db)
+            for each in fences:
+                highest = (await db.run(_STORE, *each.row()))[0][0]
+                if highest > each.token:
+                    with suppress(Exception):
+                        await db.run(_ABORT)
+                    raise each.stale(highest)
+
+
+@contextmanager
+def _explain_timeout(locks: Rows) -> Iterator[None]:
+    """Add a note to the driver's timeout if one of these locks of prepared parts has caused it."""
+    try:
+        yield
+    except Exception as error:
+        if timeouts.is_timeout(error):
+            blockers.add_note(error, blockers.explain(error, locks))
+        raise
 
 
 def _require_transaction(db: BaseDriver) -> None:

@@ -16,7 +16,7 @@ from raftcoord import arguments
 from raftcoord.client import Message, Misused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
-from raftcoord.contrib.postgres import begin_hooks, drivers, schema, timeouts
+from raftcoord.contrib.postgres import begin_hooks, blockers, drivers, schema, timeouts
 from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
 from raftcoord.contrib.postgres.orms import Sessions, atomic
 from raftcoord.contrib.postgres.outbox import KEY_MARK, as_stored, to_json_value
@@ -227,8 +227,9 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
                 db.run(_set_up(message))
                 current = Step(message, *db.run(_LOCK, *identity)[0])
             if current is not None:
-                with suppress(_Discard), atomic(connection, db), sessions.block(), current._block():
-                    yield current
+                with blockers.explaining(db), suppress(_Discard):
+                    with atomic(connection, db), sessions.block(), current._block():
+                        yield current
                 db.run(_RECORD, *current._record())
                 db.before_commit()
     db.check_idle()  # psycopg skips the commit without an error if the connection was closed
@@ -258,7 +259,11 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
                     current = Step(message, *(await db.run(_LOCK, *identity))[0])
                 if current is not None:
                     with suppress(_Discard):
-                        async with db.transaction(), sessions.async_block():
+                        async with (
+                            blockers.async_explaining(db),
+                            db.transaction(),
+                            sessions.async_block(),
+                        ):
                             with current._block():
                                 yield current
                     await db.run(_RECORD, *current._record())

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 import time
 import uuid
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
@@ -16,7 +16,7 @@ from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.extensions import request
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration, TransactionFields
-from raftcoord.contrib.postgres import copies, orms, timeouts
+from raftcoord.contrib.postgres import blockers, copies, orms, timeouts
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, prepared
 from raftcoord.contrib.postgres.databases import driver_of, log, make_ready
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
@@ -103,8 +103,7 @@ def transaction(
         fields["key"] = f"{prefix}{uuid.uuid4()}"
     with (
         orms.two_phase(databases.values()) as block,
-        _transaction(client, databases, timeout, guards, ttl, fields) as done,
-        block,
+        _transaction(client, databases, block, timeout, guards, ttl, fields) as done,
     ):
         yield done
 
@@ -113,6 +112,7 @@ def transaction(
 def _transaction(
     client: Client,
     databases: Mapping[str, Any],
+    block: AbstractContextManager[None],
     timeout: Duration,
     guards: Iterable[Guard],
     ttl: Duration,
@@ -135,10 +135,8 @@ def _transaction(
             for name, connection in connections.items():
                 branches[name] = Branch(connection, gid_of(prefix, begun.id, name))
                 branches[name].begin(deadline)
-            with _explain_timeout(begun.id, deadline):
+            with _run_and_prepare(block, branches.values(), begun.id, deadline):
                 yield done
-                for each in branches.values():
-                    each.prepare()
             has_voted = True
             begun.vote(*connections)
     except BaseException as error:
@@ -157,20 +155,39 @@ def _transaction(
 
 
 @contextmanager
-def _explain_timeout(number: int, deadline: float) -> Iterator[None]:
-    """Raise TransactionDecided if a database cancels a statement of the block after the deadline.
+def _run_and_prepare(
+    block: AbstractContextManager[None], parts: Collection[Branch], number: int, deadline: float
+) -> Iterator[None]:
+    """Run the user's code inside the `block` of `orms.two_phase`, and then prepare the parts.
 
-    The block precedes the vote, so the transaction can only abort.
+    Raises TransactionDecided if a database cancels a statement after the deadline. That precedes
+    the vote, so the transaction can only abort.
     """
+    suspects = parts  # in one of whose databases the error has occurred
     try:
-        yield
+        with block:
+            try:
+                yield
+            except Exception:
+                # Now, because leaving `block` rolls back the savepoints of the ORMs.
+                suspects = [part for part in parts if part.has_failed] or parts
+                raise
+        for part in parts:
+            suspects = [part]
+            part.prepare()
     except Exception as error:
-        if time.monotonic() < deadline or not timeouts.is_timeout(error):
+        if not timeouts.is_timeout(error):
             raise
-        text = (
-            f"transaction {number} timed out in a database and was aborted: retry it. To prevent"
-            " deadlocks, use the databases and their rows in the same order everywhere"
+        is_early = time.monotonic() < deadline  # the user has set a lower timeout
+        cause = next(filter(None, (part.explain(error) for part in suspects)), None)
+        if is_early:
+            blockers.add_note(error, cause)
+            raise
+        advice = cause or (
+            "Retry it. To prevent deadlocks, use the databases and their rows in the same order"
+            " everywhere"
         )
+        text = f"transaction {number} timed out in a database and was aborted. {advice}"
         raise TransactionDecided(
             text, id=number, state="aborted", decision="abort", reason="timeout"
         ) from error
@@ -245,15 +262,19 @@ def branch(
     wait = arguments.seconds("wait", wait)
     with (
         orms.two_phase([connection]) as block,
-        _branch(client, number, participant, driver_of(connection), wait),
-        block,
+        _branch(client, number, participant, driver_of(connection), block, wait),
     ):
         yield
 
 
 @contextmanager
 def _branch(
-    client: Client, number: int, participant: str, connection: Connection, wait: float
+    client: Client,
+    number: int,
+    participant: str,
+    connection: Connection,
+    block: AbstractContextManager[None],
+    wait: float,
 ) -> Iterator[None]:
     make_ready(connection)
     before = client.transaction_state(number)
@@ -269,9 +290,8 @@ def _branch(
     target = f"/v1/transactions/{number}/votes"
     try:
         part.begin(deadline)
-        with _explain_timeout(number, deadline):
+        with _run_and_prepare(block, [part], number, deadline):
             yield
-            part.prepare()
     except BaseException:
         with suppress(psycopg.Error):
             part.finish("abort")

@@ -1,0 +1,170 @@
+"""Names the abandoned prepared part behind which a statement has timed out.
+
+A part keeps its locks after its client has died, so every retry times out too, and only recovery
+helps. PostgreSQL's error does not say whose lock the statement waited for, and the wait has left
+`pg_locks` by then. So the cause is inferred, from this library's parts in the same database that
+have been prepared for `MIN_AGE`:
+
+- The error of a wait for a row names its table or index. A part is blamed if it has written or
+  locked rows there. Which rows, PostgreSQL does not list.
+- Any other error looks like that of a slow query. A part is blamed only if it has locked more than
+  rows, or if other sessions still wait for it: the statement may have queued behind those.
+
+The search uses the caller's connection, within a transaction: a new connection would need
+credentials, and a new transaction may queue in a PgBouncer pool that the waiters have filled. It
+never contacts the cluster, which may be down, so it cannot tell a dead client from a hanging one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final, NamedTuple
+
+from raftcoord.contrib.postgres import timeouts
+from raftcoord.contrib.postgres.drivers.base import AsyncDriver, Driver, Rows
+from raftcoord.contrib.postgres.identity import PREFIX
+
+MIN_AGE: Final = 1.0
+"""Seconds after which a prepared part may be abandoned. A live one lasts for milliseconds."""
+_LIMIT_SEARCH: Final = f"select {timeouts.limit_waits(1.0)}"
+_REMEDY: Final = (
+    "If its client has died, retries fail too until recovery finishes the part: run"
+    " `raftcoord tx recover` on that database"
+)
+
+MAY_SEARCH: Final = """
+has_table_privilege('pg_prepared_xacts', 'select') and has_table_privilege('pg_locks', 'select')
+and has_table_privilege('pg_class', 'select') and has_table_privilege('pg_index', 'select')
+and has_function_privilege('pg_prepared_xact()', 'execute')
+and has_function_privilege('pg_lock_status()', 'execute')
+"""
+"""SQL condition under which the role may call `read_locks`, as every role may by default."""
+
+_OLD_PARTS: Final = f"""
+select gid, database::text, transaction, prepared from pg_prepared_xacts
+where database = current_database() and starts_with(gid, '{PREFIX}')
+    and prepared < clock_timestamp() - make_interval(secs => %s)
+"""
+# A part's locks have no pid, and share the virtual transaction of the lock on its transaction id.
+_LOCKS: Final = f"""
+with parts as ({_OLD_PARTS}), locks as (select * from pg_locks)
+select gid, parts.database, date_part('epoch', clock_timestamp() - prepared),
+    case when held.mode <> 'AccessShareLock' then relname::text end,
+    held.locktype = 'advisory'
+        or held.locktype = 'relation'
+            and held.mode not in ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')
+        or exists (
+            select from locks as awaited where not awaited.granted and (
+                awaited.transactionid = held.transactionid
+                or (awaited.database, awaited.relation) = (held.database, held.relation)))
+from parts
+join locks as own on own.transactionid = parts.transaction and own.pid is null
+join locks as held on held.virtualtransaction = own.virtualtransaction and held.pid is null
+left join pg_class on pg_class.oid = held.relation
+    or pg_class.oid in (select indexrelid from pg_index where indrelid = held.relation)
+order by prepared
+"""
+
+_ROW_WAIT: Final = re.compile(r"\(\d+,\d+\)")
+"""The row's address in `while updating tuple (0,1) in relation "accounts"`, in any language."""
+
+
+class _Lock(NamedTuple):
+    """One lock of a prepared part.
+
+    Attributes:
+        age: seconds for which the part has been prepared.
+        relation: the table, or one of its indexes, whose rows the part may have locked; or None.
+        is_contended: whether it can block a statement that does not wait for a row.
+    """
+
+    gid: str
+    database: str
+    age: float
+    relation: str | None
+    is_contended: bool
+
+    def explains(self, context: str) -> bool:
+        """Return whether this lock may have blocked a statement whose error has this context."""
+        if not _ROW_WAIT.search(context):
+            return self.is_contended
+        # Each language has its own quotation marks, and French puts spaces inside them.
+        quoted = rf"[^\w\s] ?{re.escape(self.relation or '')} ?[^\w\s]"
+        return self.relation is not None and re.search(quoted, context) is not None
+
+
+def read_locks(db: Driver) -> Rows:
+    """Return the locks of the parts that may be abandoned, oldest first, as rows of `_Lock`."""
+    # Usually there is no such part. `_LOCKS` takes 1.5 ms, and briefly delays other sessions.
+    return db.run(_LOCKS, MIN_AGE) if db.run(_OLD_PARTS, MIN_AGE) else []
+
+
+async def async_read_locks(db: AsyncDriver) -> Rows:
+    """Do the same as `read_locks` on an asynchronous connection."""
+    return await db.run(_LOCKS, MIN_AGE) if await db.run(_OLD_PARTS, MIN_AGE) else []
+
+
+def explain(error: BaseException, locks: Rows) -> str | None:
+    """Return the cause of a timeout with its remedy, or None if no part is to blame.
+
+    Args:
+        locks: the result of `read_locks`.
+    """
+    context = _context_of(error)
+    for lock in map(_Lock._make, locks):
+        if lock.explains(context):
+            return (
+                f"The prepared part {lock.gid} has held locks in {lock.database} for"
+                f" {lock.age:.0f} s. {_REMEDY}"
+            )
+    return None
+
+
+def search(db: Driver, error: BaseException) -> str | None:
+    """Read the locks, and `explain` an error. A failure gives None, and aborts the transaction."""
+    with suppress(Exception):
+        db.run(_LIMIT_SEARCH)
+        return explain(error, read_locks(db))
+    return None
+
+
+@contextmanager
+def explaining(db: Driver) -> Iterator[None]:
+    """Enclose a savepoint, and note the cause of a timeout in it. The caller then rolls back."""
+    try:
+        yield
+    except Exception as error:
+        if timeouts.is_timeout(error):
+            add_note(error, search(db, error))
+        raise
+
+
+@asynccontextmanager
+async def async_explaining(db: AsyncDriver) -> AsyncIterator[None]:
+    """Do the same as `explaining` on an asynchronous connection."""
+    try:
+        yield
+    except Exception as error:
+        if timeouts.is_timeout(error):
+            with suppress(Exception):
+                await db.run(_LIMIT_SEARCH)
+                add_note(error, explain(error, await async_read_locks(db)))
+        raise
+
+
+def add_note(error: BaseException, cause: str | None) -> None:
+    """Show a cause in the traceback of a driver's error, unless an inner call has found one."""
+    if cause and not any(_REMEDY in note for note in getattr(error, "__notes__", ())):
+        error.add_note(cause)
+
+
+def _context_of(error: BaseException) -> str:
+    """Return the innermost line of the server's CONTEXT, or an empty text."""
+    wrapped = error.__cause__ or error
+    for each in (error, wrapped, wrapped.__cause__):  # SQLAlchemy wraps asyncpg's errors twice
+        context = getattr(getattr(each, "diag", each), "context", None)
+        if isinstance(context, str):
+            return context.partition("\n")[0]
+    return ""
