@@ -100,7 +100,7 @@ def fence(
             name has committed meanwhile. Retry the transaction.
     """
     fences = _parse(grant, name, token, kind)
-    db = drivers.blocking(connection)
+    db = drivers.blocking(connection, twin="async_fence")
     db.check_writable()
     if has_not_begun(connection):
         connection.begin()
@@ -134,7 +134,7 @@ async def async_fence(
         grant, name, token, kind: as for `fence`.
     """
     fences = _parse(grant, name, token, kind)
-    db = await drivers.asynchronous(connection)
+    db = await drivers.asynchronous(connection, twin="fence")
     db.check_writable()
     if has_not_begun(connection):
         await connection.begin()

@@ -98,7 +98,8 @@ def send(
         Malformed: an argument is invalid. The transaction is unaffected.
         Misused: the connection is in autocommit mode without a transaction, or lacks rights.
     """
-    return _add(connection, _message(_new_key(prefix), urls, meta, order, options))
+    row = _message(_new_key(prefix), urls, meta, order, options)
+    return _add(connection, row, twin="async_send")
 
 
 async def async_send(
@@ -116,7 +117,8 @@ async def async_send(
         connection: an asynchronous psycopg, asyncpg or SQLAlchemy connection, or an `AsyncSession`.
         urls, meta, order, prefix, **options: as for `send`.
     """
-    return await _async_add(connection, _message(_new_key(prefix), urls, meta, order, options))
+    row = _message(_new_key(prefix), urls, meta, order, options)
+    return await _async_add(connection, row, twin="send")
 
 
 def saga(
@@ -152,7 +154,8 @@ def saga(
         retention: as for `Client.saga`, but at least 600 seconds.
         **options: see `StepOptions`.
     """
-    return _add(connection, _saga(_new_key(prefix), urls, meta, order, timeout, retention, options))
+    row = _saga(_new_key(prefix), urls, meta, order, timeout, retention, options)
+    return _add(connection, row, twin="async_saga")
 
 
 async def async_saga(
@@ -167,13 +170,12 @@ async def async_saga(
     **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga like `saga`, on a connection as for `async_send`."""
-    return await _async_add(
-        connection, _saga(_new_key(prefix), urls, meta, order, timeout, retention, options)
-    )
+    row = _saga(_new_key(prefix), urls, meta, order, timeout, retention, options)
+    return await _async_add(connection, row, twin="saga")
 
 
-def _add(connection: Any, row: _Row) -> str:
-    db = drivers.blocking(connection)
+def _add(connection: Any, row: _Row, *, twin: str) -> str:
+    db = drivers.blocking(connection, twin=twin)
     with db.explain_rights(row.table):
         db.run(row.create)
         _require_transaction(db)
@@ -183,8 +185,8 @@ def _add(connection: Any, row: _Row) -> str:
     return str(row.values[0])
 
 
-async def _async_add(connection: Any, row: _Row) -> str:
-    db = await drivers.asynchronous(connection)
+async def _async_add(connection: Any, row: _Row, *, twin: str) -> str:
+    db = await drivers.asynchronous(connection, twin=twin)
     with db.explain_rights(row.table):
         await db.run(row.create)
         _require_transaction(db)

@@ -17,7 +17,7 @@ from raftcoord.client.sagas.adapters import resolve
 from raftcoord.client.sagas.messages import accepted_identities, signing_keys
 from raftcoord.contrib.postgres.responses import StepResponse
 from raftcoord.contrib.postgres.steps import Step, async_step, step
-from raftcoord.contrib.postgres.wrappers import is_django
+from raftcoord.contrib.postgres.wrappers import is_django, kind_of
 
 Work = Callable[[Any, Step], Any]
 View = Callable[..., Any]
@@ -156,7 +156,11 @@ class Participant:
         message = self._verify(headers, body)
         if isinstance(message, StepResponse):
             return message
-        with self._connect() as connection, step(connection, message) as current:
+        opening = self._connect()
+        is_async = hasattr(opening, "__aenter__") or inspect.isawaitable(opening)
+        if is_async and not hasattr(opening, "__enter__"):
+            raise _wrong_kind(opening, "an asynchronous", needed="async def")
+        with opening as connection, step(connection, message) as current:
             with _refusing(current):
                 self._check_returned(self._work(connection, current))
         return current.response
@@ -204,10 +208,21 @@ async def _opened(opening: Any) -> AsyncIterator[Any]:
         async with opening as connection:
             yield connection
         return
+    if hasattr(opening, "__enter__"):
+        raise _wrong_kind(opening, "a blocking", needed="def")
     try:  # an asyncpg connection is no context manager
         yield opening
     finally:
         await opening.close()
+
+
+def _wrong_kind(opening: object, kind: str, *, needed: str) -> arguments.WrongType:
+    """Return the error for a connection that does not suit the participant's function."""
+    text = (
+        f"connect opens {kind} connection ({kind_of(opening)}): define the participant's function"
+        f" with `{needed}`"
+    )
+    return arguments.WrongType(text, field="connect", allowed="the function's kind of connection")
 
 
 @contextmanager

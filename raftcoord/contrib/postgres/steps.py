@@ -213,7 +213,7 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         The driver's error: the database failed. Respond with 500, so that the leader retries.
     """
     begin_hooks.connect(connection)
-    db = drivers.blocking(connection)
+    db = drivers.blocking(connection, twin="async_step")
     if is_django(connection) and not connection.get_autocommit():
         text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
         raise Misused(text, reason="in-transaction")
@@ -247,7 +247,7 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
         message: as for `step`.
     """
     await begin_hooks.async_connect(connection)
-    db = await drivers.asynchronous(connection)
+    db = await drivers.asynchronous(connection, twin="step")
     db.check_idle()
     identity, current = _identify(message), None
     while current is None:

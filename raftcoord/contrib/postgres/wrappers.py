@@ -7,10 +7,15 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
 from raftcoord.client import Misused
 from raftcoord.errors import Malformed
+
+_USE_A_THREAD: Final = (
+    "this function has no asynchronous form, so run the block in a thread (asyncio.to_thread) with"
+    " a connection from psycopg.connect()"
+)
 
 
 def is_django(connection: Any) -> bool:
@@ -23,17 +28,13 @@ def kind_of(connection: object) -> str:
     return f"{type(connection).__module__}.{type(connection).__name__}"
 
 
-def unwrap(connection: Any) -> tuple[Any, Any]:
+def unwrap(connection: Any, remedy: str = _USE_A_THREAD) -> tuple[Any, Any]:
     """Return the driver's connection, and SQLAlchemy's `Connection` around it or None.
 
-    Raises Malformed if it is asynchronous.
+    Raises Malformed, with `remedy`, if it is asynchronous.
     """
     if is_async(connection):
-        text = (
-            f"{kind_of(connection)} is asynchronous, which is not supported: run the block in a"
-            " thread (asyncio.to_thread) with a connection from psycopg.connect()."
-            " For steps and the outbox, use async_step and async_send"
-        )
+        text = f"{kind_of(connection)} is asynchronous: {remedy}"
         allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
         raise Malformed(text, field="databases", allowed=allowed)
     if is_django(connection):

@@ -11,9 +11,14 @@ from raftcoord.contrib.postgres.wrappers import async_unwrap, kind_of, unwrap
 from raftcoord.errors import Malformed
 
 
-def blocking(connection: Any) -> Driver:
-    """Return the driver for a connection or an ORM's wrapper of one. Raises Malformed."""
-    found, wrapper = unwrap(connection)
+def blocking(connection: Any, *, twin: str) -> Driver:
+    """Return the driver for a connection or an ORM's wrapper of one. Raises Malformed.
+
+    Args:
+        twin: the public function that takes the other kind of connection, for the error message.
+    """
+    remedy = f"use postgres.{twin}"
+    found, wrapper = unwrap(connection, remedy)
     if _is_instance(found, "psycopg", "Connection"):
         imports.load(f"{__name__}.psycopg3")
         from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
@@ -25,10 +30,11 @@ def blocking(connection: Any) -> Driver:
 
         return Psycopg2(found, wrapper)
     allowed = "a connection of psycopg or psycopg2, or a SQLAlchemy or Django wrapper of one"
-    raise Malformed(f"{kind_of(connection)} is not {allowed}", field="databases", allowed=allowed)
+    text = f"{kind_of(connection)} is not {allowed}; for an asynchronous one, {remedy}"
+    raise Malformed(text, field="databases", allowed=allowed)
 
 
-async def asynchronous(connection: Any) -> AsyncDriver:
+async def asynchronous(connection: Any, *, twin: str) -> AsyncDriver:
     """Do the same as `blocking` for an asynchronous connection."""
     found, wrapper = await async_unwrap(connection)
     blocking_wrapper = None if wrapper is None else wrapper.sync_connection
@@ -45,7 +51,8 @@ async def asynchronous(connection: Any) -> AsyncDriver:
             await wrapper.invalidate()
         return Asyncpg(found, blocking_wrapper)
     allowed = "a psycopg.AsyncConnection, an asyncpg.Connection or a SQLAlchemy wrapper of one"
-    raise Malformed(f"{kind_of(connection)} is not {allowed}", field="connection", allowed=allowed)
+    text = f"{kind_of(connection)} is not {allowed}; for a blocking one, use postgres.{twin}"
+    raise Malformed(text, field="connection", allowed=allowed)
 
 
 def _is_instance(connection: object, module: str, name: str) -> bool:
