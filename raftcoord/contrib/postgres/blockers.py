@@ -30,8 +30,8 @@ MIN_AGE: Final = 1.0
 """Seconds after which a prepared part may be abandoned. A live one lasts for milliseconds."""
 _LIMIT_SEARCH: Final = f"select {timeouts.limit_waits(1.0)}"
 _REMEDY: Final = (
-    "If its client has died, retries fail too until recovery finishes the part: run"
-    " `raftcoord tx recover` on that database"
+    "If its client has died, only recovery releases them: run `raftcoord tx recover` on that"
+    " database, and then retry"
 )
 
 MAY_SEARCH: Final = """

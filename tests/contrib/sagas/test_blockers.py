@@ -161,13 +161,18 @@ def test_part_is_named_behind_another_waiter(host: Server, abandon, time_out, fi
     [
         {"statement": "insert into transfers values (1)"},
         {"statement": "select from accounts"},
-        {"statement": DEBIT, "dbname": "west"},
     ],
-    ids=["other-table", "reader", "other-database"],
+    ids=["other-table", "reader"],
 )
 def test_part_is_not_blamed_for_another_programs_locks(abandon, time_out, innocent) -> None:
     abandon(**innocent)
     abandon(DEBIT, gid="another program")
+    assert "deadlock" in time_out(DEBIT)
+
+
+def test_part_of_another_database_is_not_blamed(abandon, time_out) -> None:
+    abandon("lock accounts", dbname="west")
+    abandon("lock accounts", gid="another program")
     assert "deadlock" in time_out(DEBIT)
 
 
