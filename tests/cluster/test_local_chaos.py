@@ -203,6 +203,7 @@ def test_pass_without_a_running_successor_is_exit_2_if_locks_were_taken(start: S
     without_locks = start(*options, "--check=true", "--seconds=1", "--", "sleep", "100")
     assert [screen.end(90) for screen in (passed, failed, without_locks)] == [2, 1, 0], passed.text
     assert "nothing was tested: the program took locks, but no holder was ever" in passed.text
+    assert "seen, but never overtaken: job" in passed.text
 
 
 def test_tokens_start_from_the_clock_unless_the_first_is_given(start: Start) -> None:

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
+import time
 from collections.abc import AsyncIterator, Callable
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftcoord import system
+from raftcoord.local.chaos import catching, overtaking
 from raftcoord.local.chaos.catching import Catcher
 from raftcoord.local.chaos.copies import Copy
+from raftcoord.local.chaos.families import MOST_LISTED, Families, family_of
 from raftcoord.local.chaos.leases import Lease, Session, read_sessions
 from raftcoord.local.chaos.observer import until
 from raftcoord.local.chaos.overtaking import Overtaker
@@ -127,3 +132,93 @@ def test_only_every_fourth_holder_waits_for_the_release_of_its_successor() -> No
             assert (unread, overtaker.overtaken) == ([3, 3, 3, 0, 3], 5), events
 
     asyncio.run(main())
+
+
+def lease_on(subject: str, expires_at: float = 0) -> Lease:
+    return Lease(subject, 1, None, expires_at, None)
+
+
+def test_rare_lock_takes_turns_with_common_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overtaking, "SEARCH_TIMEOUT", TIMEOUT)
+    subjects = [*(f"steps/order/{number}" for number in range(100)), "stock/bolt"]
+    events: list[str] = []
+    readings = 0
+
+    async def main() -> None:
+        nonlocal readings
+        async with running("exec sleep 600", 1) as (copy, [pid]):
+
+            def leases() -> list[Lease]:
+                nonlocal readings
+                readings += 1
+                if events and events[-1].startswith("froze"):
+                    return [Lease(subject, 2, None, 0, None) for subject in subjects]
+                # A search sees the rare lock once, and then not for ten readings.
+                held = subjects[:-1] if 1 < readings <= 11 else subjects
+                return [Lease(subject, 1, pid, 0, pid) for subject in held]
+
+            overtaker = Overtaker(scripted([pid], leases), [copy], events.append)
+            for _ in range(4):
+                readings = 0
+                await overtaker.freeze_holder(Random(1), 1, 2 * TIMEOUT)
+            assert sum("holds stock/bolt" in event for event in events) == 2, events
+            summary = "overtaken by family: steps/order/* (2), stock/* (2)"
+            assert overtaker.families.summary() == [summary]
+
+    asyncio.run(main())
+
+
+def test_search_takes_another_holder_if_the_family_whose_turn_it_is_stays_away(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now = 0.0
+    monkeypatch.setattr(catching, "time", SimpleNamespace(monotonic=lambda: now))
+
+    async def main() -> None:
+        async with running("exec sleep 600", 1) as (copy, [pid]):
+
+            def one_second_per_reading() -> list[Lease]:
+                nonlocal now
+                now += 1
+                return [Lease("job", 1, pid, 0, pid)]
+
+            catcher = Catcher(scripted([pid], one_second_per_reading), [copy])
+            catcher.families.see([lease_on("migration")])
+            catcher.families.turns["job"] = 5
+            async with contextlib.aclosing(catcher.catches(Random(1), 20)) as catches:
+                assert (await anext(catches)).lease.subject == "job"
+            assert 10 < now < 20
+            assert catcher.families.due(math.inf) == {"job"}
+
+    asyncio.run(main())
+
+
+def test_lease_that_outlasts_the_deadline_gets_no_turn() -> None:
+    families, now = Families(), time.monotonic()
+    families.see([lease_on("job", now + 3), lease_on("election boss", now + 3600)])
+    assert families.due(deadline=now + 600) == {"job"}
+
+
+@pytest.mark.parametrize(
+    ("subject", "family"),
+    [
+        ("counter", "counter"),
+        ("stock/bolt", "stock/*"),
+        ("shop/steps/order/17", "shop/steps/order/*"),
+        ("orders/17/lock", "orders/*/*"),
+        ("order-5d1c7f0e-8a43-4b6e-9c21-3f7a90b2e6d4", "order-*"),
+    ],
+)
+def test_family_omits_last_part_and_ids(subject: str, family: str) -> None:
+    assert family_of(lease_on(subject)) == family
+
+
+def test_summary_names_a_bounded_number_of_families_never_overtaken() -> None:
+    families = Families()
+    families.see(lease_on(letter * 500) for letter in "abcdefghijklmnopqrstuvwxyz")
+    families.overtaken["stock/*"] += 1
+    overtaken, missed = families.summary()
+    assert overtaken == "overtaken by family: stock/* (1)"
+    assert missed.startswith("seen, but never overtaken: aaa")
+    assert missed.endswith(f", and {26 - MOST_LISTED} more")
+    assert len(missed) < 600

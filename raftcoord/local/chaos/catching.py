@@ -17,6 +17,7 @@ session only selects among the copies' processes; no other process is ever signa
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ from random import Random
 
 from raftcoord import system
 from raftcoord.local.chaos.copies import Copy, by_pid
+from raftcoord.local.chaos.families import Families, family_of
 from raftcoord.local.chaos.leases import Lease, read_leases, read_sessions
 from raftcoord.local.chaos.observer import POLL_INTERVAL, Observer
 from raftcoord.local.processes import Identity, is_blocked
@@ -59,18 +61,38 @@ class Catch:
 
 
 class Catcher:
-    """The search for holders among the copies."""
+    """The search for holders among the copies.
+
+    Attributes:
+        families: those of all leases that `look` has returned.
+    """
 
     def __init__(self, observer: Observer, copies: list[Copy]) -> None:
+        self.families = Families()
         self._observer, self._copies = observer, copies
         self._sessions_name_copies = False
 
-    async def catches(self, rng: Random, seconds: float) -> AsyncGenerator[Catch, None]:
-        """Yield holders for `seconds`. Each stays frozen until the iteration goes on or closes."""
+    async def look(self) -> list[Lease]:
+        """Read the leases, and note their families."""
+        leases = await self._observer.ask(read_leases)
+        self.families.see(leases)
+        return leases
+
+    async def catches(
+        self, rng: Random, seconds: float, deadline: float = math.inf
+    ) -> AsyncGenerator[Catch, None]:
+        """Yield holders for `seconds`. Each stays frozen until the iteration goes on or closes.
+
+        The first half of that time is reserved for the families whose turn it is.
+
+        Args:
+            deadline: when a holder must have been overtaken, on the monotonic clock.
+        """
         began = time.monotonic()
-        earlier = {lease: lease.expires_at for lease in await self._observer.ask(read_leases)}
+        earlier = {lease: lease.expires_at for lease in await self.look()}
         seen_at: dict[Lease, float] = {}
         looks = 0
+        is_reserved = True
         while time.monotonic() < began + seconds:
             looks += 1
             await asyncio.sleep(rng.uniform(0, POLL_INTERVAL))
@@ -78,7 +100,7 @@ class Catcher:
             sessions = (await self._observer.ask(read_sessions)).values()
             clients = {one.pid for one in sessions if one.pid is not None and one.pid in owners}
             self._sessions_name_copies |= bool(clients)
-            leases = await self._observer.ask(read_leases)
+            leases = await self.look()
             now = time.monotonic()
             seen_at = {lease: seen_at.get(lease, now) for lease in leases}
             if self._sessions_name_copies:
@@ -86,9 +108,15 @@ class Catcher:
             else:
                 # A lease that is neither new nor renewed may belong to a dead copy.
                 leases = [x for x in leases if x.expires_at > earlier.get(x, 0) + IN_FLIGHT]
+            due = self.families.due(deadline)
+            if is_reserved and now > began + seconds / 2:
+                is_reserved = False
+                self.families.skip(due)
+            wanted = due if is_reserved else set()
+            leases = _among(leases, wanted)
             is_choosy = now < began + CHOOSY_FOR or looks <= CHOOSY_LOOKS
             if clients and not leases and not is_choosy:
-                leases = await self._probe([owners[pid] for pid in sorted(clients)], rng)
+                leases = await self._probe([owners[pid] for pid in sorted(clients)], wanted, rng)
             if not leases:
                 continue
             lease = rng.choice(leases)
@@ -106,12 +134,14 @@ class Catcher:
                 if await self._is_still_held(lease):
                     yield Catch(lease, copy, frozen, process is not None, is_at_work)
 
-    async def _probe(self, clients: list[tuple[Copy, Identity]], rng: Random) -> list[Lease]:
-        """Freeze processes briefly until one holds something, and return its leases."""
+    async def _probe(
+        self, clients: list[tuple[Copy, Identity]], families: set[str], rng: Random
+    ) -> list[Lease]:
+        """Freeze processes briefly until one holds leases among `families`, and return those."""
         for copy, process in rng.choices(clients, k=PROBES):
             with copy.tree.frozen(process):
-                leases = await self._observer.ask(read_leases)
-            if held := [lease for lease in leases if lease.pid == process.pid]:
+                leases = await self.look()
+            if held := [lease for lease in _among(leases, families) if lease.pid == process.pid]:
                 # The event loop cannot sleep for less than 1 ms.
                 time.sleep(rng.uniform(0, HEAD_START))  # noqa: ASYNC251
                 return held
@@ -120,8 +150,13 @@ class Catcher:
     async def _is_still_held(self, lease: Lease) -> bool:
         """Return whether a lease outlasts a release that was sent just before the freeze."""
         deadline = time.monotonic() + IN_FLIGHT
-        while lease in await self._observer.ask(read_leases):
+        while lease in await self.look():
             if time.monotonic() > deadline:
                 return True
             await asyncio.sleep(POLL_INTERVAL)
         return False
+
+
+def _among(leases: list[Lease], families: set[str]) -> list[Lease]:
+    """Return the leases of these families, or all leases if no family is given."""
+    return [lease for lease in leases if not families or family_of(lease) in families]

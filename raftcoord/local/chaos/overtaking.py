@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import time
 from random import Random
 
 from raftcoord.local.chaos.catching import IN_FLIGHT, Catch, Catcher
 from raftcoord.local.chaos.copies import Copy, by_pid
-from raftcoord.local.chaos.leases import Lease, Session, read_leases, read_sessions
+from raftcoord.local.chaos.families import family_of
+from raftcoord.local.chaos.leases import Lease, Session, read_sessions
 from raftcoord.local.chaos.observer import POLL_INTERVAL, Observer
 from raftcoord.local.supervision.monitor import Say
 
@@ -23,6 +23,7 @@ MOMENTS = ((0.0, 0.0), (0.05, 0.15), (1.0, 2.0), None)
 
 The early ones put the stale write between the successor's read and its write, where a check of the
 token at the write alone accepts it. The late ones let it overwrite the successor's work.
+Each family goes through all of them. In a shared cycle, two families would each get only two.
 """
 
 
@@ -32,13 +33,14 @@ class Overtaker:
     Attributes:
         overtaken: how often the lease of a frozen holder has passed to a running client.
         overtaken_at_work: how many of those holders are known to have read their grant.
+        families: the turns and the overtaken holders of each family of leases.
     """
 
     def __init__(self, observer: Observer, copies: list[Copy], say: Say) -> None:
         self.overtaken = self.overtaken_at_work = 0
         self._observer, self._copies, self._say = observer, copies, say
         self._catcher = Catcher(observer, copies)
-        self._moments = itertools.cycle(MOMENTS)
+        self.families = self._catcher.families
 
     async def freeze_holder(self, rng: Random, duration: float, seconds: float) -> None:
         """Freeze a holder until it is overtaken, or else any copy for `duration`.
@@ -47,7 +49,7 @@ class Overtaker:
             seconds: the longest wait for the successor.
         """
         deadline = time.monotonic() + seconds
-        search = self._catcher.catches(rng, min(SEARCH_TIMEOUT, seconds / 2))
+        search = self._catcher.catches(rng, min(SEARCH_TIMEOUT, seconds / 2), deadline)
         async with contextlib.aclosing(search) as catches:
             async for catch in catches:
                 name, lease = catch.copy.name, catch.lease
@@ -58,6 +60,7 @@ class Overtaker:
                 was_holder = await self._await_takeover(catch, rng, deadline)
                 self._say(f"{name} continues")
                 if was_holder:
+                    self.families.turns[family_of(lease)] += 1
                     return
         copy = rng.choice(self._copies)
         with copy.tree.frozen():
@@ -69,7 +72,7 @@ class Overtaker:
         """Wait until a holder should continue. Return False if it turns out not to be frozen."""
         lease, sessions = catch.lease, await self._observer.ask(read_sessions)
         before: list[Lease] = []
-        while lease in (leases := await self._observer.ask(read_leases)):
+        while lease in (leases := await self._catcher.look()):
             latest = leases[leases.index(lease)]
             # If the holder is named, a later expiry is no renewal, but the work of a new leader.
             if not catch.is_named and latest.expires_at > lease.expires_at + IN_FLIGHT:
@@ -91,9 +94,10 @@ class Overtaker:
                 self._say(f"the lease on {lease.subject} expired, but no rival was seen with it")
                 return True
             await asyncio.sleep(FAST_POLL_INTERVAL)
-            leases = await self._observer.ask(read_leases)
+            leases = await self._catcher.look()
+        delay = MOMENTS[self.families.overtaken[family_of(lease)] % len(MOMENTS)]
         self._record(catch, successor)
-        await self._await_moment(successor, rng, deadline)
+        await self._await_moment(delay, successor, rng, deadline)
         return True
 
     def _is_running(self, rival: Lease, catch: Catch, sessions: dict[int, Session]) -> bool:
@@ -112,18 +116,21 @@ class Overtaker:
     def _record(self, catch: Catch, successor: Lease) -> None:
         self.overtaken += 1
         self.overtaken_at_work += catch.is_at_work
+        self.families.overtaken[family_of(catch.lease)] += 1
         gain = successor.subject if successor.token is None else f"token {successor.token}"
         if owner := by_pid(self._copies).get(successor.pid):
             self._say(f"{owner[0].name} got {gain}, in process {successor.pid}")
         else:
             self._say(f"another client got {gain}")
 
-    async def _await_moment(self, successor: Lease, rng: Random, deadline: float) -> None:
-        if delay := next(self._moments):
+    async def _await_moment(
+        self, delay: tuple[float, float] | None, successor: Lease, rng: Random, deadline: float
+    ) -> None:
+        if delay:
             await asyncio.sleep(rng.uniform(*delay))
             return
         deadline = min(deadline, time.monotonic() + SEARCH_TIMEOUT)
-        while successor in await self._observer.ask(read_leases):
+        while successor in await self._catcher.look():
             if time.monotonic() > deadline:  # a leader may never resign
                 return
             await asyncio.sleep(POLL_INTERVAL)

@@ -159,6 +159,8 @@ class ChaosRun:
             unsure = holders.overtaken - holders.overtaken_at_work
             note = f" ({unsure} possibly before their work began)" if unsure else ""
             self._say(f"holders overtaken while frozen: {holders.overtaken}{note}")
+        for line in holders.families.summary():
+            self._say(line)
 
     async def _check(self) -> int:
         command, timeout = self._options.check, self._options.check_timeout
